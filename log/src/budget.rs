@@ -37,8 +37,8 @@ pub struct Budget {
 
 #[derive(Debug)]
 struct Inner {
-    held: Cell<u64>,
-    most: u64,
+    reserved: Cell<u64>,
+    limit: u64,
 }
 
 /// A reservation of bytes from a [`Budget`]. The bytes are released when it is dropped.
@@ -51,20 +51,20 @@ pub struct BudgetReservation {
 impl Budget {
     /// Creates a budget of `most` bytes, all of them free.
     #[must_use]
-    pub fn new(most: u64) -> Self {
-        Self { inner: Rc::new(Inner { held: Cell::new(0), most }) }
+    pub fn new(limit: u64) -> Self {
+        Self { inner: Rc::new(Inner { reserved: Cell::new(0), limit }) }
     }
 
     /// Reserves `bytes`, or returns `None` if not enough are free. If nothing is reserved, any amount is granted. A
     /// request that exceeds the whole budget therefore waits until the budget is unused, instead of failing forever.
     #[must_use]
     pub fn try_take(&self, bytes: u64) -> Option<BudgetReservation> {
-        let held = self.inner.held.get();
+        let held = self.inner.reserved.get();
         let sum = held.checked_add(bytes)?;
-        if sum > self.inner.most && held > 0 {
+        if sum > self.inner.limit && held > 0 {
             return None;
         }
-        self.inner.held.set(sum);
+        self.inner.reserved.set(sum);
         Some(BudgetReservation { budget: self.clone(), bytes })
     }
 
@@ -77,19 +77,19 @@ impl Budget {
     /// Returns the number of bytes currently reserved.
     #[must_use]
     pub fn held(&self) -> u64 {
-        self.inner.held.get()
+        self.inner.reserved.get()
     }
 
     /// Returns the number of bytes currently free.
     #[must_use]
     pub fn free(&self) -> u64 {
-        self.inner.most.saturating_sub(self.held())
+        self.inner.limit.saturating_sub(self.held())
     }
 
     /// Returns the size of the budget in bytes.
     #[must_use]
     pub fn capacity_bytes(&self) -> u64 {
-        self.inner.most
+        self.inner.limit
     }
 }
 
@@ -106,13 +106,13 @@ impl BudgetReservation {
     /// # Panics
     /// Never panics, because a budget's count includes the bytes of all its reservations.
     pub fn resize(&mut self, bytes: u64) {
-        let held = self.budget.inner.held.get();
+        let held = self.budget.inner.reserved.get();
         assert!(
             held >= self.bytes,
             "the budget counts {held} reserved bytes, but this reservation alone has {}",
             self.bytes
         );
-        self.budget.inner.held.set(held - self.bytes + bytes);
+        self.budget.inner.reserved.set(held - self.bytes + bytes);
         self.bytes = bytes;
     }
 }

@@ -21,16 +21,16 @@ use crate::transactions::Transactions;
 pub const CHECKPOINT_NAME: &str = "checkpoint";
 
 /// Name of the file that lists corrupt ranges, in a partition's directory.
-pub const DAMAGED_NAME: &str = "damaged";
+pub const CORRUPT_RANGES_NAME: &str = "damaged";
 
 const CHECKPOINT_MAGIC: [u8; 8] = *b"PYCHK001";
-const DAMAGED_MAGIC: [u8; 8] = *b"PYDMG001";
+const CORRUPT_RANGES_MAGIC: [u8; 8] = *b"PYDMG001";
 const VERSION: u32 = 3;
 /// The older format version, which has no transaction state. It can still be read.
 const VERSION_WITHOUT_TRANSACTIONS: u32 = 2;
-const DAMAGED_VERSION: u32 = 1;
+const CORRUPT_RANGES_VERSION: u32 = 1;
 const CLOSED_BYTES: usize = 48;
-const DAMAGE_BYTES: usize = 40;
+const CORRUPT_RANGE_BYTES: usize = 40;
 
 /// The contents of a recovery checkpoint file.
 #[derive(Clone, Debug)]
@@ -212,7 +212,7 @@ impl Checkpoint {
 
 /// Encodes the file that lists the corrupt ranges in `damages`.
 pub(crate) fn encode_damages(damages: &[CorruptRange]) -> Vec<u8> {
-    let mut builder = Builder::new(DAMAGED_MAGIC, DAMAGED_VERSION);
+    let mut builder = Builder::new(CORRUPT_RANGES_MAGIC, CORRUPT_RANGES_VERSION);
     builder.u64(damages.len() as u64);
     for damage in damages {
         builder.u64(damage.segment.get());
@@ -227,8 +227,8 @@ pub(crate) fn encode_damages(damages: &[CorruptRange]) -> Vec<u8> {
 /// # Errors
 /// Fails if the file is invalid. A full scan then finds the corrupt ranges again.
 pub(crate) fn decode_damages(bytes: &[u8]) -> Result<Vec<CorruptRange>, FormatError> {
-    let mut fields = Fields::open(bytes, DAMAGED_MAGIC, DAMAGED_VERSION)?;
-    let count = fields.count(DAMAGE_BYTES)?;
+    let mut fields = Fields::open(bytes, CORRUPT_RANGES_MAGIC, CORRUPT_RANGES_VERSION)?;
+    let count = fields.count(CORRUPT_RANGE_BYTES)?;
     let mut damages = Vec::with_capacity(count);
     for _ in 0..count {
         let segment = Offset::new(fields.u64()?);

@@ -89,7 +89,7 @@ pub(crate) fn encode(log: LogId, partition: PartitionId, progress: &CompactionPr
     builder.u64(log.get()).u32(partition.get());
     builder.u32(u32::from(progress.oldest_tombstone.is_some())).u64(progress.clean.get());
     builder.i64(progress.oldest_tombstone.unwrap_or_default().get()).i64(progress.ran.get());
-    let RetainedRecords { from, until, records } = progress.left;
+    let RetainedRecords { from, until, records } = progress.kept_records;
     builder.u64(from.get()).u64(until.get()).u64(records);
     builder.finish()
 }
@@ -116,7 +116,7 @@ pub(crate) fn decode(
     let clean = Offset::new(fields.u64()?);
     let tombstone = Timestamp::new(fields.i64()?);
     let ran = Timestamp::new(fields.i64()?);
-    let left = if counts {
+    let kept_records = if counts {
         let (from, until) = (Offset::new(fields.u64()?), Offset::new(fields.u64()?));
         RetainedRecords { from, until, records: fields.u64()? }
     } else {
@@ -127,7 +127,7 @@ pub(crate) fn decode(
         clean,
         oldest_tombstone: has_tombstone.then_some(tombstone),
         ran,
-        left,
+        kept_records,
     })
 }
 
@@ -141,10 +141,14 @@ mod tests {
         let tombstones = [None, Some(Timestamp::new(-5))];
         for oldest_tombstone in tombstones {
             let ran = Timestamp::new(77);
-            let left =
+            let kept_records =
                 RetainedRecords { from: Offset::new(3), until: Offset::new(1300), records: 297 };
-            let progress =
-                CompactionProgress { clean: Offset::new(1234), oldest_tombstone, ran, left };
+            let progress = CompactionProgress {
+                clean: Offset::new(1234),
+                oldest_tombstone,
+                ran,
+                kept_records,
+            };
             let bytes = encode(log, partition, &progress);
             assert_eq!(decode(&bytes, log, partition), Ok(progress));
             assert_eq!(decode(&bytes, log, PartitionId::new(2)), Err(FormatError::Foreign));

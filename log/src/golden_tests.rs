@@ -190,10 +190,14 @@ fn golden_compaction() {
         clean: Offset::new(1234),
         oldest_tombstone: Some(Timestamp::new(-5)),
         ran: Timestamp::new(1_753_000_000_000_000),
-        left: RetainedRecords { from: Offset::new(3), until: Offset::new(1300), records: 297 },
+        kept_records: RetainedRecords {
+            from: Offset::new(3),
+            until: Offset::new(1300),
+            records: 297,
+        },
     };
     let uncounted = bytes_of(include_str!("../tests/golden/compaction-1.hex"));
-    let earlier = CompactionProgress { left: RetainedRecords::default(), ..progress };
+    let earlier = CompactionProgress { kept_records: RetainedRecords::default(), ..progress };
     assert_eq!(compaction::decode(&uncounted, log, partition), Ok(earlier));
     let kept = check("compaction", &compaction::encode(log, partition, &progress));
     assert_eq!(compaction::decode(&kept, log, partition), Ok(progress));

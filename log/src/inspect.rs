@@ -30,7 +30,7 @@ use crate::segment::{FilePosition, SegmentHeader};
 #[derive(Debug)]
 pub struct PartitionMetadataFiles {
     checkpoint: Result<Option<Checkpoint>, FormatError>,
-    damages: Result<Vec<CorruptRange>, FormatError>,
+    corrupt_ranges: Result<Vec<CorruptRange>, FormatError>,
     manifest: Result<Option<Manifest>, FormatError>,
 }
 
@@ -81,7 +81,7 @@ impl PartitionMetadataFiles {
         let decode = |bytes| Manifest::decode(bytes).map(|decoded| decoded.manifest);
         Self {
             checkpoint: checkpoint.map(Checkpoint::decode).transpose(),
-            damages: damaged.map_or(Ok(Vec::new()), decode_damages),
+            corrupt_ranges: damaged.map_or(Ok(Vec::new()), decode_damages),
             manifest: manifest.map(decode).transpose(),
         }
     }
@@ -149,7 +149,7 @@ impl PartitionMetadataFiles {
     /// # Errors
     /// Fails if the list file is invalid.
     pub fn damages(&self) -> Result<&[CorruptRange], FormatError> {
-        self.damages.as_deref().map_err(|error| *error)
+        self.corrupt_ranges.as_deref().map_err(|error| *error)
     }
 
     fn usable(&self) -> Option<&Checkpoint> {
@@ -208,12 +208,12 @@ impl PartitionMetadataFiles {
                 Some(SegmentHeader { generation, ..header }.key())
             }
             (SegmentFileAction::Scan, Some(header), ..) => Some(header.key()),
-            (SegmentFileAction::Mend, _, Some(generation), Some((log, partition))) => {
+            (SegmentFileAction::RepairHeader, _, Some(generation), Some((log, partition))) => {
                 Some(StampKey::new(generation, log, partition))
             }
             _ => None,
         };
-        let promised = match found.next {
+        let durable_offset = match found.next {
             Some(next) => self.end_at_most(found.base, next),
             None => checkpoint.map_or(found.base, |checkpoint| checkpoint.start.offset),
         };
@@ -223,7 +223,7 @@ impl PartitionMetadataFiles {
                 key,
                 file_len: found.len,
                 last: found.next.is_none(),
-                promised,
+                durable_offset,
                 start: FilePosition::STREAM_START,
                 start_offset: found.base,
                 incarnation: Incarnation::default(),
@@ -277,9 +277,9 @@ pub struct SegmentScanReport {
     /// The file position at which the stream ends.
     pub end_position: FilePosition,
     /// The ranges of records that should be durable but cannot be read, in order. There are at most [`DAMAGES_MAX`].
-    pub damages: Vec<CorruptRange>,
+    pub corrupt_ranges: Vec<CorruptRange>,
     /// The point at which recovery would truncate the log to remove incomplete writes.
-    pub cut: Option<TailTruncation>,
+    pub truncation: Option<TailTruncation>,
 }
 
 impl SegmentScanReport {
@@ -297,9 +297,9 @@ impl SegmentScanReport {
     }
 
     fn damaged(&mut self, damage: CorruptRange) {
-        if self.damages.len() < DAMAGES_MAX {
-            self.damages.push(damage);
-        } else if let Some(last) = self.damages.last_mut() {
+        if self.corrupt_ranges.len() < DAMAGES_MAX {
+            self.corrupt_ranges.push(damage);
+        } else if let Some(last) = self.corrupt_ranges.last_mut() {
             last.offsets.end = last.offsets.end.max(damage.offsets.end);
         }
     }
@@ -316,14 +316,14 @@ pub enum SegmentScanItem {
         position: FilePosition,
     },
     /// Records that should be durable but cannot be read.
-    Damage(CorruptRange),
+    Corruption(CorruptRange),
 }
 
 /// A scan of a segment. The caller reads the bytes that [`Self::need`] requests, passes them to [`Self::supply`], and
 /// finally calls [`Self::survey`].
 #[derive(Debug)]
 pub struct SegmentScan {
-    survey: SegmentScanReport,
+    report: SegmentScanReport,
     /// The recovery scan. `None` if the file's current data cannot be distinguished from stale data that remains from
     /// before the file was recycled.
     scan: Option<Scan>,
@@ -338,7 +338,7 @@ impl SegmentScan {
         row: SegmentFileAction,
         scan: Option<Scan>,
     ) -> Self {
-        let mut survey = SegmentScanReport {
+        let mut report = SegmentScanReport {
             found,
             header,
             state,
@@ -351,15 +351,15 @@ impl SegmentScan {
             epochs: None,
             end: found.base,
             end_position: FilePosition::STREAM_START,
-            damages: Vec::new(),
-            cut: None,
+            corrupt_ranges: Vec::new(),
+            truncation: None,
         };
         if scan.is_none() {
             let positions = FilePosition::new(0)..FilePosition::new(found.len);
             let offsets = found.base..found.next.unwrap_or(found.base);
-            survey.damaged(CorruptRange { segment: found.base, positions, offsets });
+            report.damaged(CorruptRange { segment: found.base, positions, offsets });
         }
-        Self { survey, scan, events: Vec::new() }
+        Self { report, scan, events: Vec::new() }
     }
 
     /// Returns the byte range of the file to supply next, or `None` when the scan is complete. The caller may supply
@@ -378,25 +378,25 @@ impl SegmentScan {
         for event in self.events.drain(..) {
             match event {
                 ScanEvent::Batch { header, position } => {
-                    self.survey.observe(&header);
+                    self.report.observe(&header);
                     visit(&SegmentScanItem::Batch { header, position });
                 }
-                ScanEvent::Damaged(damage) => {
-                    visit(&SegmentScanItem::Damage(damage.clone()));
-                    self.survey.damaged(damage);
+                ScanEvent::Corrupt(damage) => {
+                    visit(&SegmentScanItem::Corruption(damage.clone()));
+                    self.report.damaged(damage);
                 }
-                ScanEvent::Cut(cut) => self.survey.cut = Some(cut),
+                ScanEvent::Truncated(cut) => self.report.truncation = Some(cut),
             }
         }
         if let Err(end) = scan.need() {
-            (self.survey.end, self.survey.end_position) = (end.offset, end.position);
+            (self.report.end, self.report.end_position) = (end.offset, end.position);
         }
     }
 
     /// Returns the result of the scan so far.
     #[must_use]
     pub fn survey(self) -> SegmentScanReport {
-        self.survey
+        self.report
     }
 }
 

@@ -83,9 +83,9 @@ pub struct ReplicaState {
     /// are both in ascending order.
     pub epochs: Vec<EpochStart>,
     /// The truncation in progress, if any.
-    pub cut: Option<PendingTruncation>,
+    pub truncation: Option<PendingTruncation>,
     /// Whether the partition was missing previously acknowledged records when it was closed.
-    pub lacks_records: bool,
+    pub is_missing_records: bool,
     /// Segment files that end at or before this offset have been deleted, because the object store has their records.
     pub local: Offset,
 }
@@ -152,7 +152,7 @@ pub struct RemoteSegment {
 pub(crate) struct DecodedManifest {
     pub(crate) manifest: Manifest,
     /// Whether at least one copy in the file is corrupt.
-    pub(crate) is_hurt: bool,
+    pub(crate) has_corrupt_copy: bool,
 }
 
 impl Manifest {
@@ -226,13 +226,14 @@ impl Manifest {
     pub(crate) fn decode(bytes: &[u8]) -> Result<DecodedManifest, FormatError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let states = [first, second].map(|state| Self::decode_state(state, VERSION_REPLICA));
-        let is_whole =
-            |state: &Result<DecodedManifest, _>| state.as_ref().is_ok_and(|it| !it.is_hurt);
-        let is_hurt = !states.iter().all(is_whole);
+        let is_whole = |state: &Result<DecodedManifest, _>| {
+            state.as_ref().is_ok_and(|it| !it.has_corrupt_copy)
+        };
+        let has_corrupt_copy = !states.iter().all(is_whole);
         let changes =
             |it: &DecodedManifest| it.manifest.replica.as_ref().map(|replica| replica.changes);
         match states.into_iter().flatten().max_by_key(changes) {
-            Some(newest) => Ok(DecodedManifest { is_hurt, ..newest }),
+            Some(newest) => Ok(DecodedManifest { has_corrupt_copy, ..newest }),
             None => Self::decode_state(bytes, VERSION),
         }
     }
@@ -240,8 +241,10 @@ impl Manifest {
     fn decode_state(bytes: &[u8], version: u32) -> Result<DecodedManifest, FormatError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         match (Self::decode_copy(first, version), Self::decode_copy(second, version)) {
-            (Ok(manifest), second) => Ok(DecodedManifest { manifest, is_hurt: second.is_err() }),
-            (Err(_), Ok(manifest)) => Ok(DecodedManifest { manifest, is_hurt: true }),
+            (Ok(manifest), second) => {
+                Ok(DecodedManifest { manifest, has_corrupt_copy: second.is_err() })
+            }
+            (Err(_), Ok(manifest)) => Ok(DecodedManifest { manifest, has_corrupt_copy: true }),
             (Err(error), Err(_)) => Err(error),
         }
     }
@@ -255,7 +258,7 @@ impl Manifest {
     /// Returns whether all copies in a manifest file are intact. Does not repair the file.
     #[must_use]
     pub fn is_whole(file: &[u8]) -> bool {
-        Self::decode(file).is_ok_and(|decoded| !decoded.is_hurt)
+        Self::decode(file).is_ok_and(|decoded| !decoded.has_corrupt_copy)
     }
 
     fn decode_copy(bytes: &[u8], version: u32) -> Result<Self, FormatError> {
@@ -325,7 +328,7 @@ impl Manifest {
 
     /// Returns the truncation in progress, if any.
     pub(crate) fn cut(&self) -> Option<PendingTruncation> {
-        self.replica.as_ref()?.cut
+        self.replica.as_ref()?.truncation
     }
 
     /// Advances the stored commit point past all records that were deleted, or replaced by compaction, because those
@@ -348,9 +351,9 @@ impl Manifest {
 
 impl ReplicaState {
     fn encode(&self, builder: &mut Builder) {
-        let cut = self.cut.map_or((0, 0), |cut| (cut.at.get(), cut.incarnation.get()));
+        let cut = self.truncation.map_or((0, 0), |cut| (cut.at.get(), cut.incarnation.get()));
         builder.u64(self.changes).u64(self.sealed.get()).u64(self.committed.get());
-        let flags = u32::from(self.cut.is_some()) | u32::from(self.lacks_records) << 1;
+        let flags = u32::from(self.truncation.is_some()) | u32::from(self.is_missing_records) << 1;
         builder.u32(flags).u32(cut.1).u64(cut.0);
         builder.u64(self.local.get());
         builder.u64(self.epochs.len() as u64);
@@ -364,9 +367,9 @@ impl ReplicaState {
         let (sealed, committed) = (Epoch::new(fields.u64()?), Offset::new(fields.u64()?));
         let flags = fields.u32()?;
         let has_cut = flags & 1 == 1;
-        let lacks_records = bool_of((flags >> 1).into(), "lacks_records")?;
+        let is_missing_records = bool_of((flags >> 1).into(), "lacks_records")?;
         let incarnation = Incarnation::new(fields.u32()?);
-        let cut = PendingTruncation { at: Offset::new(fields.u64()?), incarnation };
+        let truncation = PendingTruncation { at: Offset::new(fields.u64()?), incarnation };
         let local = Offset::new(fields.u64()?);
         let count = fields.count(EPOCH_BYTES)?;
         let mut epochs = Vec::with_capacity(count);
@@ -374,8 +377,8 @@ impl ReplicaState {
             let epoch = Epoch::new(fields.u64()?);
             epochs.push(EpochStart { epoch, start: Offset::new(fields.u64()?) });
         }
-        let cut = has_cut.then_some(cut);
-        Ok(Self { changes, sealed, committed, epochs, cut, lacks_records, local })
+        let truncation = has_cut.then_some(truncation);
+        Ok(Self { changes, sealed, committed, epochs, truncation, is_missing_records, local })
     }
 }
 
@@ -417,11 +420,11 @@ pub(crate) mod tests {
                 sealed: Epoch::new(6),
                 committed: Offset::new(310),
                 epochs: vec![epoch(2, 0), epoch(5, 300), epoch(6, 300)],
-                cut: Some(PendingTruncation {
+                truncation: Some(PendingTruncation {
                     at: Offset::new(320),
                     incarnation: Incarnation::new(9),
                 }),
-                lacks_records: false,
+                is_missing_records: false,
                 local: Offset::new(90),
             }),
             ..Manifest::new(LogId::new(7), PartitionId::new(1))
@@ -432,9 +435,9 @@ pub(crate) mod tests {
     fn any_copy_is_enough_and_none_is_not() {
         for (manifest, copies) in [(Manifest { replica: None, ..manifest() }, 2), (manifest(), 4)] {
             let bytes = manifest.encode();
-            let whole = DecodedManifest { manifest: manifest.clone(), is_hurt: false };
+            let whole = DecodedManifest { manifest: manifest.clone(), has_corrupt_copy: false };
             assert_eq!(Manifest::decode(&bytes), Ok(whole));
-            let hurt = DecodedManifest { manifest, is_hurt: true };
+            let hurt = DecodedManifest { manifest, has_corrupt_copy: true };
             let copy = bytes.len() / copies;
             for at in 0..copy {
                 let mut broken = bytes.clone();
@@ -463,7 +466,7 @@ pub(crate) mod tests {
             file[place].copy_from_slice(&state);
             assert_eq!(
                 Manifest::decode(&file),
-                Ok(DecodedManifest { manifest: next.clone(), is_hurt: false })
+                Ok(DecodedManifest { manifest: next.clone(), has_corrupt_copy: false })
             );
             before = next;
         }

@@ -27,9 +27,9 @@ pub(crate) async fn read(dir: &Path, config: &PartitionConfig) -> Result<Manifes
     let decoded = decoded.map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
     let mut manifest = decoded.manifest;
     if (manifest.log, manifest.partition) != (config.log, config.partition) {
-        return Err(OpenError::Foreign { dir: dir.to_owned() });
+        return Err(OpenError::WrongPartition { dir: dir.to_owned() });
     }
-    if decoded.is_hurt {
+    if decoded.has_corrupt_copy {
         tracing::warn!(path = %path.display(), "one copy of the manifest is corrupt; rewriting it");
         file::write_small_atomic(&path, manifest.encode()).await?;
     } else if manifest.replica.is_some() {

@@ -100,7 +100,7 @@ pub(crate) struct PartitionSettings {
     pub(crate) unhashed_bytes: u64,
     /// The memory budget in bytes and the time to live, if this is an in-memory log.
     pub(crate) memory: Option<(u64, Option<Duration>)>,
-    pub(crate) life: SegmentLifecycle,
+    pub(crate) lifecycle: SegmentLifecycle,
     pub(crate) tiering: Tiering,
 }
 
@@ -170,9 +170,9 @@ pub(crate) struct RecoveredPartitionState {
     pub(crate) key: StampKey,
     pub(crate) end: Offset,
     /// The bytes from the start of the current block to the write position.
-    pub(crate) carry: Vec<u8>,
+    pub(crate) partial_block: Vec<u8>,
     pub(crate) closed: Vec<ClosedSegment>,
-    pub(crate) damages: Vec<CorruptRange>,
+    pub(crate) corrupt_ranges: Vec<CorruptRange>,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
     pub(crate) incarnation: Incarnation,
@@ -189,7 +189,7 @@ pub(crate) struct RecoveredPartitionState {
 pub(crate) enum PartitionPhase {
     Open,
     /// The disk was full. The next attempt is due at the given time.
-    Starved(StorageFault, Monotonic),
+    DiskFull(StorageFault, Monotonic),
     Poisoned(StorageFault),
     /// New appends are rejected while the pending appends complete.
     Closing,
@@ -215,12 +215,12 @@ pub(crate) struct PartitionStateMachine {
     role: Role,
     /// The commit point according to the leader: no record at or above it is committed. `Offset::MAX` if this is the
     /// only replica.
-    final_until: Offset,
+    leader_commit: Offset,
     /// The offset ranges of uncommitted multi-batch appends, if this replica is the leader.
     joined: VecDeque<Range<Offset>>,
     /// According to the leader, every replica that is not lagging has the records below this offset. `Offset::MAX` if
     /// this is the only replica.
-    everywhere_until: Offset,
+    in_sync_offset: Offset,
     low: Offset,
     /// The commit point when the settings were last changed. It keeps visible records visible if the durability level
     /// is raised.
@@ -238,17 +238,17 @@ pub(crate) struct PartitionStateMachine {
     key: StampKey,
     head: SegmentWriteHead,
     /// Future segments for which write groups are already queued.
-    upcoming: VecDeque<SegmentWriteHead>,
+    queued_segments: VecDeque<SegmentWriteHead>,
     /// Whether the active segment should be closed even though it is not full.
-    roll_wanted: bool,
+    roll_requested: bool,
     /// The bytes from the start of the current block to the write position.
-    carry: Vec<u8>,
+    partial_block: Vec<u8>,
     queue: WriteGroupQueue,
-    flight: Option<GroupInFlight>,
+    in_flight: Option<GroupInFlight>,
     /// The end offset and stream position at the time that the in-flight sync began.
     syncing: Option<(Offset, GroupPosition)>,
     /// The offset up to which a sync has been requested.
-    sync_wanted: Offset,
+    sync_requested: Offset,
     unsynced_since: Option<Monotonic>,
     unsynced_bytes: u64,
     last_write: Monotonic,
@@ -257,25 +257,33 @@ pub(crate) struct PartitionStateMachine {
     clean: bool,
     /// The pending appends, indexed by the codes of `Acks` and [`Durability`].
     waiting: [[VecDeque<WaitingAppend>; 3]; 3],
-    repeats: Vec<DependentAppend>,
-    answers: Vec<AppendOutcome>,
+    dependent_appends: Vec<DependentAppend>,
+    completions: Vec<AppendOutcome>,
     sessions: Sessions,
     transactions: Transactions,
     tail: Tail,
     /// Every record below this offset has been hashed for the Merkle tree, if there is one.
     hashed: Offset,
     closed: Vec<ClosedSegment>,
-    damages: Vec<CorruptRange>,
+    corrupt_ranges: Vec<CorruptRange>,
     stats: PartitionStats,
 }
 
 impl PartitionStateMachine {
     /// Creates a partition that resumes at the end offset that recovery found.
     pub(crate) fn new(settings: PartitionSettings, recovered: RecoveredPartitionState) -> Self {
-        let RecoveredPartitionState { head, generation, key, end, carry, closed, damages, .. } =
-            recovered;
+        let RecoveredPartitionState {
+            head,
+            generation,
+            key,
+            end,
+            partial_block,
+            closed,
+            corrupt_ranges,
+            ..
+        } = recovered;
         assert_eq!(
-            carry.len(),
+            partial_block.len(),
             head.position.in_block(),
             "the carried-over bytes must be the partial block before position {}",
             head.position
@@ -283,10 +291,10 @@ impl PartitionStateMachine {
         Self {
             settings,
             phase: PartitionPhase::Open,
-            role: Role::Alone,
-            final_until: Offset::MAX,
+            role: Role::Standalone,
+            leader_commit: Offset::MAX,
             joined: VecDeque::new(),
-            everywhere_until: Offset::MAX,
+            in_sync_offset: Offset::MAX,
             low: recovered.low,
             seen: Offset::ZERO,
             end,
@@ -299,27 +307,27 @@ impl PartitionStateMachine {
             generation,
             key,
             head,
-            upcoming: VecDeque::new(),
-            roll_wanted: false,
-            carry,
+            queued_segments: VecDeque::new(),
+            roll_requested: false,
+            partial_block,
             queue: WriteGroupQueue::new(&Budget::new(UNWRITTEN_BYTES_DEFAULT)),
-            flight: None,
+            in_flight: None,
             syncing: None,
-            sync_wanted: Offset::ZERO,
+            sync_requested: Offset::ZERO,
             unsynced_since: None,
             unsynced_bytes: 0,
             last_write: Monotonic::ZERO,
             recent_group_bytes: 0,
             clean: recovered.clean,
             waiting: Default::default(),
-            repeats: Vec::new(),
-            answers: Vec::new(),
+            dependent_appends: Vec::new(),
+            completions: Vec::new(),
             sessions: recovered.sessions,
             transactions: recovered.transactions,
             tail: Tail::new(end),
             hashed: Offset::ZERO,
             closed,
-            damages,
+            corrupt_ranges,
             stats: PartitionStats::default(),
         }
     }
@@ -332,9 +340,9 @@ impl PartitionStateMachine {
             generation: 0,
             key,
             end: Offset::ZERO,
-            carry: Vec::new(),
+            partial_block: Vec::new(),
             closed: Vec::new(),
-            damages: Vec::new(),
+            corrupt_ranges: Vec::new(),
             sessions: Sessions::default(),
             transactions: Transactions::default(),
             incarnation: Incarnation::default(),
@@ -373,7 +381,7 @@ impl PartitionStateMachine {
     /// Returns the commit point, below which every record is committed. If this is the only replica, a record is
     /// committed once it reaches the log's durability level. Otherwise the leader decides.
     pub(crate) fn committed(&self) -> Offset {
-        self.reached(self.settings.durability).max(self.seen).min(self.final_until)
+        self.reached(self.settings.durability).max(self.seen).min(self.leader_commit)
     }
 
     /// Returns the offset below which records are both visible and synced. Later records must not be signed, uploaded,
@@ -395,7 +403,7 @@ impl PartitionStateMachine {
 
     /// Returns the offset below which records are committed, or will be committed without waiting for another replica.
     pub(crate) fn locally_committable_end(&self) -> Offset {
-        self.end.min(self.final_until)
+        self.end.min(self.leader_commit)
     }
 
     /// Returns the offset below which every record has reached `level`.
@@ -475,7 +483,7 @@ impl PartitionStateMachine {
     }
 
     pub(crate) fn damages(&self) -> &[CorruptRange] {
-        &self.damages
+        &self.corrupt_ranges
     }
 
     pub(crate) const fn sessions(&self) -> &Sessions {
@@ -498,7 +506,7 @@ impl PartitionStateMachine {
 
     /// Moves the append results that are ready for delivery into `answers`.
     pub(crate) fn drain_append_outcomes(&mut self, answers: &mut Vec<AppendOutcome>) {
-        answers.append(&mut self.answers);
+        answers.append(&mut self.completions);
     }
 
     /// Returns the number of bytes written since the partition was opened.
@@ -508,7 +516,7 @@ impl PartitionStateMachine {
 
     /// Returns whether appends are rejected until disk space becomes available.
     pub(crate) const fn lacks_space(&self) -> bool {
-        matches!(self.phase, PartitionPhase::Starved(..))
+        matches!(self.phase, PartitionPhase::DiskFull(..))
     }
 
     /// Returns the partition's counters and current usage.
@@ -521,15 +529,15 @@ impl PartitionStateMachine {
             file_bytes: closed + head,
             segments: if self.is_memory() { 0 } else { self.closed.len() as u64 + 1 },
             sessions: self.sessions.len() as u64,
-            damaged_records: self
-                .damages
+            corrupt_records: self
+                .corrupt_ranges
                 .iter()
                 .map(|damage| damage.offsets.end.since(damage.offsets.start))
                 .sum(),
             poisoned: matches!(self.phase, PartitionPhase::Poisoned(_)),
             no_space: self.lacks_space(),
             fault: match self.phase {
-                PartitionPhase::Poisoned(fault) | PartitionPhase::Starved(fault, _) => Some(fault),
+                PartitionPhase::Poisoned(fault) | PartitionPhase::DiskFull(fault, _) => Some(fault),
                 PartitionPhase::Open | PartitionPhase::Closing | PartitionPhase::Closed => None,
             },
             ..self.stats

@@ -11,11 +11,11 @@ mod background;
 mod compaction;
 mod keys;
 mod manifest;
+mod progress;
 mod reader;
 mod replica;
 mod retention;
 mod scrub;
-mod shipping;
 mod tiering;
 mod tree;
 mod writer;
@@ -26,11 +26,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 
-use pyralog_runtime::channel::{Event, Gate, Turns};
+use pyralog_runtime::channel::{Event, FairLock, Gate};
 use pyralog_runtime::{file, rng, spawn_durable, time};
 
 use crate::batch::Decoder;
-use crate::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
+use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use crate::durability::{Acks, Durability};
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
 use crate::limits::MERKLE_KEPT_BYTES;
@@ -56,7 +56,7 @@ use reader::Readers;
 pub use reader::{ReadAhead, SegmentFileLocation};
 pub use scrub::{Checksums, ReplicaReadFn, ScrubReport};
 use tiering::TieringState;
-pub use tiering::{ObjectListProposal, TierError, TierUse};
+pub use tiering::{ObjectListProposal, TierError, TierUsage};
 pub use tree::TreeRestore;
 
 /// A handle to a partition. Clones refer to the same partition. All methods must be called on the core that opened it.
@@ -88,11 +88,11 @@ struct PartitionFiles {
     tier: Option<Tier>,
     tiering: TieringState,
     /// Held while segments are deleted or replaced.
-    removing: Turns,
+    removing: FairLock,
     /// Held during compaction.
-    compacting: Turns,
+    compacting: FairLock,
     /// Held while this replica changes its role.
-    entering: Turns,
+    role_change: FairLock,
     /// The segments that were previously active. Each is tracked for as long as a task still holds its file open for
     /// writing.
     rolled: RefCell<Vec<(Offset, Weak<SegmentFile>)>>,
@@ -113,9 +113,9 @@ struct PartitionShell {
     changed: Event,
     /// Notified after each step of the writer task: more records may be written or synced, or an operation may have
     /// failed.
-    stepped: Event,
+    writer_progress: Event,
     /// The commit point and the high watermark at the last notification of `changed`.
-    told: Cell<(Offset, Offset)>,
+    notified: Cell<(Offset, Offset)>,
     /// Whether the writer task has ended.
     ended: Cell<bool>,
     background: Gate,
@@ -124,7 +124,7 @@ struct PartitionShell {
     checkpointing: Cell<bool>,
     /// The byte position in the active segment at the last recovery checkpoint.
     checkpoint_position: Cell<u64>,
-    answers: RefCell<Vec<AppendOutcome>>,
+    completions: RefCell<Vec<AppendOutcome>>,
     /// The Merkle tree, if the log has proofs.
     tree: Option<Rc<tree::Tree>>,
     /// Once the log reaches this offset, the replica is certain to have every record that it ever acknowledged.
@@ -202,9 +202,9 @@ impl Partition {
                     manifest: ManifestStore::new(dir, opened.manifest),
                     tier,
                     tiering: TieringState::default(),
-                    removing: Turns::default(),
-                    compacting: Turns::default(),
-                    entering: Turns::default(),
+                    removing: FairLock::default(),
+                    compacting: FairLock::default(),
+                    role_change: FairLock::default(),
                     rolled: RefCell::default(),
                 };
                 let mut machine = PartitionStateMachine::new(settings, opened.recovered);
@@ -230,15 +230,15 @@ impl Partition {
             files,
             work: Event::new(),
             changed: Event::new(),
-            stepped: Event::new(),
-            told: Cell::new((high, high)),
+            writer_progress: Event::new(),
+            notified: Cell::new((high, high)),
             ended: Cell::new(false),
             background: Gate::new(),
             preparing: Cell::new(false),
             reserving: Cell::new(false),
             checkpointing: Cell::new(false),
             checkpoint_position: Cell::new(position),
-            answers: RefCell::new(Vec::new()),
+            completions: RefCell::new(Vec::new()),
             tree: proofs.map(|proofs| Rc::new(tree::Tree::new(proofs))),
             complete_from: Cell::new(complete_from),
             keys: RefCell::new(None),
@@ -263,7 +263,7 @@ impl Partition {
         let acks = Acks::Quorum;
         let wanted = PartitionAppendRequest {
             batches,
-            is_sound: false,
+            is_verified: false,
             level,
             acks,
             expected_end: None,
@@ -431,7 +431,7 @@ impl Partition {
         let Some(files) = &shell.files else { return Ok(()) };
         // Delete the metadata files before the segments. If the deletion is interrupted, recovery then accepts the
         // remaining segments.
-        for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, DAMAGED_NAME] {
+        for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, CORRUPT_RANGES_NAME] {
             segment_file::remove_if_exists(&files.dir.join(name)).await?;
         }
         delete_files(&files.dir, &files.recycle).await
@@ -477,17 +477,17 @@ impl PartitionShell {
 
     /// Delivers the results of completed appends, and wakes the tasks that wait for the watermarks.
     fn deliver(&self) {
-        let mut answers = self.answers.take();
+        let mut answers = self.completions.take();
         self.machine.borrow_mut().drain_append_outcomes(&mut answers);
         for (ticket, outcome) in answers.drain(..) {
             self.sink.completed(ticket, outcome);
         }
-        self.answers.replace(answers);
+        self.completions.replace(answers);
         if let Some(tree) = &self.tree {
             tree.written(self.machine.borrow().written_bytes());
         }
         self.notify_watermark_waiters();
-        self.stepped.notify_all();
+        self.writer_progress.notify_all();
     }
 
     /// Wakes the tasks that wait for the commit point or the high watermark, if one has moved.
@@ -495,7 +495,7 @@ impl PartitionShell {
         let machine = self.machine.borrow();
         let high = (machine.committed(), machine.visible());
         drop(machine);
-        if self.told.replace(high) != high {
+        if self.notified.replace(high) != high {
             self.changed.notify_all();
         }
     }
@@ -527,7 +527,7 @@ fn settings_of(config: &PartitionConfig) -> PartitionSettings {
         tail_bytes: config.tail_bytes as u64,
         unhashed_bytes: config.proofs.as_ref().map_or(0, |_| MERKLE_KEPT_BYTES),
         memory,
-        life: config.life,
+        lifecycle: config.lifecycle,
         tiering: config.tiering,
     }
 }

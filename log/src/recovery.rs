@@ -17,12 +17,12 @@
 //! | at the stop | later | promised | last | row |
 //! |---|---|---|---|---|
 //! | nothing | no | no | yes | [`RecoveryAction::End`] |
-//! | nothing | yes | no | yes | [`RecoveryAction::CutHole`] |
-//! | torn, rotten | any | no | yes | [`RecoveryAction::CutTorn`] |
+//! | nothing | yes | no | yes | [`RecoveryAction::TruncateHole`] |
+//! | torn, rotten | any | no | yes | [`RecoveryAction::TruncateTorn`] |
 //! | any | any | no | no | [`RecoveryAction::Leftover`] |
 //! | rotten | any | yes | any | [`RecoveryAction::SkipBatches`] |
 //! | nothing, torn | yes | yes | any | [`RecoveryAction::SkipGroups`] |
-//! | nothing, torn | no | yes | any | [`RecoveryAction::LoseRest`] |
+//! | nothing, torn | no | yes | any | [`RecoveryAction::QuarantineRest`] |
 //!
 //! The `scan` state machine walks through a segment. The `adoption` state machine rewrites the records that the scan
 //! found but that are not known to have been synced. `recovery_file` performs the I/O for both.
@@ -34,23 +34,23 @@ use crate::ids::Offset;
 use crate::mark::Incarnation;
 use crate::segment::FilePosition;
 
-pub(crate) mod adoption;
 pub(crate) mod scan;
+pub(crate) mod tail_rewrite;
 
 /// The content of a segment at the position where its chain of write groups stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ScanStop {
     /// No valid commit mark: zeros, data of another generation or incarnation, garbage, or the end of the file.
-    Nothing,
+    NoMark,
     /// A valid commit mark, followed by batch headers that do not match it.
     Torn,
     /// A valid commit mark with matching batch headers, but a batch body fails its checksum.
-    Rotten,
+    CorruptBody,
 }
 
 impl ScanStop {
     /// All variants.
-    pub const ALL: [Self; 3] = [Self::Nothing, Self::Torn, Self::Rotten];
+    pub const ALL: [Self; 3] = [Self::NoMark, Self::Torn, Self::CorruptBody];
 }
 
 /// The inputs of the recovery decision table, at the position where a scan stopped.
@@ -61,7 +61,7 @@ pub struct ScanStopFacts {
     /// Whether a valid commit mark follows later in the same file.
     pub later: bool,
     /// Whether a record at or after that position is known to have been on stable storage.
-    pub promised: bool,
+    pub was_durable: bool,
     /// Whether this is the last segment of the partition.
     pub last: bool,
 }
@@ -72,10 +72,10 @@ pub enum RecoveryAction {
     /// The log ends here normally.
     End,
     /// The last write was torn. Truncate the log here.
-    CutTorn,
+    TruncateTorn,
     /// Some unsynced writes are missing, although later ones are present. Truncate the log at the first missing write,
     /// and report the dropped records.
-    CutHole,
+    TruncateHole,
     /// The bytes are left over from an earlier truncation, and the log continues in the next segment. Ignore them.
     Leftover,
     /// Synced batches are corrupt. Quarantine exactly those batches and keep the rest of the write group.
@@ -84,7 +84,7 @@ pub enum RecoveryAction {
     SkipGroups,
     /// Synced write groups are lost up to the end of the segment. Quarantine the rest of the file, and continue in a
     /// new segment after the last record that is known to have been synced.
-    LoseRest,
+    QuarantineRest,
 }
 
 /// The facts that one row of the decision table matches. `None` matches any value.
@@ -92,19 +92,19 @@ type Pattern = (&'static [ScanStop], Option<bool>, Option<bool>, Option<bool>);
 
 /// The decision table: every combination of facts matches exactly one pattern.
 const TABLE: [(Pattern, RecoveryAction); 7] = {
-    const NOTHING: &[ScanStop] = &[ScanStop::Nothing];
-    const BROKEN: &[ScanStop] = &[ScanStop::Torn, ScanStop::Rotten];
-    const ROTTEN: &[ScanStop] = &[ScanStop::Rotten];
-    const UNREADABLE: &[ScanStop] = &[ScanStop::Nothing, ScanStop::Torn];
+    const NOTHING: &[ScanStop] = &[ScanStop::NoMark];
+    const BROKEN: &[ScanStop] = &[ScanStop::Torn, ScanStop::CorruptBody];
+    const CORRUPT_BODY: &[ScanStop] = &[ScanStop::CorruptBody];
+    const UNREADABLE: &[ScanStop] = &[ScanStop::NoMark, ScanStop::Torn];
     [
         // stop, later, promised, last
         ((NOTHING, Some(false), Some(false), Some(true)), RecoveryAction::End),
-        ((NOTHING, Some(true), Some(false), Some(true)), RecoveryAction::CutHole),
-        ((BROKEN, None, Some(false), Some(true)), RecoveryAction::CutTorn),
+        ((NOTHING, Some(true), Some(false), Some(true)), RecoveryAction::TruncateHole),
+        ((BROKEN, None, Some(false), Some(true)), RecoveryAction::TruncateTorn),
         ((&ScanStop::ALL, None, Some(false), Some(false)), RecoveryAction::Leftover),
-        ((ROTTEN, None, Some(true), None), RecoveryAction::SkipBatches),
+        ((CORRUPT_BODY, None, Some(true), None), RecoveryAction::SkipBatches),
         ((UNREADABLE, Some(true), Some(true), None), RecoveryAction::SkipGroups),
-        ((UNREADABLE, Some(false), Some(true), None), RecoveryAction::LoseRest),
+        ((UNREADABLE, Some(false), Some(true), None), RecoveryAction::QuarantineRest),
     ]
 };
 
@@ -122,7 +122,7 @@ fn matches_facts(pattern: &Pattern, facts: ScanStopFacts) -> bool {
     let (stops, later, promised, last) = pattern;
     stops.contains(&facts.stop)
         && later.is_none_or(|later| later == facts.later)
-        && promised.is_none_or(|promised| promised == facts.promised)
+        && promised.is_none_or(|promised| promised == facts.was_durable)
         && last.is_none_or(|last| last == facts.last)
 }
 
@@ -159,7 +159,7 @@ pub enum SegmentFileAction {
     Scan,
     /// Rewrite the header, then scan the file. Use the generation from the recovery checkpoint if it has one, and
     /// otherwise the one in the header.
-    Mend,
+    RepairHeader,
     /// The file's data cannot be distinguished from that of an earlier generation. Move the file to quarantine and
     /// report its offsets as corrupt.
     Quarantine,
@@ -176,7 +176,7 @@ pub const fn decide_file(header: SegmentHeaderState, remembered: bool) -> Segmen
         (SegmentHeaderState::Ours | SegmentHeaderState::Replaced, _) => SegmentFileAction::Scan,
         (SegmentHeaderState::Unnamed, _)
         | (SegmentHeaderState::Foreign | SegmentHeaderState::Damaged, true) => {
-            SegmentFileAction::Mend
+            SegmentFileAction::RepairHeader
         }
         (SegmentHeaderState::Foreign | SegmentHeaderState::Damaged, false) => {
             SegmentFileAction::Quarantine
@@ -189,7 +189,7 @@ pub const fn decide_file(header: SegmentHeaderState, remembered: bool) -> Segmen
 pub enum RecoveryExtent {
     /// Only the data that the recovery checkpoint does not cover.
     #[default]
-    Unvouched,
+    AfterCheckpoint,
     /// Every segment from its start, including those that the recovery checkpoint covers. This finds corruption that
     /// occurred after the data was written. The checkpoint is still trusted for the synced offsets and the producer
     /// sessions.
@@ -278,11 +278,11 @@ pub struct RecoveryReport {
     /// The number of bytes, in whole blocks, that were rewritten because they were not known to be on stable storage.
     pub rewritten_bytes: u64,
     /// The truncation of incomplete writes, if there was one.
-    pub cut: Option<TailTruncation>,
+    pub truncation: Option<TailTruncation>,
     /// All corrupt ranges of the partition in order, including those found by earlier recoveries.
-    pub damaged: Vec<CorruptRange>,
+    pub corrupt_ranges: Vec<CorruptRange>,
     /// The number of corrupt ranges that this recovery found.
-    pub damaged_new: u64,
+    pub new_corrupt_ranges: u64,
     /// The offset of the first record.
     pub low: Offset,
     /// The next offset to be assigned.
@@ -300,7 +300,7 @@ mod tests {
             (0..8).map(move |bits| ScanStopFacts {
                 stop,
                 later: bits & 1 != 0,
-                promised: bits & 2 != 0,
+                was_durable: bits & 2 != 0,
                 last: bits & 4 != 0,
             })
         })
@@ -327,9 +327,11 @@ mod tests {
         for facts in all_facts() {
             let reports = matches!(
                 decide(facts),
-                RecoveryAction::SkipBatches | RecoveryAction::SkipGroups | RecoveryAction::LoseRest
+                RecoveryAction::SkipBatches
+                    | RecoveryAction::SkipGroups
+                    | RecoveryAction::QuarantineRest
             );
-            assert_eq!(reports, facts.promised, "{facts:?}");
+            assert_eq!(reports, facts.was_durable, "{facts:?}");
         }
     }
 
@@ -339,10 +341,10 @@ mod tests {
             .map(|header| [false, true].map(|known| decide_file(header, known)));
         let expected = [
             [SegmentFileAction::Scan, SegmentFileAction::Scan],
-            [SegmentFileAction::Mend, SegmentFileAction::Mend],
-            [SegmentFileAction::Quarantine, SegmentFileAction::Mend],
+            [SegmentFileAction::RepairHeader, SegmentFileAction::RepairHeader],
+            [SegmentFileAction::Quarantine, SegmentFileAction::RepairHeader],
             [SegmentFileAction::Scan, SegmentFileAction::Scan],
-            [SegmentFileAction::Quarantine, SegmentFileAction::Mend],
+            [SegmentFileAction::Quarantine, SegmentFileAction::RepairHeader],
         ];
         assert_eq!(rows, expected);
     }

@@ -79,8 +79,8 @@ struct Recovery<'a> {
     checkpoint: Option<Checkpoint>,
     segments: VecDeque<ListedSegment>,
     closed: Vec<ClosedSegment>,
-    damages: Vec<CorruptRange>,
-    known_damages: usize,
+    corrupt_ranges: Vec<CorruptRange>,
+    known_corrupt_ranges: usize,
     sessions: Sessions,
     transactions: Transactions,
     /// Recovery does not rebuild producer sessions from batches below this offset, because those sessions may have been
@@ -92,7 +92,7 @@ struct Recovery<'a> {
     end: Offset,
     scanned_bytes: u64,
     rewritten_bytes: u64,
-    cut: Option<TailTruncation>,
+    truncation: Option<TailTruncation>,
 }
 
 /// Opens the partition in `dir`, creating the directory if it is missing.
@@ -146,20 +146,20 @@ impl<'a> Recovery<'a> {
         let checkpoint = read_checkpoint(dir).await?;
         let identity = (config.log, config.partition);
         if checkpoint.as_ref().is_some_and(|found| (found.log, found.partition) != identity) {
-            return Err(OpenError::Foreign { dir: dir.to_owned() });
+            return Err(OpenError::WrongPartition { dir: dir.to_owned() });
         }
-        let damages = read_damages(dir).await?;
+        let corrupt_ranges = read_damages(dir).await?;
         let known = checkpoint.as_ref();
         let mut recovery = Self {
             config,
             dir,
             recycle,
             manifest,
-            known_damages: 0,
+            known_corrupt_ranges: 0,
             sessions: known.map(Checkpoint::sessions_at_start).unwrap_or_default(),
             transactions: known.map(Checkpoint::transactions_at_start).unwrap_or_default(),
             sessions_known: match config.extent {
-                RecoveryExtent::Unvouched => Offset::ZERO,
+                RecoveryExtent::AfterCheckpoint => Offset::ZERO,
                 RecoveryExtent::Everything => {
                     known.map_or(Offset::ZERO, |found| found.start.offset)
                 }
@@ -169,14 +169,14 @@ impl<'a> Recovery<'a> {
             checkpoint,
             segments: segments.into(),
             closed: Vec::new(),
-            damages,
+            corrupt_ranges,
             end: Offset::ZERO,
             scanned_bytes: 0,
             rewritten_bytes: 0,
-            cut: None,
+            truncation: None,
         };
         recovery.reconcile_with_manifest(&names).await?;
-        recovery.known_damages = recovery.damages.len();
+        recovery.known_corrupt_ranges = recovery.corrupt_ranges.len();
         Ok(recovery)
     }
 
@@ -188,7 +188,7 @@ impl<'a> Recovery<'a> {
             .checkpoint
             .as_ref()
             .map(|found| found.closed.first().map_or(found.start.segment, |closed| closed.base));
-        let damaged = self.damages.first().map(|damage| damage.offsets.start);
+        let damaged = self.corrupt_ranges.first().map(|damage| damage.offsets.start);
         let first = self.segments.front().map(|segment| segment.base);
         let remote = self.manifest.remote.first().map(|remote| remote.base);
         let begin = [known, damaged, first, remote].into_iter().flatten().min().unwrap_or_default();
@@ -229,13 +229,13 @@ impl<'a> Recovery<'a> {
                 && damage.offsets.end <= known.offsets.end
                 && (!damage.offsets.is_empty() || *known == damage)
         };
-        if self.damages.iter().any(known) {
+        if self.corrupt_ranges.iter().any(known) {
             return;
         }
         tracing::error!(dir = %self.dir.display(), %damage, "found corrupt records");
-        if self.damages.len() < DAMAGES_MAX {
-            self.damages.push(damage);
-        } else if let Some(last) = self.damages.last_mut() {
+        if self.corrupt_ranges.len() < DAMAGES_MAX {
+            self.corrupt_ranges.push(damage);
+        } else if let Some(last) = self.corrupt_ranges.last_mut() {
             last.offsets.end = last.offsets.end.max(damage.offsets.end);
         }
     }
@@ -247,7 +247,7 @@ impl<'a> Recovery<'a> {
         self.missing_until(found.base);
         let known = self.checkpoint.as_ref().and_then(|known| known.closed_at(found.base)).copied();
         if let Some(known) = known
-            && self.config.extent == RecoveryExtent::Unvouched
+            && self.config.extent == RecoveryExtent::AfterCheckpoint
             && known.end_position.get() <= found.len
             && known.end <= next
         {
@@ -264,7 +264,11 @@ impl<'a> Recovery<'a> {
             .scan(
                 &file,
                 &header,
-                ScanInput { promised: next, last: false, ..self.full_scan_input(found, &header) },
+                ScanInput {
+                    durable_offset: next,
+                    last: false,
+                    ..self.full_scan_input(found, &header)
+                },
             )
             .await?;
         self.close_segment(found.base, header.generation, &scanned).await?;
@@ -314,7 +318,7 @@ impl<'a> Recovery<'a> {
                 Ok(Some((file, SegmentHeader { generation, ..header })))
             }
             (SegmentFileAction::Scan, Some(header), _) => Ok(Some((file, header))),
-            (SegmentFileAction::Mend, _, Some(generation)) => {
+            (SegmentFileAction::RepairHeader, _, Some(generation)) => {
                 let header = self.new_header(generation, Some(found.base));
                 tracing::warn!(path = %path.display(), ?state, "segment header repaired");
                 file.write(0, &header_block(&header), Sync::Data).await?;
@@ -366,7 +370,7 @@ impl<'a> Recovery<'a> {
             key: header.key(),
             file_len: found.len,
             last: true,
-            promised: self.promised(found.base),
+            durable_offset: self.promised(found.base),
             start: FilePosition::STREAM_START,
             start_offset: found.base,
             incarnation: Incarnation::default(),
@@ -457,8 +461,8 @@ impl<'a> Recovery<'a> {
                 self.transactions.note(&header);
                 self.append_time = self.append_time.max(header.owner.append_time);
             }
-            ScanEvent::Damaged(damage) => self.damaged(damage),
-            ScanEvent::Cut(cut) => self.cut = Some(cut),
+            ScanEvent::Corrupt(damage) => self.damaged(damage),
+            ScanEvent::Truncated(cut) => self.truncation = Some(cut),
         }
     }
 
@@ -473,7 +477,7 @@ impl<'a> Recovery<'a> {
         };
         let mut subject = self.newest_scan_input(found, &header);
         if !subject.last {
-            subject = self.start_near_cut(&file, &header, subject).await?;
+            subject = self.start_near_truncation(&file, &header, subject).await?;
         }
         let clean = self.clean_end(&file, &header, &subject).await?;
         let is_clean = clean.is_some();
@@ -515,13 +519,13 @@ impl<'a> Recovery<'a> {
         if let Some(cut) = self.manifest.cut() {
             // Scan the segment as if another segment started at the truncation point. All records before that point
             // were synced.
-            (whole.last, whole.promised) = (false, cut.at);
+            (whole.last, whole.durable_offset) = (false, cut.at);
         }
         match &self.checkpoint {
             Some(checkpoint)
-                if self.config.extent == RecoveryExtent::Unvouched
+                if self.config.extent == RecoveryExtent::AfterCheckpoint
                     && checkpoint.start.segment == found.base
-                    && (whole.last || checkpoint.start.offset <= whole.promised)
+                    && (whole.last || checkpoint.start.offset <= whole.durable_offset)
                     && checkpoint.generation == header.generation
                     && checkpoint.start.position.get() <= found.len =>
             {
@@ -562,8 +566,8 @@ impl<'a> Recovery<'a> {
         let Some(index) = self.index_until(header, subject).await else { return Ok(None) };
         let ScanInput { start: position, start_offset: offset, incarnation, .. } = *subject;
         self.end = offset;
-        let vouched = DurablePoint { position, offset, incarnation };
-        let end = ScanEnd { position, offset, incarnation, vouched, lost: false, shortened: None };
+        let durable = DurablePoint { position, offset, incarnation };
+        let end = ScanEnd { position, offset, incarnation, durable, lost: false, shortened: None };
         Ok(Some(ScannedSegment { end, index, append_max: self.append_time }))
     }
 }

@@ -27,7 +27,7 @@ pub trait RemoteStore {
     /// Starts an upload. Once the upload is finished, the new object replaces any existing object with the same key.
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>>;
 
-    /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::Short`] if the object ends earlier.
+    /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::ShortRead`] if the object ends earlier.
     fn get<'a>(&'a self, key: &'a str, range: Range<u64>) -> RemoteFuture<'a, Vec<u8>> {
         self.get_into(key, range, Vec::new())
     }
@@ -135,11 +135,11 @@ impl Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoteErrorKind {
     /// The store is unresponsive or overloaded, or the connection failed. A retry may succeed.
-    Away,
+    Unavailable,
     /// The object does not exist.
     Missing,
     /// The object ends before the requested range does.
-    Short,
+    ShortRead,
     /// Authentication or authorization failed. An operator must fix the credentials or permissions.
     Denied,
     /// Any other failure that a retry does not fix.
@@ -174,7 +174,7 @@ impl RemoteError {
     /// Returns whether the same request may succeed later without operator action.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self.kind, RemoteErrorKind::Away)
+        matches!(self.kind, RemoteErrorKind::Unavailable)
     }
 }
 
@@ -182,11 +182,11 @@ impl fmt::Display for RemoteError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operation, key, kind, problem } = self;
         let advice = match kind {
-            RemoteErrorKind::Away => "the request will be retried",
+            RemoteErrorKind::Unavailable => "the request will be retried",
             RemoteErrorKind::Missing => {
                 "the object was deleted externally, or tier.url names another location"
             }
-            RemoteErrorKind::Short => "the object was overwritten externally",
+            RemoteErrorKind::ShortRead => "the object was overwritten externally",
             RemoteErrorKind::Denied => "check the credentials and permissions",
             RemoteErrorKind::Refused => "check tier.url and the store",
         };

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 
 use pyralog_runtime::{IoError, file, rng};
 
-use crate::batch::{Batch, BatchError, seal_behind_gap};
+use crate::batch::{Batch, BatchError, seal_after_gap};
 use crate::ids::{Epoch, LogId, Offset, PartitionId};
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::mark::Incarnation;
 use crate::merkle::ProofError;
 use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::segment_writer::{NewSegment, SegmentWriteError, SegmentWriter};
-use crate::transactions::{BatchAudience, is_transactional_data, release};
+use crate::transactions::{BatchVisibility, is_transactional_data, release};
 
 /// The reason why a partition cannot be restored. The directory must be discarded.
 #[derive(Debug)]
@@ -157,9 +157,9 @@ impl PartitionRestore {
                     let mut sealed = bytes.to_vec();
                     // Clear the transactional flag, because the transaction's commit marker may lie beyond the copied
                     // range. This is safe: the batch was visible to readers, so its transaction has committed.
-                    release(&mut sealed, &header, BatchAudience::Clients)?;
+                    release(&mut sealed, &header, BatchVisibility::Visible)?;
                     let gap = if overlaps { base.since(self.next) } else { header.gap_before };
-                    seal_behind_gap(&mut sealed, header.owner, gap);
+                    seal_after_gap(&mut sealed, header.owner, gap);
                     writer.push(&sealed).await?;
                 } else {
                     writer.push(bytes).await?;

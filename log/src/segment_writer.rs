@@ -139,7 +139,7 @@ struct Group {
 
 /// A writer of one whole segment. If it is dropped before it finishes, it leaves a file that is not a valid segment.
 ///
-/// Invariant: `gathered` starts at the block boundary `written`, and ends at the position of the next batch.
+/// Invariant: `buffered` starts at the block boundary `written`, and ends at the position of the next batch.
 #[derive(Debug)]
 pub struct SegmentWriter {
     file: DirectFile,
@@ -147,7 +147,7 @@ pub struct SegmentWriter {
     base: Offset,
     incarnation: Incarnation,
     written: FilePosition,
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     group: Option<Group>,
     index: Index,
     end: Offset,
@@ -178,7 +178,7 @@ impl SegmentWriter {
             base: segment.base,
             incarnation: segment.incarnation,
             written: FilePosition::STREAM_START,
-            gathered: Vec::new(),
+            buffered: Vec::new(),
             group: None,
             index: Index::new(segment.base),
             end: segment.base,
@@ -231,15 +231,15 @@ impl SegmentWriter {
         let group = match &mut self.group {
             Some(group) => group,
             none => {
-                let position = self.written.plus(self.gathered.len() as u64);
-                self.gathered.resize(self.gathered.len() + MARK_BYTES, 0);
+                let position = self.written.plus(self.buffered.len() as u64);
+                self.buffered.resize(self.buffered.len() + MARK_BYTES, 0);
                 none.insert(Group { position, base: expected, batches_crc: 0, len: 0 })
             }
         };
         group.batches_crc = crc32c::crc32c_append(group.batches_crc, batch.header_bytes());
         group.len += u32::try_from(bytes.len()).expect("a batch is at most BATCH_BYTES_MAX");
         let position = self.position();
-        self.gathered.extend_from_slice(bytes);
+        self.buffered.extend_from_slice(bytes);
         self.index.observe(header, position);
         self.end = header.next_offset();
         self.append_max = self.append_max.max(header.owner.append_time);
@@ -253,11 +253,11 @@ impl SegmentWriter {
     pub async fn finish(mut self, dir: &Path) -> Result<WrittenSegment, IoError> {
         self.end_group();
         let position = self.position();
-        self.gathered.resize(self.gathered.len() + MARK_BYTES, 0);
+        self.buffered.resize(self.buffered.len() + MARK_BYTES, 0);
         let group = Group { position, base: self.end, batches_crc: 0, len: 0 };
         self.put_mark(&group, MarkFlags::CLEAN);
         let end_position = self.position();
-        self.gathered.resize(self.gathered.len().next_multiple_of(BLOCK_BYTES), 0);
+        self.buffered.resize(self.buffered.len().next_multiple_of(BLOCK_BYTES), 0);
         self.write_blocks().await?;
         self.file.sync_data().await?;
         self.file.close().await?;
@@ -275,7 +275,7 @@ impl SegmentWriter {
 
     /// Returns the position of the next byte.
     fn position(&self) -> FilePosition {
-        self.written.plus(self.gathered.len() as u64)
+        self.written.plus(self.buffered.len() as u64)
     }
 
     /// Ends the current write group, if there is one, by writing its commit mark.
@@ -302,20 +302,20 @@ impl SegmentWriter {
         };
         let at = usize::try_from(group.position.since(self.written));
         let at = at.expect("the mark is still in the pending data");
-        self.gathered[at..at + MARK_BYTES].copy_from_slice(&mark.encode(self.header.key()));
+        self.buffered[at..at + MARK_BYTES].copy_from_slice(&mark.encode(self.header.key()));
     }
 
     /// Writes the complete blocks of the pending data.
     async fn write_blocks(&mut self) -> Result<(), IoError> {
-        let whole = self.gathered.len() - self.gathered.len() % BLOCK_BYTES;
-        for piece in self.gathered[..whole].chunks(READ_BYTES_MAX) {
+        let whole = self.buffered.len() - self.buffered.len() % BLOCK_BYTES;
+        for piece in self.buffered[..whole].chunks(READ_BYTES_MAX) {
             let mut buffer = BufferMut::with_capacity(piece.len());
             buffer.extend_from_slice(piece);
             self.file.write(self.written.get(), &buffer.freeze(), Sync::No).await?;
             self.written = self.written.plus(piece.len() as u64);
             pyralog_runtime::yield_if_needed().await;
         }
-        self.gathered.drain(..whole);
+        self.buffered.drain(..whole);
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
 
 /// The number of sessions evicted at once. Evicting in bulk amortizes the cost of an eviction over this many new
 /// sessions.
-const SESSIONS_EVICTED_AT_ONCE: usize = SESSIONS_MAX / 16;
+const SESSIONS_PER_EVICTION: usize = SESSIONS_MAX / 16;
 
 /// The encoded size of a session without its window, in bytes.
 const SESSION_BYTES: usize = 24;
@@ -29,7 +29,7 @@ pub enum SequenceVerdict {
     /// The batch continues the session's sequence.
     New,
     /// The batch is a duplicate of one that is already in the partition.
-    Repeat {
+    Duplicate {
         /// The offset of the original batch's first record.
         base_offset: Offset,
         /// The append time of the original batch.
@@ -189,7 +189,7 @@ impl Sessions {
         let found = known.filter(|state| state.epoch == session.epoch);
         match found.and_then(|state| state.find(session.first_sequence, count)) {
             Some(WindowBatch { base_offset, append_time, .. }) => {
-                Ok(SequenceVerdict::Repeat { base_offset, append_time })
+                Ok(SequenceVerdict::Duplicate { base_offset, append_time })
             }
             None => Err(SessionError::TooOld { expected }),
         }
@@ -317,7 +317,7 @@ impl Sessions {
     /// Evicts the least recently used sixteenth of the sessions.
     fn evict_least_recently_used(&mut self) {
         let mut uses: Vec<u64> = self.table.values().map(|state| state.used).collect();
-        let at = SESSIONS_EVICTED_AT_ONCE.min(uses.len() - 1);
+        let at = SESSIONS_PER_EVICTION.min(uses.len() - 1);
         let (_, oldest_kept, _) = uses.select_nth_unstable(at);
         let oldest_kept = *oldest_kept;
         self.table.retain(|_, state| state.used >= oldest_kept);

@@ -66,14 +66,14 @@ enum ChunkMemory {
     Full(Buffer),
 }
 
-/// The newest write groups of a partition. Invariants: their offsets are consecutive, and `held` is their total memory.
+/// The newest write groups of a partition. Invariants: their offsets are consecutive, and `used_bytes` is their total memory.
 #[derive(Debug)]
 pub(crate) struct Tail {
     groups: VecDeque<TailGroup>,
     chunks: VecDeque<Chunk>,
     /// The number of the first chunk in `chunks`.
     first_chunk: u64,
-    held: u64,
+    used_bytes: u64,
     bytes: u64,
     end: Offset,
 }
@@ -82,7 +82,7 @@ impl Tail {
     /// Creates an empty tail for a log that ends at `end`.
     pub(crate) fn new(end: Offset) -> Self {
         let (groups, chunks) = (VecDeque::new(), VecDeque::new());
-        Self { groups, chunks, first_chunk: 0, held: 0, bytes: 0, end }
+        Self { groups, chunks, first_chunk: 0, used_bytes: 0, bytes: 0, end }
     }
 
     /// Returns the offset of the first record in the tail, or the end offset if the tail is empty.
@@ -97,7 +97,7 @@ impl Tail {
 
     /// Returns the memory that the tail holds, in bytes.
     pub(crate) const fn held_bytes(&self) -> u64 {
-        self.held
+        self.used_bytes
     }
 
     /// Returns the bytes from the start of the group that contains `offset` to the end of the tail, or `None` if
@@ -128,7 +128,7 @@ impl Tail {
     /// Adds the next group by sharing its buffer of `capacity` bytes.
     pub(crate) fn share(&mut self, span: GroupSpan, slice: Slice, capacity: usize) {
         let (len, held) = (slice.len(), capacity as u64);
-        self.held += held;
+        self.used_bytes += held;
         self.push(span, len, Body::Own(slice, held));
     }
 
@@ -167,7 +167,7 @@ impl Tail {
         if full {
             self.finish_chunk();
             let chunk = BufferMut::heap(TAIL_CHUNK_BYTES);
-            self.held += chunk.capacity() as u64;
+            self.used_bytes += chunk.capacity() as u64;
             self.chunks.push_back(Chunk { memory: ChunkMemory::Filling(chunk), end });
         }
         let number = self.first_chunk + self.chunks.len() as u64 - 1;
@@ -268,7 +268,7 @@ impl Tail {
     pub(crate) fn evict(&mut self) -> u64 {
         let Some(group) = self.groups.pop_front() else { return 0 };
         if let Body::Own(_, held) = group.body {
-            self.held -= held;
+            self.used_bytes -= held;
         }
         self.drop_chunks();
         group.end.since(group.base)
@@ -276,7 +276,7 @@ impl Tail {
 
     /// Evicts the oldest groups that end at or below `disk`, until the tail holds at most `budget` bytes.
     pub(crate) fn shrink(&mut self, budget: u64, disk: Offset) {
-        while self.held > budget && self.oldest_end().is_some_and(|end| end <= disk) {
+        while self.used_bytes > budget && self.oldest_end().is_some_and(|end| end <= disk) {
             self.evict();
         }
     }
@@ -285,7 +285,7 @@ impl Tail {
     pub(crate) fn roll_back(&mut self, end: Offset) {
         while let Some(group) = self.groups.pop_back_if(|group| group.base >= end) {
             if let Body::Own(_, held) = group.body {
-                self.held -= held;
+                self.used_bytes -= held;
             }
             self.bytes = group.bytes_before;
             self.end = group.base;
@@ -309,7 +309,7 @@ impl Tail {
         while self.first_chunk < oldest
             && let Some(chunk) = self.chunks.pop_front()
         {
-            self.held -= match chunk.memory {
+            self.used_bytes -= match chunk.memory {
                 ChunkMemory::Filling(memory) => memory.capacity() as u64,
                 ChunkMemory::Full(_) => TAIL_CHUNK_BYTES as u64,
             };

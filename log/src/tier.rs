@@ -50,7 +50,7 @@ pub struct TierStats {
     /// The number of failed requests to the object store.
     pub errors: u64,
     /// The number of times that data read from the object store was corrupt.
-    pub unsound: u64,
+    pub corrupt_reads: u64,
     /// The number of block reads served from the cache.
     pub cache_hits: u64,
     /// The number of block reads that missed the cache.
@@ -70,7 +70,7 @@ struct Shared {
     cluster: u64,
     cache: RefCell<Cache>,
     /// The blocks being downloaded, each with the event that its readers wait on.
-    coming: RefCell<BTreeMap<BlockKey, Rc<Event>>>,
+    downloading: RefCell<BTreeMap<BlockKey, Rc<Event>>>,
     stats: Cell<TierStats>,
     /// The time at which background work may use the object store again, and the number of consecutive failures.
     retry: Cell<(Monotonic, u32)>,
@@ -87,7 +87,7 @@ struct BlockFetchGuard<'a> {
 
 impl Drop for BlockFetchGuard<'_> {
     fn drop(&mut self) {
-        if let Some(event) = self.tier.shared.coming.borrow_mut().remove(&self.key) {
+        if let Some(event) = self.tier.shared.downloading.borrow_mut().remove(&self.key) {
             event.notify_all();
         }
     }
@@ -108,7 +108,7 @@ impl Tier {
             store,
             cluster,
             cache: RefCell::new(Cache::new(cache_bytes)),
-            coming: RefCell::default(),
+            downloading: RefCell::default(),
             stats: Cell::default(),
             retry: Cell::default(),
             reads_fail: Cell::default(),
@@ -183,7 +183,7 @@ impl Tier {
     ) -> Result<T, RemoteError> {
         let answer = time::timeout(wait, asked).await.unwrap_or_else(|_| {
             let problem = format!("no response within {} s", wait.as_secs());
-            Err(RemoteError::new(operation, key, RemoteErrorKind::Away, problem))
+            Err(RemoteError::new(operation, key, RemoteErrorKind::Unavailable, problem))
         });
         if answer.is_err() {
             self.count(|stats| stats.errors += 1);
@@ -224,7 +224,7 @@ impl Tier {
         let bytes = answer?;
         if bytes.len() as u64 != wanted {
             let problem = format!("received {} bytes instead of {wanted}", bytes.len());
-            return Err(RemoteError::new(Operation::Get, key, RemoteErrorKind::Short, problem));
+            return Err(RemoteError::new(Operation::Get, key, RemoteErrorKind::ShortRead, problem));
         }
         self.count(|stats| {
             stats.downloads += 1;
@@ -242,11 +242,11 @@ impl Tier {
                 self.count(|stats| stats.cache_hits += 1);
                 return Ok(block);
             }
-            let coming = shared.coming.borrow().get(&key).cloned();
+            let coming = shared.downloading.borrow().get(&key).cloned();
             let Some(coming) = coming else { break };
             coming.listen().await;
         }
-        shared.coming.borrow_mut().insert(key, Rc::default());
+        shared.downloading.borrow_mut().insert(key, Rc::default());
         let fetching = BlockFetchGuard { tier: self, key };
         self.count(|stats| stats.cache_misses += 1);
         // While reads are failing, do not evict cached blocks for a block that may never arrive.

@@ -15,7 +15,7 @@ use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::TRANSACTION_PIECES_MAX;
 
 /// The encoded sizes in bytes of an offset range, an open transaction (without its ranges), and a `TransactionStep`.
-const PIECE_BYTES: usize = 16;
+const RANGE_BYTES: usize = 16;
 const OPEN_BYTES: usize = 24;
 const STEP_BYTES: usize = 36;
 
@@ -30,20 +30,20 @@ struct TransactionStep {
 
 /// The audience of a batch's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BatchAudience {
+pub(crate) enum BatchVisibility {
     /// Clients read the records.
-    Clients,
+    Visible,
     /// The records are control records for the log itself.
-    Log,
+    Control,
     /// The records are never read: they were aborted, or they are a transaction marker.
-    Nobody,
+    Hidden,
 }
 
 /// An open transaction, whose marker is not settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct OpenTransaction {
     since: Timestamp,
-    pieces: Vec<Range<Offset>>,
+    ranges: Vec<Range<Offset>>,
 }
 
 /// The transaction state of one partition.
@@ -65,7 +65,7 @@ pub(crate) struct Transactions {
     coordinator: u32,
     /// The producer sessions whose open transaction accepts no more records. Only the leader tracks these sessions, and
     /// recovery checkpoints do not store them.
-    contested: BTreeSet<SessionId>,
+    fenced: BTreeSet<SessionId>,
 }
 
 impl Transactions {
@@ -85,11 +85,11 @@ impl Transactions {
         let (session, outcome) = (session.id, header.outcome());
         if outcome.is_some() {
             self.coordinator = self.coordinator.max(header.schema_id);
-            self.contested.remove(&session);
+            self.fenced.remove(&session);
         }
         if outcome == Some(Outcome::Committed) {
             let recent = self.recent.iter().rfind(|it| it.session == session).map(|it| &it.offsets);
-            let last = recent.or_else(|| self.open.get(&session)?.pieces.last());
+            let last = recent.or_else(|| self.open.get(&session)?.ranges.last());
             self.commit_end = last.map_or(self.commit_end, |it| it.end.max(self.commit_end));
         }
         self.end = offsets.end;
@@ -123,15 +123,15 @@ impl Transactions {
 
     fn apply_step(&mut self, TransactionStep { session, offsets, time, outcome }: TransactionStep) {
         let Some(outcome) = outcome else {
-            let new = || OpenTransaction { since: time, pieces: Vec::new() };
-            let pieces = &mut self.open.entry(session).or_insert_with(new).pieces;
+            let new = || OpenTransaction { since: time, ranges: Vec::new() };
+            let pieces = &mut self.open.entry(session).or_insert_with(new).ranges;
             return add(pieces, offsets);
         };
         let open = self.open.remove(&session);
         if let Some(open) = open.filter(|_| outcome == Outcome::Aborted) {
             // Add the marker to the aborted ranges. Readers skip it anyway, and including it lets consecutive aborted
             // ranges merge.
-            for piece in open.pieces.into_iter().chain([offsets]) {
+            for piece in open.ranges.into_iter().chain([offsets]) {
                 add(&mut self.aborted, piece);
             }
         }
@@ -139,7 +139,7 @@ impl Transactions {
 
     fn find_stop(&mut self) {
         let recent = self.recent.front().map(|step| step.offsets.start);
-        let open = self.open.values().filter_map(|open| Some(open.pieces.first()?.start));
+        let open = self.open.values().filter_map(|open| Some(open.ranges.first()?.start));
         self.stop = open.chain(recent).min();
     }
 
@@ -171,20 +171,20 @@ impl Transactions {
     pub(crate) fn open_end(&self, session: SessionId) -> Option<Offset> {
         match self.recent.iter().rfind(|step| step.session == session) {
             Some(step) => step.outcome.is_none().then_some(step.offsets.end),
-            None => Some(self.open.get(&session)?.pieces.last()?.end),
+            None => Some(self.open.get(&session)?.ranges.last()?.end),
         }
     }
 
     /// Makes a producer session's open transaction, if it has one, reject further records.
     pub(crate) fn contest(&mut self, session: SessionId) {
         if self.is_open(session) {
-            self.contested.insert(session);
+            self.fenced.insert(session);
         }
     }
 
     /// Returns whether a producer session's open transaction was [contested](Self::contest).
     pub(crate) fn is_contested(&self, session: SessionId) -> bool {
-        self.contested.contains(&session) && self.is_open(session)
+        self.fenced.contains(&session) && self.is_open(session)
     }
 
     /// Returns whether the record at `offset` belongs to a producer session's open transaction.
@@ -195,7 +195,7 @@ impl Transactions {
             }
         }
         let open = self.open.get(&session);
-        open.is_some_and(|open| open.pieces.iter().any(|piece| piece.contains(&offset)))
+        open.is_some_and(|open| open.ranges.iter().any(|piece| piece.contains(&offset)))
     }
 
     /// Returns the offset at which readers must stop because a transaction's outcome is not settled, or `None` if no
@@ -231,20 +231,20 @@ impl Transactions {
     }
 
     /// Returns the audience of a settled batch.
-    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchAudience {
+    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchVisibility {
         let offsets = header.owner.base_offset..header.next_offset();
         match header.flags {
-            _ if header.outcome().is_some() => BatchAudience::Nobody,
-            Flags::TRANSACTIONAL if self.has_aborted(&offsets) => BatchAudience::Nobody,
-            Flags::NONE | Flags::TRANSACTIONAL => BatchAudience::Clients,
-            _ => BatchAudience::Log,
+            _ if header.outcome().is_some() => BatchVisibility::Hidden,
+            Flags::TRANSACTIONAL if self.has_aborted(&offsets) => BatchVisibility::Hidden,
+            Flags::NONE | Flags::TRANSACTIONAL => BatchVisibility::Visible,
+            _ => BatchVisibility::Control,
         }
     }
 
     /// Returns whether the number of tracked offset ranges has reached its limit. If so, the partition accepts no more
     /// transactions until compaction or retention removes aborted records.
     pub(crate) fn is_full(&self) -> bool {
-        let open = self.open.values().map(|open| open.pieces.len()).sum::<usize>();
+        let open = self.open.values().map(|open| open.ranges.len()).sum::<usize>();
         self.aborted.len() + open + self.recent.len() >= TRANSACTION_PIECES_MAX
     }
 
@@ -265,7 +265,7 @@ impl Transactions {
         builder.u64(self.end.get()).u32(self.coordinator).u64(self.open.len() as u64);
         for (session, open) in &self.open {
             builder.u64(session.get()).i64(open.since.get());
-            pieces(builder, &open.pieces);
+            pieces(builder, &open.ranges);
         }
         pieces(builder, &self.aborted);
         builder.u64(self.recent.len() as u64);
@@ -282,7 +282,7 @@ impl Transactions {
         let mut found = Self { end, commit_end: end, coordinator, ..Self::default() };
         for _ in 0..fields.count(OPEN_BYTES)? {
             let (session, since) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
-            found.open.insert(session, OpenTransaction { since, pieces: decode_pieces(fields)? });
+            found.open.insert(session, OpenTransaction { since, ranges: decode_pieces(fields)? });
         }
         found.aborted = decode_pieces(fields)?;
         for _ in 0..fields.count(STEP_BYTES)? {
@@ -306,12 +306,12 @@ impl Transactions {
 pub(crate) fn release(
     batch: &mut [u8],
     header: &BatchHeader,
-    readers: BatchAudience,
+    readers: BatchVisibility,
 ) -> Result<(), BatchError> {
     if !is_transactional_data(header) {
         return Ok(());
     }
-    reflag(batch, if readers == BatchAudience::Clients { Flags::NONE } else { Flags::CONTROL })
+    reflag(batch, if readers == BatchVisibility::Visible { Flags::NONE } else { Flags::CONTROL })
 }
 
 /// Returns whether a batch holds records of a transaction, so that its visibility depends on a marker.
@@ -320,7 +320,7 @@ pub(crate) fn is_transactional_data(header: &BatchHeader) -> bool {
 }
 
 fn decode_pieces(fields: &mut Fields<'_>) -> Result<Vec<Range<Offset>>, FormatError> {
-    let count = fields.count(PIECE_BYTES)?;
+    let count = fields.count(RANGE_BYTES)?;
     let piece = |_| Ok(Offset::new(fields.u64()?)..Offset::new(fields.u64()?));
     let pieces: Vec<Range<Offset>> = (0..count).map(piece).collect::<Result<_, FormatError>>()?;
     let is_sound = pieces.windows(2).all(|pair| pair[0].end < pair[1].start);

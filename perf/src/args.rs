@@ -49,7 +49,7 @@ pub enum BenchCommand {
     /// Measure the performance of ids and counters
     Seq(SeqArgs),
     /// Measure the cost of proofs, compaction and tiering
-    Life(LifeArgs),
+    Life(LifecycleBenchArgs),
     /// Compare two results
     Compare(CompareArgs),
     /// Render results as one HTML page
@@ -154,10 +154,10 @@ tier        reading segments in an object store (a directory) through the log an
 Without PART, all parts run, which takes about ten minutes at five rounds. Every round measures
 each subject right after its baseline. The benchmark needs 4 GiB of disk space.
 docs/operate/benchmarks.md explains the parts.")]
-pub struct LifeArgs {
+pub struct LifecycleBenchArgs {
     /// Parts to measure [default: all]
     #[arg(value_name = "PART", value_enum, hide_possible_values = true)]
-    pub parts: Vec<LifePart>,
+    pub parts: Vec<LifecyclePart>,
     /// Number of rounds; each figure is the median of all rounds
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u32).range(1..=99))]
     pub rounds: u32,
@@ -171,7 +171,7 @@ pub struct LifeArgs {
 
 /// A part of `bench life`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-pub enum LifePart {
+pub enum LifecyclePart {
     /// The cost of hashing for synced ingest.
     Hashing,
     /// Appending commitments to a signed log.

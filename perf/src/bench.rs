@@ -19,7 +19,7 @@ use crate::result::{Ceiling, FORMAT, ResultFile, Run};
 use crate::run::{self, RunTarget};
 use crate::scenario::{BuiltIn, Driver, Scenario, built_in, built_ins};
 use crate::server::{self, Server, ServerPlacement, cpus};
-use crate::{life, memory, sequencers, suite, summary};
+use crate::{lifecycle, memory, sequencers, suite, summary};
 
 /// The exit code when a second Ctrl-C terminates the process.
 const INTERRUPTED: i32 = 130;
@@ -45,7 +45,7 @@ pub fn run(args: &BenchArgs, form: OutputFormat) -> Result<(), Failure> {
         Some(BenchCommand::List(_)) => list(form),
         Some(BenchCommand::Ceiling(args)) => suite::ceilings_alone(args, form),
         Some(BenchCommand::Seq(args)) => sequencers::run(args, form),
-        Some(BenchCommand::Life(args)) => life::run(args, form),
+        Some(BenchCommand::Life(args)) => lifecycle::run(args, form),
         Some(BenchCommand::Compare(args)) => summary::compare(args, form),
         Some(BenchCommand::Report(args)) => summary::report(args, form),
     }

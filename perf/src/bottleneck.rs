@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 use pyralog_formats::quantity;
 
+use crate::display;
 use crate::result::{CeilingName, Run, Unit};
 use crate::statistics::median;
-use crate::words;
 
 /// The utilization at which a resource counts as saturated. The remaining idle time is explained by noise and by the
 /// gaps between batches.
@@ -74,10 +74,10 @@ impl Utilization {
     fn observations(&self) -> Vec<String> {
         let core = self.core.map(|busy| format!("the server's core is {} busy", percent(busy)));
         let rates = self.rates.iter().take(CEILINGS_MENTIONED).map(|(name, share)| {
-            format!("{} is at {} of its ceiling", words::ceiling(*name), percent(*share))
+            format!("{} is at {} of its ceiling", display::ceiling(*name), percent(*share))
         });
         let latency = self.latency.map(|(name, ratio)| {
-            format!("a request takes {} times {}", quantity::ratio(ratio), words::ceiling(name))
+            format!("a request takes {} times {}", quantity::ratio(ratio), display::ceiling(name))
         });
         core.into_iter().chain(rates).chain(latency).collect()
     }
@@ -102,9 +102,9 @@ impl Utilization {
         }
         match (core, ceiling) {
             (true, None) => "the core is the limit".to_owned(),
-            (false, Some((name, _))) => format!("{} is the limit", words::ceiling(*name)),
+            (false, Some((name, _))) => format!("{} is the limit", display::ceiling(*name)),
             (true, Some((name, _))) => {
-                format!("the core and {} are the limit together", words::ceiling(*name))
+                format!("the core and {} are the limit together", display::ceiling(*name))
             }
             (false, None) if self.open_loop => {
                 "the load is paced, and nothing is at its limit".to_owned()

@@ -24,11 +24,11 @@ use anyhow::Context as _;
 use hdrhistogram::Histogram;
 use pyralog_runtime::{probe, time};
 
+use crate::display;
 use crate::own_core::{self, SPIN};
 use crate::recorder::{histogram, latency_of};
 use crate::result::{Ceiling, CeilingName};
 use crate::statistics::median;
-use crate::words;
 use disk::DiskTestFiles;
 pub(crate) use text::table;
 
@@ -63,7 +63,7 @@ const ROUNDS_MIN: u32 = 3;
 const SLICE_MIN: Duration = Duration::from_millis(150);
 /// The minimum duration of a sample, however small the time budget is. It is long enough for every measurement to get
 /// one response.
-const SLICE_LEAST: Duration = Duration::from_millis(5);
+const SLICE_FLOOR: Duration = Duration::from_millis(5);
 /// The setup time that a sample needs in addition to its measurement time: for connecting, starting threads and
 /// preallocating a file again.
 const OVERHEAD: Duration = Duration::from_millis(15);
@@ -143,7 +143,7 @@ impl Plan {
         let affordable = u32::try_from(affordable).unwrap_or(ROUNDS_MAX);
         let rounds = affordable.clamp(ROUNDS_MIN, ROUNDS_MAX).saturating_sub(1) | 1;
         // The warm-up round also gets a share of the budget.
-        let slice = (each / (rounds + 1)).saturating_sub(OVERHEAD).max(SLICE_LEAST);
+        let slice = (each / (rounds + 1)).saturating_sub(OVERHEAD).max(SLICE_FLOOR);
         let &CeilingOptions { server_cpu, load_cpu, spin, .. } = options;
         let file_bytes =
             if options.budget < QUICK { disk::FILE_BYTES_SHORT } else { disk::FILE_BYTES };
@@ -175,14 +175,14 @@ struct Sample {
     /// The measured value, in the unit of the ceiling.
     value: f64,
     /// The secondary value: the result of a variant of the measurement. It is shown in the detail text.
-    beside: Option<f64>,
+    variant_value: Option<f64>,
     /// All latencies recorded in the sample.
     latencies: Option<Histogram<u64>>,
 }
 
 impl Sample {
     fn rate(value: f64) -> Self {
-        Self { value, beside: None, latencies: None }
+        Self { value, variant_value: None, latencies: None }
     }
 
     /// Creates a sample whose value is the median of `latencies`.
@@ -190,7 +190,7 @@ impl Sample {
     fn of(latencies: Histogram<u64>) -> anyhow::Result<Self> {
         anyhow::ensure!(!latencies.is_empty(), "no response arrived during the sample");
         let value = latencies.value_at_quantile(0.5) as f64;
-        Ok(Self { value, beside: None, latencies: Some(latencies) })
+        Ok(Self { value, variant_value: None, latencies: Some(latencies) })
     }
 }
 
@@ -202,13 +202,13 @@ async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>
     };
     let mut taken: BTreeMap<CeilingName, Vec<Sample>> = BTreeMap::new();
     for round in 0..=plan.rounds {
-        let slice = if round == 0 { (plan.slice / WARM_UP).max(SLICE_LEAST) } else { plan.slice };
+        let slice = if round == 0 { (plan.slice / WARM_UP).max(SLICE_FLOOR) } else { plan.slice };
         for &name in &plan.names {
             let sampling = Box::pin(sample(plan, name, slice, ground.as_ref()));
             let sample = time::timeout(slice + SAMPLE_GRACE_PERIOD, sampling)
                 .await
                 .unwrap_or_else(|_| Err(anyhow::anyhow!("timed out")))
-                .with_context(|| format!("measuring {}", words::ceiling(name)))?;
+                .with_context(|| format!("measuring {}", display::ceiling(name)))?;
             if round > 0 {
                 taken.entry(name).or_default().push(sample);
             }
@@ -253,7 +253,7 @@ fn ceiling(plan: &Plan, name: CeilingName, samples: &[Sample]) -> Ceiling {
         let gathered = all.get_or_insert_with(histogram);
         gathered.add(latencies).expect("all histograms have the same bounds");
     }
-    let beside: Vec<_> = samples.iter().filter_map(|sample| sample.beside).collect();
+    let beside: Vec<_> = samples.iter().filter_map(|sample| sample.variant_value).collect();
     Ceiling {
         name,
         detail: text::detail(plan, name, median(&beside)),

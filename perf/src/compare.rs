@@ -124,13 +124,13 @@ impl Verdict {
     fn of(shown: PairedConclusion, kind: MeasureKind) -> Self {
         match (shown, kind) {
             (PairedConclusion::TooFew, _) => Self::TooFewRepetitions,
-            (PairedConclusion::Nothing, _) => Self::NoDifferenceShown,
+            (PairedConclusion::NotSignificant, _) => Self::NoDifferenceShown,
             (PairedConclusion::Larger, MeasureKind::Rate)
             | (PairedConclusion::Smaller, MeasureKind::Latency) => Self::Faster,
             (PairedConclusion::Smaller, MeasureKind::Rate)
             | (PairedConclusion::Larger, MeasureKind::Latency) => Self::Slower,
-            (PairedConclusion::Smaller, MeasureKind::Used) => Self::Less,
-            (PairedConclusion::Larger, MeasureKind::Used) => Self::More,
+            (PairedConclusion::Smaller, MeasureKind::Usage) => Self::Less,
+            (PairedConclusion::Larger, MeasureKind::Usage) => Self::More,
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::recorder::{LatencyKind, Recorder};
 
 /// A borrowed record that is about to be sent.
 #[derive(Clone, Copy)]
-pub(crate) struct Outgoing<'a> {
+pub(crate) struct OutgoingRecord<'a> {
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: &'a [u8],
     /// The destination partition. `None` lets the target choose.
@@ -72,7 +72,7 @@ pub(crate) trait Target {
     /// Sends a record if there is room, without waiting.
     fn try_send(
         &mut self,
-        record: Outgoing<'_>,
+        record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection>;
 
     /// Returns the target's counters.
@@ -81,7 +81,7 @@ pub(crate) trait Target {
     /// Sends a record, first waiting for room if necessary.
     async fn send(
         &mut self,
-        record: Outgoing<'_>,
+        record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection>;
 }
 

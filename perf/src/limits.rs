@@ -77,10 +77,10 @@ pub const KEPT_UP_MIN: f64 = 0.95;
 pub const POOL_BYTES: usize = 4 << 20;
 
 /// The number of bytes that a producer sends before it yields to the client's tasks.
-pub const TURN_BYTES: u64 = 256 << 10;
+pub const BYTES_PER_YIELD: u64 = 256 << 10;
 
-/// The number of arrivals that a producer sends before it yields, unless it reaches [`TURN_BYTES`] first.
-pub const TURN_ARRIVALS: u32 = 64;
+/// The number of arrivals that a producer sends before it yields, unless it reaches [`BYTES_PER_YIELD`] first.
+pub const ARRIVALS_PER_YIELD: u32 = 64;
 
 /// For a wait shorter than this, the load generator polls the clock, because setting a timer would take about as long.
 pub const SPIN_BELOW: Duration = Duration::from_micros(20);

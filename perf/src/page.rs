@@ -18,7 +18,7 @@ use crate::compare::compare;
 use crate::recorder::merged;
 use crate::result::{Latency, ResultFile, Run, Second, Step};
 use crate::table::{Table, escape};
-use crate::{ceiling, summary, words};
+use crate::{ceiling, display, summary};
 
 /// The maximum number of results on a page, which is the number of available colours.
 pub const FILES_MAX: usize = plot::HUES;
@@ -72,7 +72,7 @@ pub fn html(files: &[ResultFile]) -> String {
         }
         body.push_str(&scenario(name, &groups));
     }
-    let dates: Vec<_> = files.iter().map(|file| words::date(file.began_us)).collect();
+    let dates: Vec<_> = files.iter().map(|file| display::date(file.began_us)).collect();
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
@@ -102,7 +102,7 @@ fn result(file: &ResultFile) -> String {
     let environment = file.environment.notes.iter().cloned().map(|(name, text)| [name, text]);
     format!(
         "{}</h2><p>{}, commit {}</p><pre>{}</pre>{}{}{}<details><summary>environment</summary>{}</details></section>",
-        words::date(file.began_us),
+        display::date(file.began_us),
         escape(&summary::describe_build_and_host(file)),
         escape(file.environment.commit.as_deref().unwrap_or("unknown")),
         escape(&file.command),

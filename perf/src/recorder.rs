@@ -77,7 +77,7 @@ pub(crate) struct Recorder {
     shown: LatencyKind,
     slice: SecondSlice,
     current: Histogram<u64>,
-    recorded: Recorded,
+    recorded: Recording,
 }
 
 /// Returns an empty histogram of nanoseconds.
@@ -91,10 +91,10 @@ impl Recorder {
     pub(crate) fn new(window: Range<u64>, shown: LatencyKind, parts: u32) -> Self {
         let seconds =
             usize::try_from((window.end - window.start).div_ceil(1_000_000_000)).unwrap_or(0);
-        let recorded = Recorded {
+        let recorded = Recording {
             parts: (0..parts).map(|_| (histogram(), Totals::default())).collect(),
             offered: vec![0; seconds],
-            ..Recorded::default()
+            ..Recording::default()
         };
         Self { window, shown, slice: SecondSlice::default(), current: histogram(), recorded }
     }
@@ -199,7 +199,7 @@ impl Recorder {
     }
 
     /// Returns the finished recording, including the last seconds.
-    pub(crate) fn finish(mut self) -> Recorded {
+    pub(crate) fn finish(mut self) -> Recording {
         let end = self.window.end;
         self.roll(end);
         // If the window ends partway through a second, that partial second becomes the last slice.
@@ -225,7 +225,7 @@ impl Recorder {
 
 /// The finished recording of one thread, or of all threads merged.
 #[derive(Default)]
-pub(crate) struct Recorded {
+pub(crate) struct Recording {
     histograms: BTreeMap<LatencyKind, Histogram<u64>>,
     /// The latencies and totals for each part of the window, used for a ramp.
     pub(crate) parts: Vec<(Histogram<u64>, Totals)>,
@@ -241,7 +241,7 @@ pub(crate) struct Recorded {
     pub(crate) read: (u64, u64),
 }
 
-impl Recorded {
+impl Recording {
     /// Merges another thread's recording into this one.
     pub(crate) fn add(&mut self, other: Self) {
         for (kind, theirs) in other.histograms {
@@ -417,7 +417,7 @@ mod tests {
             (merge.count, merge.max, &merge.buckets),
             (expected.count, expected.max, &expected.buckets)
         );
-        let mut sum = Recorded::default();
+        let mut sum = Recording::default();
         sum.add(one);
         sum.add(two);
         assert_eq!(sum.latency(LatencyKind::Ack), expected);

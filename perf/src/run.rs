@@ -4,8 +4,8 @@
 //! calling thread monitors the run. It samples the processes' resource usage, displays each second, and ends the run
 //! early on an interrupt or if the server dies.
 
+mod description;
 mod drive;
-mod facts;
 mod frames_load;
 mod outcome;
 mod validity;

@@ -15,7 +15,7 @@ const SECONDS: u32 = 20;
 /// A latency distribution in which most values are near `typical`. One value in every `rare` values is up to `tail`
 /// times as large.
 #[derive(Clone, Copy)]
-struct Shape {
+struct LatencyShape {
     typical: f64,
     tail: f64,
     rare: usize,
@@ -29,7 +29,7 @@ struct Kind {
     records_per_batch: u64,
     records_per_second: f64,
     open_loop: bool,
-    shape: Shape,
+    shape: LatencyShape,
     busy: f64,
     shares: &'static [CeilingName],
 }
@@ -89,18 +89,18 @@ fn kinds() -> [Kind; 6] {
         records_per_batch: 1000,
         records_per_second: 1_650_000.0,
         open_loop: false,
-        shape: Shape { typical: 4.6e6, tail: 6.0, rare: 300 },
+        shape: LatencyShape { typical: 4.6e6, tail: 6.0, rare: 300 },
         busy: 0.97,
         shares: &[TcpReceive, DiskWriteFresh],
     };
-    let single = Shape { typical: 151e3, tail: 9.0, rare: 220 };
+    let single = LatencyShape { typical: 151e3, tail: 9.0, rare: 220 };
     [
         Kind { ..base },
         Kind {
             scenario: "ingest-100b-synced",
             record_bytes: 100,
             records_per_second: 5_900_000.0,
-            shape: Shape { typical: 1.3e6, tail: 7.0, rare: 250 },
+            shape: LatencyShape { typical: 1.3e6, tail: 7.0, rare: 250 },
             busy: 0.99,
             ..base
         },
@@ -118,7 +118,7 @@ fn kinds() -> [Kind; 6] {
             records_per_batch: 200,
             records_per_second: 800_000.0,
             open_loop: true,
-            shape: Shape { typical: 310e3, tail: 14.0, rare: 400 },
+            shape: LatencyShape { typical: 310e3, tail: 14.0, rare: 400 },
             busy: 0.52,
             ..base
         },
@@ -128,7 +128,7 @@ fn kinds() -> [Kind; 6] {
             records_per_batch: 20,
             records_per_second: 100_000.0,
             open_loop: true,
-            shape: Shape { typical: 260e3, tail: 12.0, rare: 300 },
+            shape: LatencyShape { typical: 260e3, tail: 12.0, rare: 300 },
             busy: 0.22,
             shares: &[],
             ..base
@@ -137,7 +137,7 @@ fn kinds() -> [Kind; 6] {
             scenario: "catch-up",
             latency: "fetch",
             records_per_second: 2_150_000.0,
-            shape: Shape { typical: 0.9e6, tail: 4.0, rare: 500 },
+            shape: LatencyShape { typical: 0.9e6, tail: 4.0, rare: 500 },
             busy: 0.88,
             shares: &[DiskRead, TcpSend],
             ..base
@@ -150,14 +150,14 @@ fn ceilings(rng: &mut Rng) -> Vec<Ceiling> {
         Blake3, Crc32c, DiskRead, DiskSync, DiskWriteFresh, DiskWriteInitialised, DiskWriteSynced,
         DiskWriteSyncedFresh, Lane, MemoryCopy, MemoryTouch, TcpEcho, TcpReceive, TcpSend,
     };
-    let mut ceiling = |name, detail: &str, value: f64, shape: Option<Shape>| Ceiling {
+    let mut ceiling = |name, detail: &str, value: f64, shape: Option<LatencyShape>| Ceiling {
         name,
         detail: detail.to_owned(),
         samples: (0..5).map(|_| (value * (0.97 + 0.06 * rng.f64())).round()).collect(),
         latency: shape.map(|shape| latency(rng, shape, 4_000)),
     };
-    let echo = Shape { typical: 57e3, tail: 4.0, rare: 150 };
-    let sync = Shape { typical: 93e3, tail: 5.0, rare: 120 };
+    let echo = LatencyShape { typical: 57e3, tail: 4.0, rare: 150 };
+    let sync = LatencyShape { typical: 93e3, tail: 5.0, rare: 120 };
     vec![
         ceiling(TcpReceive, "one stream, 128 KiB reads, CPU 1 to CPU 0", 2.81e9, None),
         ceiling(TcpSend, "one stream, 128 KiB writes, CPU 0 to CPU 1", 2.74e9, None),
@@ -196,7 +196,7 @@ fn run(rng: &mut Rng, kind: &Kind, ceilings: &[Ceiling], repetition: u32, factor
     let noise = 0.98 + 0.04 * rng.f64();
     // A paced run keeps its configured rate, so only its latency changes.
     let paced = if kind.open_loop { 1.0 } else { factor * noise };
-    let shape = Shape { typical: kind.shape.typical / factor / noise, ..kind.shape };
+    let shape = LatencyShape { typical: kind.shape.typical / factor / noise, ..kind.shape };
     let rate = kind.records_per_second * paced;
     let series: Vec<_> = (0..SECONDS).map(|_| second(rng, kind, rate, shape)).collect();
     let records: u64 = series.iter().map(|second| second.records).sum();
@@ -212,7 +212,7 @@ fn run(rng: &mut Rng, kind: &Kind, ceilings: &[Ceiling], repetition: u32, factor
     let samples = totals.batches.min(3_000) as usize;
     let mut latencies = BTreeMap::from([(kind.latency.to_owned(), latency(rng, shape, samples))]);
     if kind.open_loop {
-        let service = Shape { typical: shape.typical * 0.8, tail: 4.0, rare: 300 };
+        let service = LatencyShape { typical: shape.typical * 0.8, tail: 4.0, rare: 300 };
         latencies.insert("service".to_owned(), latency(rng, service, samples));
     }
     let byte_rate = totals.bytes as f64 / f64::from(SECONDS);
@@ -280,7 +280,7 @@ fn search(rng: &mut Rng, repetition: u32, factor: f64) -> Run {
         let kept_up = offered_rate < capacity;
         let rate = offered_rate.min(capacity);
         let typical = 240e3 / (1.02 - (rate / capacity).min(1.0)).sqrt() / factor;
-        let shape = Shape { typical, tail: if kept_up { 10.0 } else { 90.0 }, rare: 200 };
+        let shape = LatencyShape { typical, tail: if kept_up { 10.0 } else { 90.0 }, rare: 200 };
         steps.push(Step { offered_rate, kept_up, ..step_of(rate, latency(rng, shape, 1_500)) });
     }
     let kind =
@@ -301,7 +301,7 @@ fn step_of(rate: f64, latency: Latency) -> Step {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "small, positive")]
-fn second(rng: &mut Rng, kind: &Kind, rate: f64, shape: Shape) -> Second {
+fn second(rng: &mut Rng, kind: &Kind, rate: f64, shape: LatencyShape) -> Second {
     let wobble = if kind.open_loop { 1.0 } else { 0.96 + 0.08 * rng.f64() };
     let records = (rate * wobble) as u64 / kind.records_per_batch * kind.records_per_batch;
     let now = latency(rng, shape, 100);
@@ -326,7 +326,7 @@ fn used(busy: f64, rss_bytes_max: u64) -> ResourceUsage {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "small, positive")]
-fn latency(rng: &mut Rng, shape: Shape, count: usize) -> Latency {
+fn latency(rng: &mut Rng, shape: LatencyShape, count: usize) -> Latency {
     let values: Vec<u64> = (0..count.max(1))
         .map(|_| {
             let bell = (0..6).map(|_| rng.f64()).sum::<f64>() / 3.0 - 1.0;

@@ -7,8 +7,8 @@
 mod arrivals;
 mod builtin;
 mod check;
+mod keywords;
 mod text;
-mod words;
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use arrivals::{Arrivals, Keys, Payload, Sizes};
 pub use builtin::{BuiltIn, built_in, built_ins};
-pub use words::{Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload};
+pub use keywords::{Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload};
 
 /// A benchmark scenario. Invariant after [`Scenario::read`]: every value is in range, and the values are consistent
 /// with each other.

@@ -26,7 +26,7 @@ pub struct Part {
     /// The index of the producer, from 0.
     pub index: u32,
     /// The total number of producers.
-    pub of: u32,
+    pub total: u32,
 }
 
 /// An endless iterator over one producer's arrivals, in time order.
@@ -73,9 +73,9 @@ impl Schedule {
         over: Duration,
         seed: u64,
     ) -> Option<Self> {
-        let records = f64::from(per_arrival) * f64::from(part.of);
+        let records = f64::from(per_arrival) * f64::from(part.total);
         // Stagger the producers, so that their combined arrivals are evenly spaced.
-        let phase = f64::from(part.index) / f64::from(part.of);
+        let phase = f64::from(part.index) / f64::from(part.total);
         let even = |rate: f64| Rule::Even { every_ns: 1e9 * records / rate, phase };
         let (first, second) = match arrivals {
             Arrivals::Closed { .. } => return None,

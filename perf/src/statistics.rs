@@ -61,7 +61,7 @@ pub enum PairedConclusion {
     /// There are fewer than [`PAIRS_MIN`] pairs.
     TooFew,
     /// The pairs show no significant difference, although one may exist.
-    Nothing,
+    NotSignificant,
     /// The second value is significantly smaller.
     Smaller,
     /// The second value is significantly larger.
@@ -97,13 +97,13 @@ impl Paired {
         if self.pairs < PAIRS_MIN {
             PairedConclusion::TooFew
         } else if self.p > level(self.pairs) {
-            PairedConclusion::Nothing
+            PairedConclusion::NotSignificant
         } else if self.high < 1.0 {
             PairedConclusion::Smaller
         } else if self.low > 1.0 {
             PairedConclusion::Larger
         } else {
-            PairedConclusion::Nothing
+            PairedConclusion::NotSignificant
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::bench::OutputFormat;
 use crate::compare::Measure;
 use crate::result::{ResourceUsage, ResultFile, Run, Share, Unit};
 use crate::table::Table;
-use crate::{bottleneck, ceiling, compare, page, result_file, store, words};
+use crate::{bottleneck, ceiling, compare, display, page, result_file, store};
 
 /// The default parent directory for results.
 const RESULTS: &str = "pyralog-bench-results";
@@ -35,7 +35,7 @@ pub(crate) fn write(
     place: &PlacementArgs,
     form: OutputFormat,
 ) -> Result<(), Failure> {
-    let folder = place.out.clone().unwrap_or_else(|| default_folder(file.began_us));
+    let folder = place.out.clone().unwrap_or_else(|| default_directory(file.began_us));
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create the directory {}", folder.display()))?;
     let json = serde_json::to_string(file).context("cannot serialize the result as JSON")?;
@@ -109,8 +109,8 @@ fn read(path: &Path) -> Result<ResultFile, Failure> {
 }
 
 /// Returns a separate result directory for each invocation, named after its start time.
-fn default_folder(began_us: i64) -> PathBuf {
-    Path::new(RESULTS).join(words::date_as(began_us, "%Y-%m-%dT%H%M%SZ"))
+fn default_directory(began_us: i64) -> PathBuf {
+    Path::new(RESULTS).join(display::date_as(began_us, "%Y-%m-%dT%H%M%SZ"))
 }
 
 /// Formats the summary of a result.
@@ -165,7 +165,7 @@ fn row(run: &Run) -> [String; 10] {
     let share = |share: &Share| {
         let of = if share.ceiling.unit() == Unit::Nanoseconds { "" } else { "of " };
         let ratio = Measure::Share(share.ceiling).format_value(share.ratio);
-        format!("{ratio} {of}{}", words::ceiling(share.ceiling))
+        format!("{ratio} {of}{}", display::ceiling(share.ceiling))
     };
     let invalid = if run.invalid.is_some() { " (invalid)" } else { "" };
     [
@@ -177,7 +177,7 @@ fn row(run: &Run) -> [String; 10] {
         at(0.999),
         at(1.0),
         run.server.as_ref().map_or("-".to_owned(), used),
-        words::memory(run),
+        display::memory(run),
         run.shares.first().map_or("-".to_owned(), share),
     ]
 }
@@ -219,9 +219,9 @@ fn run_problems(run: &Run) -> Vec<String> {
         lines.push(format!("{name}: errors: {}", errors.collect::<Vec<_>>().join(", ")));
     }
     if run.memory_of_budget().is_some_and(|(used, budget)| used > budget) {
-        let memory = words::memory(run);
+        let memory = display::memory(run);
         lines.push(format!("{name}: the server exceeded its memory budget: {memory}"));
     }
-    lines.extend(words::steal(run));
+    lines.extend(display::steal(run));
     lines
 }

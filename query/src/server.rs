@@ -42,7 +42,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use pyralog_auth::tls::Certificates;
 use pyralog_client::{ErrorCode, Permission, Scope, Security, VIEWS_LOG};
-use pyralog_http::{HttpConfig, Refusal};
+use pyralog_http::{ApiError, HttpConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -126,7 +126,7 @@ struct Shared {
     sockets: Arc<Semaphore>,
 }
 
-impl From<Failure> for Refusal {
+impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
         let refused = failure.code().map_or("", ErrorCode::name);
         let (status, code) = match failure.status() {

@@ -38,7 +38,7 @@ pub struct Leadership {
     /// The node that leads the epoch.
     pub leader: NodeId,
     /// The incarnation of the leader's process. After a restart, the same node no longer leads this epoch.
-    pub life: u64,
+    pub incarnation: u64,
     /// The quorum sets that may hold committed records, with the newest last. There is at least one. Once the epoch is
     /// established, only the newest set applies.
     pub quorums: Vec<Quorum>,
@@ -63,12 +63,12 @@ pub enum Command {
         epochs: BTreeMap<PartitionKey, Epoch>,
     },
     /// Removes the partitions of a deleted log.
-    Forget {
+    RemoveLog {
         /// The id of the log.
         log: LogId,
     },
     /// Updates a partition's list of objects in the object store, if `epoch` is its current epoch.
-    Store {
+    SetObjects {
         /// The partition.
         partition: PartitionKey,
         /// The epoch of the leader that proposed the change.
@@ -104,8 +104,8 @@ pub struct Epochs {
 encode_variants!(Command {
     1 => Begin { leaders },
     2 => Establish { epochs },
-    3 => Forget { log },
-    4 => Store { partition, epoch, low, objects }
+    3 => RemoveLog { log },
+    4 => SetObjects { partition, epoch, low, objects }
 });
 
 /// The encoding omits the objects if there are none.
@@ -149,13 +149,13 @@ impl Epochs {
                     epochs.into_iter().filter(|(key, epoch)| self.establish(*key, *epoch));
                 established.map(|(key, _)| key).collect()
             }
-            Command::Forget { log } => {
+            Command::RemoveLog { log } => {
                 let partitions = PartitionKey { log, partition: PartitionId::ZERO }
                     ..=PartitionKey { log, partition: PartitionId::MAX };
                 self.objects.forget(log);
                 self.leaders.0.extract_if(partitions, |_, _| true).map(|(key, _)| key).collect()
             }
-            Command::Store { partition, epoch, low, objects } => {
+            Command::SetObjects { partition, epoch, low, objects } => {
                 let counts = self.get(partition).is_some_and(|current| current.epoch == epoch);
                 let is_changed = counts && self.objects.change(partition, low, &objects);
                 let objects = is_changed.then_some(partition);
@@ -197,12 +197,13 @@ impl Epochs {
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
             let (epoch, low) = (Epoch::ZERO, Offset::ZERO);
-            let unled = Leadership { epoch, leader: survivor, life: 0, quorums: Vec::new(), low };
+            let unled =
+                Leadership { epoch, leader: survivor, incarnation: 0, quorums: Vec::new(), low };
             self.leaders.0.entry(key).or_insert(unled);
         }
         for leadership in self.leaders.0.values_mut() {
             leadership.epoch = Epoch::new(leadership.epoch.get() + RECOVERY_EPOCHS);
-            (leadership.leader, leadership.life) = (survivor, 0);
+            (leadership.leader, leadership.incarnation) = (survivor, 0);
             leadership.quorums = vec![Quorum { replicas: vec![survivor], writes: 1 }];
         }
     }
@@ -245,23 +246,23 @@ impl Epochs {
 }
 
 /// The leader, its incarnation and the quorum sets, which many partitions share.
-type Terms = (NodeId, u64, Vec<Quorum>);
+type SharedLeadership = (NodeId, u64, Vec<Quorum>);
 
 impl Encoded for Leaders {
     fn put(&self, bytes: &mut Vec<u8>) {
         let mut terms = BTreeMap::<_, BTreeMap<PartitionKey, Epoch>>::new();
         let mut lows = BTreeMap::new();
         for (key, leadership) in &self.0 {
-            let Leadership { epoch, leader, life, quorums, low } = leadership;
-            terms.entry((*leader, *life, quorums)).or_default().insert(*key, *epoch);
+            let Leadership { epoch, leader, incarnation, quorums, low } = leadership;
+            terms.entry((*leader, *incarnation, quorums)).or_default().insert(*key, *epoch);
             lows.extend((*low > Offset::ZERO).then_some((*key, *low)));
         }
         u32::try_from(terms.len())
             .expect("there are no more distinct terms than partitions")
             .put(bytes);
-        for ((leader, life, quorums), epochs) in terms {
+        for ((leader, incarnation, quorums), epochs) in terms {
             leader.put(bytes);
-            life.put(bytes);
+            incarnation.put(bytes);
             quorums.put(bytes);
             epochs.put(bytes);
         }
@@ -271,7 +272,7 @@ impl Encoded for Leaders {
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
         let mut leaders = BTreeMap::new();
         for _ in 0..u32::read(bytes)? {
-            let (leader, life, quorums): Terms =
+            let (leader, incarnation, quorums): SharedLeadership =
                 (NodeId::read(bytes)?, u64::read(bytes)?, Vec::read(bytes)?);
             if quorums.is_empty() {
                 return Err(Malformed::Field("a list of quorum sets"));
@@ -279,7 +280,7 @@ impl Encoded for Leaders {
             let epochs = BTreeMap::<PartitionKey, Epoch>::read(bytes)?;
             leaders.extend(epochs.into_iter().map(|(key, epoch)| {
                 let (quorums, low) = (quorums.clone(), Offset::ZERO);
-                (key, Leadership { epoch, leader, life, quorums, low })
+                (key, Leadership { epoch, leader, incarnation, quorums, low })
             }));
         }
         for (key, low) in BTreeMap::<PartitionKey, Offset>::read(bytes)? {

@@ -11,7 +11,7 @@
 //! in [`epochs`] that a new epoch must directly follow the current one. Concurrent coordinators, or a coordinator with
 //! a stale view, only slow down elections.
 
-mod pace;
+mod backoff;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_runtime::time::Monotonic;
 
-use self::pace::ElectionBackoff;
+use self::backoff::ElectionBackoff;
 use crate::epochs::{self, Epochs, Leadership};
 use crate::ids::{NodeId, PartitionKey};
 use crate::quorum::Quorum;
@@ -33,19 +33,19 @@ const SEAL_RETRY: Duration = Duration::from_millis(100);
 const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff between elections for a leaderless partition. The backoff doubles while new leaders keep
 /// failing.
-const URGENT_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
+const URGENT_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
 /// Initial and maximum backoff between attempts to replace a working leader. Each attempt interrupts writes for a few
 /// milliseconds.
-const PLANNED_PAUSE: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(5)];
+const PLANNED_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(5)];
 /// Time without a failure after which a partition or Raft group is considered healthy again.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// Maximum number of leaderships that move back to their preferred nodes in one round. `BALANCE_PAUSE` is the delay
+/// Maximum number of leaderships that move back to their preferred nodes in one round. `BALANCE_INTERVAL` is the delay
 /// between rounds.
-const BALANCED_AT_ONCE: usize = 16;
-const BALANCE_PAUSE: Duration = Duration::from_secs(1);
+const MOVES_PER_ROUND: usize = 16;
+const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before leadership is offered again to a node that was missing records. The backoff gives
 /// the node time to catch up.
-const LAGGING_PAUSE: [Duration; 2] = [STABLE_AFTER, Duration::from_mins(10)];
+const LAGGING_BACKOFF: [Duration; 2] = [STABLE_AFTER, Duration::from_mins(10)];
 /// Maximum number of attempts to move leadership to the node that an operator chose.
 const MOVE_ATTEMPTS: u32 = 5;
 
@@ -82,11 +82,11 @@ pub struct CoordinatorView<'a> {
     /// The replicated state of the Raft group.
     pub epochs: &'a Epochs,
     /// The Raft group's partitions and their desired replication.
-    pub wanted: &'a BTreeMap<PartitionKey, DesiredReplication>,
+    pub desired: &'a BTreeMap<PartitionKey, DesiredReplication>,
     /// The health of all members, this node included.
     pub health: &'a BTreeMap<NodeId, Health>,
     /// Returns whether a node is a last resort, which should lead the partition only if no other node can.
-    pub avoids: &'a dyn Fn(PartitionKey, NodeId) -> bool,
+    pub is_last_resort: &'a dyn Fn(PartitionKey, NodeId) -> bool,
     /// Returns whether a node has stopped leading a partition because of its disk. The node cannot always report this
     /// itself.
     pub has_handed_over: &'a dyn Fn(PartitionKey, NodeId) -> bool,
@@ -98,11 +98,11 @@ pub struct CoordinatorView<'a> {
 
 /// A replica's response after it has sealed an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sealed {
+pub struct SealResponse {
     /// The replica's [`History::rank`](pyralog_log::partition::History::rank).
     pub rank: (Epoch, Offset),
     /// Whether the replica still has every record that it ever acknowledged to a leader.
-    pub has_all: bool,
+    pub has_all_acked: bool,
     /// The leader's low watermark.
     pub low: Offset,
 }
@@ -127,9 +127,9 @@ pub enum Command {
 #[derive(Debug, Default)]
 pub struct Failover {
     /// Partitions with a pending or recent election, report or leader move.
-    cases: BTreeMap<PartitionKey, PartitionFailover>,
+    elections: BTreeMap<PartitionKey, PartitionFailover>,
     /// The last time at which a partition had no leader or a replica was unreachable.
-    trouble: Monotonic,
+    last_disruption: Monotonic,
     /// The last time at which leaderships were moved back to their preferred nodes.
     balanced: Monotonic,
     /// The backoff of each preferred leader that could not take its leadership back because it was missing records.
@@ -143,7 +143,7 @@ struct PartitionFailover {
     urgent: ElectionBackoff,
     planned: ElectionBackoff,
     /// The epoch that the partition's leader has given up.
-    given_up: Epoch,
+    resigned_epoch: Epoch,
     /// The epoch that the leader reported as established, and the time at which to propose the `Establish` command to
     /// the Raft group.
     established: (Epoch, Monotonic),
@@ -165,7 +165,7 @@ struct ElectionRound {
     /// The epoch being sealed.
     epoch: Epoch,
     cause: ElectionCause,
-    began: Monotonic,
+    started: Monotonic,
     /// The earliest time to propose the next leader, or to repeat the proposal.
     propose: Monotonic,
     replies: BTreeMap<NodeId, Reply>,
@@ -173,9 +173,9 @@ struct ElectionRound {
 
 #[derive(Clone, Copy, Debug)]
 enum Reply {
-    Asked,
+    Pending,
     Refused { retry: Monotonic },
-    Sealed(Sealed),
+    Sealed(SealResponse),
 }
 
 /// The reason why a partition needs a new leader.
@@ -193,7 +193,7 @@ enum ElectionCause {
 #[derive(Clone, Copy)]
 struct Partition<'a> {
     key: PartitionKey,
-    wanted: &'a DesiredReplication,
+    desired: &'a DesiredReplication,
     current: Option<&'a Leadership>,
 }
 
@@ -207,7 +207,7 @@ struct Plan<'a> {
     begin: BTreeMap<PartitionKey, Leadership>,
     establish: BTreeMap<PartitionKey, Epoch>,
     /// The number of partitions that each node leads.
-    leads: BTreeMap<NodeId, usize>,
+    leader_counts: BTreeMap<NodeId, usize>,
     /// The number of leaderships that this call moves back to their preferred nodes.
     returned: usize,
 }
@@ -223,24 +223,24 @@ impl Failover {
         out: &mut Vec<Command>,
     ) -> Monotonic {
         let mut plan = Plan::new(now, view);
-        if self.trouble == Monotonic::ZERO {
-            self.trouble = now;
+        if self.last_disruption == Monotonic::ZERO {
+            self.last_disruption = now;
         }
-        let mut cases = std::mem::take(&mut self.cases);
-        for (key, wanted) in view.wanted {
+        let mut cases = std::mem::take(&mut self.elections);
+        for (key, desired) in view.desired {
             let mut case = cases.remove(key).unwrap_or_default();
-            let partition = Partition { key: *key, wanted, current: view.epochs.get(*key) };
+            let partition = Partition { key: *key, desired, current: view.epochs.get(*key) };
             plan.establish(partition, &mut case);
             self.drive_election(&mut plan, partition, &mut case);
             if case.is_open(now) {
-                self.cases.insert(*key, case);
+                self.elections.insert(*key, case);
             }
         }
         plan.finish(out)
     }
 
     /// Records that a node has sealed these epochs.
-    pub fn sealed(&mut self, node: NodeId, partitions: &[(PartitionKey, Epoch, Sealed)]) {
+    pub fn sealed(&mut self, node: NodeId, partitions: &[(PartitionKey, Epoch, SealResponse)]) {
         for (key, epoch, sealed) in partitions {
             self.replied(node, (*key, *epoch), Reply::Sealed(*sealed));
         }
@@ -254,7 +254,7 @@ impl Failover {
     }
 
     fn replied(&mut self, node: NodeId, (key, epoch): (PartitionKey, Epoch), reply: Reply) {
-        let round = self.cases.get_mut(&key).and_then(|case| case.round.as_mut());
+        let round = self.elections.get_mut(&key).and_then(|case| case.round.as_mut());
         if let Some(round) = round.filter(|round| round.epoch == epoch) {
             round.replies.insert(node, reply);
         }
@@ -263,23 +263,23 @@ impl Failover {
     /// Handles a leader's report that the newest quorum set has every committed record, and that the leader no longer
     /// relies on other sets.
     pub fn established(&mut self, partition: PartitionKey, epoch: Epoch) {
-        self.cases.entry(partition).or_default().established = (epoch, Monotonic::ZERO);
+        self.elections.entry(partition).or_default().established = (epoch, Monotonic::ZERO);
     }
 
     /// Records that the leader of an epoch has stopped leading it, or cannot lead it.
     pub fn given_up(&mut self, partition: PartitionKey, epoch: Epoch) {
-        let case = self.cases.entry(partition).or_default();
+        let case = self.elections.entry(partition).or_default();
         // A leader also reports that it has given up when an election seals its epoch. Ignore the report in that case,
         // because the leader is still a good candidate for the next epoch.
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
-            case.given_up = epoch;
+            case.resigned_epoch = epoch;
         }
     }
 
     /// Starts a leader move that an operator requested. The target is `to`, or any other replica if `to` is `None`. The
     /// move is abandoned after several attempts in which the target was missing records.
     pub fn move_leader(&mut self, partition: PartitionKey, to: Option<NodeId>) {
-        let case = self.cases.entry(partition).or_default();
+        let case = self.elections.entry(partition).or_default();
         let target = to.map_or(MoveTarget::Other, MoveTarget::Node);
         (case.moving, case.planned) = (Some(target), ElectionBackoff::default());
     }
@@ -292,16 +292,16 @@ impl Failover {
         case: &mut PartitionFailover,
     ) {
         let (now, epoch) = (plan.now, partition.epoch());
-        if !partition.wanted.order.iter().all(|node| plan.incarnation_of(*node).is_some()) {
-            self.trouble = now;
+        if !partition.desired.order.iter().all(|node| plan.incarnation_of(*node).is_some()) {
+            self.last_disruption = now;
         }
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
             case.round = None;
             let Some(reason) = self.cause(plan, partition, case) else { return };
             let (pace, pauses) = match reason {
-                ElectionCause::Leaderless => (&mut case.urgent, URGENT_PAUSE),
+                ElectionCause::Leaderless => (&mut case.urgent, URGENT_BACKOFF),
                 ElectionCause::Planned | ElectionCause::Balance => {
-                    (&mut case.planned, PLANNED_PAUSE)
+                    (&mut case.planned, PLANNED_BACKOFF)
                 }
             };
             if !pace.attempt(now, pauses) {
@@ -310,14 +310,14 @@ impl Failover {
             }
             let replies = BTreeMap::new();
             case.round =
-                Some(ElectionRound { epoch, cause: reason, began: now, propose: now, replies });
+                Some(ElectionRound { epoch, cause: reason, started: now, propose: now, replies });
         }
-        let favourite = partition.wanted.order[0];
+        let favourite = partition.desired.order[0];
         if let Some(leader) = plan.advance(partition, case)
             && case.round.as_ref().is_some_and(|round| round.cause == ElectionCause::Balance)
             && leader != favourite
         {
-            self.lagging.entry(favourite).or_default().attempt(now, LAGGING_PAUSE);
+            self.lagging.entry(favourite).or_default().attempt(now, LAGGING_BACKOFF);
         }
     }
 
@@ -332,11 +332,11 @@ impl Failover {
         let Some(current) = partition.current.filter(|current| {
             let health = plan.health(current.leader);
             let is_there =
-                [Health::Alive { life: current.life }, Health::Unknown].contains(&health);
+                [Health::Alive { life: current.incarnation }, Health::Unknown].contains(&health);
             let has_handed_over = (plan.view.has_handed_over)(partition.key, current.leader);
-            is_there && !has_handed_over && case.given_up != current.epoch
+            is_there && !has_handed_over && case.resigned_epoch != current.epoch
         }) else {
-            self.trouble = now;
+            self.last_disruption = now;
             return Some(ElectionCause::Leaderless);
         };
         // Replace a working leader only while all replicas respond. Otherwise the election could stall: it may need the
@@ -348,8 +348,8 @@ impl Failover {
         if !plan.may_change(&current.quorums) || !replicas.all(is_there) {
             return None;
         }
-        let (leader, order) = (current.leader, &partition.wanted.order);
-        let avoids = |node| (plan.view.avoids)(partition.key, node);
+        let (leader, order) = (current.leader, &partition.desired.order);
+        let avoids = |node| (plan.view.is_last_resort)(partition.key, node);
         let can_lead = |node: &NodeId| {
             *node != leader && plan.incarnation_of(*node).is_some() && !avoids(*node)
         };
@@ -372,16 +372,16 @@ impl Failover {
             return None;
         }
         let lagging = self.lagging.get(&favourite).map_or(Monotonic::ZERO, |pace| pace.next);
-        let pause = if plan.returned == 0 { self.balanced + BALANCE_PAUSE } else { now };
-        let due = lagging.max(pause).max(self.trouble + STABLE_AFTER);
-        if now < due || plan.returned == BALANCED_AT_ONCE {
-            plan.wake_at(due.max(now + BALANCE_PAUSE));
+        let pause = if plan.returned == 0 { self.balanced + BALANCE_INTERVAL } else { now };
+        let due = lagging.max(pause).max(self.last_disruption + STABLE_AFTER);
+        if now < due || plan.returned == MOVES_PER_ROUND {
+            plan.wake_at(due.max(now + BALANCE_INTERVAL));
             return None;
         }
         self.balanced = now;
         plan.returned += 1;
-        *plan.leads.entry(leader).or_default() -= 1;
-        *plan.leads.entry(favourite).or_default() += 1;
+        *plan.leader_counts.entry(leader).or_default() -= 1;
+        *plan.leader_counts.entry(favourite).or_default() += 1;
         Some(ElectionCause::Balance)
     }
 }
@@ -389,7 +389,7 @@ impl Failover {
 impl PartitionFailover {
     /// Returns whether this state is still needed.
     fn is_open(&self, now: Monotonic) -> bool {
-        let reports = self.given_up.max(self.established.0);
+        let reports = self.resigned_epoch.max(self.established.0);
         let is_recent =
             |pace: &ElectionBackoff| pace.attempts > 0 && now < pace.next + STABLE_AFTER;
         self.round.is_some()
@@ -408,7 +408,7 @@ impl Partition<'_> {
 
     /// Returns the quorum sets that may hold committed records. A new partition has none.
     fn quorums(&self) -> Vec<Quorum> {
-        let origin = self.wanted.origin.map(|node| Quorum { replicas: vec![node], writes: 1 });
+        let origin = self.desired.origin.map(|node| Quorum { replicas: vec![node], writes: 1 });
         let current = self.current.map(|current| current.quorums.clone());
         current.unwrap_or_else(|| origin.into_iter().collect())
     }

@@ -105,7 +105,7 @@ impl From<ReplicaError> for FollowError {
     fn from(error: ReplicaError) -> Self {
         match error {
             ReplicaError::Epoch { current, .. } => Self::WrongEpoch { current },
-            ReplicaError::OutOfTurn { expected } => Self::OutOfTurn { expected },
+            ReplicaError::OffsetMismatch { expected } => Self::OffsetMismatch { expected },
             error => Self::Refused(error.to_string()),
         }
     }

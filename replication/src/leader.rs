@@ -11,7 +11,7 @@
 //! The leader resigns when a replica reports a later epoch, when too few replicas respond, when its own disk fails, or
 //! when too many replicas need records that are corrupt on the leader.
 
-mod confirming;
+mod confirmation;
 mod shipping;
 
 use std::cell::{Cell, RefCell};
@@ -29,7 +29,7 @@ use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Class, Task, spawn_into};
 
-use self::confirming::ConfirmationRounds;
+use self::confirmation::ConfirmationRounds;
 use crate::ids::NodeId;
 use crate::quorum::{CommitPoint, Progress, Quorum};
 
@@ -52,7 +52,7 @@ pub enum FollowError {
         current: Epoch,
     },
     /// The batches do not start at the end of the follower's log.
-    OutOfTurn {
+    OffsetMismatch {
         /// The follower's log end offset.
         expected: Offset,
     },
@@ -66,7 +66,7 @@ impl fmt::Display for FollowError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongEpoch { current } => write!(formatter, "the follower is in epoch {current}"),
-            Self::OutOfTurn { expected } => {
+            Self::OffsetMismatch { expected } => {
                 write!(formatter, "the follower's log ends at offset {expected}")
             }
             Self::Unreachable => formatter.write_str("the follower does not respond"),
@@ -120,7 +120,7 @@ pub struct Leadership {
     pub low: Offset,
     /// A follower is considered unresponsive once calls to it have failed for this long. The leader resigns if too few
     /// followers remain.
-    pub silence: Duration,
+    pub failure_timeout: Duration,
 }
 
 /// The state of an epoch on its leader.
@@ -129,14 +129,14 @@ pub enum EpochState {
     /// The leader does not serve clients yet. Either some records that it had at the start of the epoch are not
     /// committed yet, or an earlier truncation has not reached a write quorum yet. If the leader served now, readers
     /// could miss records that they saw before, or see removed records.
-    Beginning,
+    Starting,
     /// The leader serves clients.
     Serving,
     /// The leader serves clients, and a quorum of the newest replica set has every committed record and has applied
     /// every truncation.
     Established,
     /// This replica no longer leads the epoch.
-    Over,
+    Ended,
 }
 
 /// A handle to an epoch that this core leads. If the handle is dropped, the replica keeps the leader role but stops
@@ -183,7 +183,7 @@ impl LeaderHandle {
     pub async fn has_removed(&self, low: Offset) -> bool {
         loop {
             let removed = self.leader.removed.listen();
-            if self.state() == EpochState::Over {
+            if self.state() == EpochState::Ended {
                 return false;
             }
             if self.leader.partition.watermarks().low >= low {
@@ -210,19 +210,19 @@ impl LeaderHandle {
 
     /// Ends the epoch immediately, even if the disk is stalled.
     pub fn give_up(&self) {
-        self.leader.enter(EpochState::Over);
+        self.leader.enter(EpochState::Ended);
         self.leader.partition.stop_leading(self.leader.leadership.epoch);
     }
 
     /// Retries unresponsive followers without waiting for the backoff. Call this when one of them may be reachable
     /// again.
     pub fn retry_followers(&self) {
-        self.leader.call_again.notify_all();
+        self.leader.retry_now.notify_all();
     }
 }
 
 /// Starts leading an epoch that the Raft group has committed, with the replicas on other nodes as followers. If the
-/// partition cannot lead, the state soon becomes [`Over`](EpochState::Over).
+/// partition cannot lead, the state soon becomes [`Ended`](EpochState::Ended).
 #[must_use = "dropping the handle stops replication"]
 pub fn lead(
     partition: Partition,
@@ -240,10 +240,10 @@ pub fn lead(
         leadership,
         log: Cell::default(),
         moved: Event::new(),
-        state: Cell::new(EpochState::Beginning),
+        state: Cell::new(EpochState::Starting),
         changed: Event::new(),
         removed: Event::new(),
-        call_again: Event::new(),
+        retry_now: Event::new(),
         rounds: ConfirmationRounds::default(),
     });
     let task = spawn_into(Class::Replication, Rc::clone(&leader).run());
@@ -260,18 +260,18 @@ struct Peer {
     reached: Cell<[Offset; 3]>,
     is_following: Cell<bool>,
     /// Whether the whole log has been sent to the follower.
-    keeps_up: Cell<bool>,
+    is_caught_up: Cell<bool>,
     /// Whether the follower has caught up and no call to it has failed since. Appends may wait for such a follower.
     is_in_sync: Cell<bool>,
     /// The commit point last sent to the follower.
-    told: Cell<Offset>,
+    sent_commit: Cell<Offset>,
     /// The follower has removed the records below this offset.
     low: Cell<Offset>,
     /// The start time of the oldest call that the follower has not responded to.
-    unanswered_since: Cell<Option<Monotonic>>,
-    is_silent: Cell<bool>,
+    pending_since: Cell<Option<Monotonic>>,
+    is_unresponsive: Cell<bool>,
     /// Whether the next records that the follower needs are corrupt on the leader.
-    lacks_damaged: Cell<bool>,
+    needs_corrupt_records: Cell<bool>,
     /// The number of consecutive failed calls.
     failures: Cell<u32>,
 }
@@ -284,21 +284,21 @@ impl Peer {
             end: Cell::default(),
             reached: Cell::default(),
             is_following: Cell::new(false),
-            keeps_up: Cell::new(false),
+            is_caught_up: Cell::new(false),
             is_in_sync: Cell::new(false),
-            told: Cell::default(),
+            sent_commit: Cell::default(),
             low: Cell::default(),
-            unanswered_since: Cell::new(None),
-            is_silent: Cell::new(false),
-            lacks_damaged: Cell::new(false),
+            pending_since: Cell::new(None),
+            is_unresponsive: Cell::new(false),
+            needs_corrupt_records: Cell::new(false),
             failures: Cell::new(0),
         }
     }
 
     /// Records that a call to the follower has started.
     fn record_call_start(&self) {
-        let since = self.unanswered_since.get();
-        self.unanswered_since.set(since.or_else(|| Some(time::now())));
+        let since = self.pending_since.get();
+        self.pending_since.set(since.or_else(|| Some(time::now())));
     }
 
     fn position(&self, level: Durability) -> Position {
@@ -326,7 +326,7 @@ impl fmt::Debug for Peer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Log {
     /// The end offset of the records that are ready to send.
-    departed: Offset,
+    sendable_end: Offset,
     committed: Offset,
     low: Offset,
     /// The followers must remove the records below this offset.
@@ -352,7 +352,7 @@ struct Leader {
     changed: Event,
     /// Notified when a follower has removed records or the epoch ends.
     removed: Event,
-    call_again: Event,
+    retry_now: Event,
     rounds: ConfirmationRounds,
 }
 
@@ -362,7 +362,7 @@ impl Leader {
         let Leadership { epoch, quorums, .. } = &self.leadership;
         if let Err(error) = self.partition.lead(*epoch).await {
             tracing::warn!(partition = ?self.partition, %epoch, %error, "cannot become the partition's leader");
-            return self.enter(EpochState::Over);
+            return self.enter(EpochState::Ended);
         }
         let began = self.partition.history().epochs.last().map(|began| began.start);
         let began = began.expect("the leader's history contains its own epoch");
@@ -385,12 +385,13 @@ impl Leader {
                 self.removed.notify_all();
                 continue;
             }
-            if self.partition.lacks_space() && self.peers.iter().any(|peer| peer.keeps_up.get()) {
+            if self.partition.lacks_space() && self.peers.iter().any(|peer| peer.is_caught_up.get())
+            {
                 return self.resign("the leader's disk is full").await;
             }
             select(stepped, removed).await;
         }
-        self.enter(EpochState::Over);
+        self.enter(EpochState::Ended);
     }
 
     /// Returns the offset to which this replica should now raise its low watermark, if any.
@@ -405,7 +406,7 @@ impl Leader {
     fn publish_log_state(&self) {
         let marks = self.partition.watermarks();
         let log = Log {
-            departed: self.partition.submitted_end(),
+            sendable_end: self.partition.submitted_end(),
             committed: marks.high,
             low: marks.low,
             removing: marks.low.max(self.removing.get()),
@@ -417,7 +418,7 @@ impl Leader {
     }
 
     fn enter(&self, state: EpochState) {
-        if self.state.get() != EpochState::Over && self.state.replace(state) != state {
+        if self.state.get() != EpochState::Ended && self.state.replace(state) != state {
             self.changed.notify_all();
             self.removed.notify_all();
             self.moved.notify_all();
@@ -428,11 +429,12 @@ impl Leader {
     fn advance(&self) {
         let (level, mut point) = (self.partition.level_wanted(), self.commit_point.borrow_mut());
         let before = point.committed();
-        let own = Progress { reached: self.partition.reached(level), keeps_up: true };
+        let own = Progress { reached: self.partition.reached(level), is_caught_up: true };
         let committed = point.advance(|node| match self.peers.iter().find(|it| it.node == node) {
-            Some(peer) => {
-                Progress { reached: peer.position(level).reached, keeps_up: peer.keeps_up.get() }
-            }
+            Some(peer) => Progress {
+                reached: peer.position(level).reached,
+                is_caught_up: peer.is_caught_up.get(),
+            },
             None if node == self.leadership.node => own,
             None => Progress::default(),
         });
@@ -443,7 +445,7 @@ impl Leader {
             || point.covers_start() && !self.has_removed_records_left() && has_removed();
         let was_established = self.state.get() == EpochState::Established;
         let state = match () {
-            () if !can_serve => EpochState::Beginning,
+            () if !can_serve => EpochState::Starting,
             () if was_established || point.is_established() && has_removed() => {
                 EpochState::Established
             }
@@ -486,16 +488,17 @@ impl Leader {
         if let Err(error) = self.partition.seal(epoch).await {
             tracing::debug!(partition = ?self.partition, %epoch, %error, "the epoch has already ended");
         }
-        self.enter(EpochState::Over);
+        self.enter(EpochState::Ended);
     }
 
     /// Records whether a call got a response, and updates whether the follower counts as unresponsive.
     fn update_responsiveness(&self, peer: &Peer, is_answered: bool) {
         if is_answered {
-            peer.unanswered_since.set(None);
+            peer.pending_since.set(None);
         }
-        let silence = peer.unanswered_since.get().map(|since| time::now().since(since));
-        peer.is_silent.set(silence.is_some_and(|silence| silence >= self.leadership.silence));
+        let silence = peer.pending_since.get().map(|since| time::now().since(since));
+        peer.is_unresponsive
+            .set(silence.is_some_and(|silence| silence >= self.leadership.failure_timeout));
     }
 
     /// Returns whether a quorum of replicas is responding and can get its missing records from this leader.
@@ -503,7 +506,7 @@ impl Leader {
         let can_follow = |node| {
             let peer = self.peers.iter().find(|peer| peer.node == node);
             peer.map_or(node == self.leadership.node, |peer| {
-                !peer.is_silent.get() && !peer.lacks_damaged.get()
+                !peer.is_unresponsive.get() && !peer.needs_corrupt_records.get()
             })
         };
         self.commit_point.borrow().can_advance(can_follow)

@@ -133,14 +133,14 @@ pub enum Command {
         node: NodeId,
     },
     /// Sets the placement of a log's partitions.
-    Place {
+    SetPlacement {
         /// The id of the log.
         log: LogId,
         /// The new placement.
         place: LogPlacement,
     },
     /// Removes the placement of a deleted log.
-    Forget {
+    RemovePlacement {
         /// The id of the log.
         log: LogId,
     },
@@ -160,7 +160,7 @@ pub enum Command {
 /// The reason why a node cannot be removed from the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Irreplaceable {
+pub enum RemoveNodeError {
     /// The node has the only replica of one of a log's partitions.
     OnlyReplica {
         /// The id of the log.
@@ -173,7 +173,7 @@ pub enum Irreplaceable {
     },
 }
 
-impl fmt::Display for Irreplaceable {
+impl fmt::Display for RemoveNodeError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OnlyReplica { log } => write!(
@@ -189,7 +189,7 @@ impl fmt::Display for Irreplaceable {
     }
 }
 
-impl std::error::Error for Irreplaceable {}
+impl std::error::Error for RemoveNodeError {}
 
 /// The membership and placement state. It is identical on all nodes that have applied the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -200,8 +200,8 @@ pub struct Members {
     copysets: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// The node that initializes each copyset's Raft group. This node must never change for a copyset, or two separate
     /// Raft groups could form for it.
-    founders: BTreeMap<GroupId, NodeId>,
-    places: BTreeMap<LogId, LogPlacement>,
+    bootstrap_nodes: BTreeMap<GroupId, NodeId>,
+    placements: BTreeMap<LogId, LogPlacement>,
     token: String,
     removed: BTreeSet<NodeId>,
     /// The high-water mark of id timestamps for each member slot. No node that held the slot has issued an id with a
@@ -225,8 +225,8 @@ encode_fields!(Members {
     nodes,
     next_slot,
     copysets,
-    founders,
-    places,
+    bootstrap_nodes,
+    placements,
     token,
     removed,
     ids_until,
@@ -238,8 +238,8 @@ encode_variants!(Command {
     1 => Join { node, info },
     2 => Drain { node, is_drained },
     3 => Remove { node },
-    4 => Place { log, place },
-    5 => Forget { log },
+    4 => SetPlacement { log, place },
+    5 => RemovePlacement { log },
     6 => Token { token },
     7 => Ids { until }
 });
@@ -300,7 +300,7 @@ impl Members {
                 for (group, nodes) in &mut self.copysets {
                     nodes.remove(&node);
                     if nodes.is_empty() {
-                        self.founders.remove(group); // The next node to join initializes a new group.
+                        self.bootstrap_nodes.remove(group); // The next node to join initializes a new group.
                     }
                 }
                 if self.first == Some(node) {
@@ -308,7 +308,7 @@ impl Members {
                 }
                 self.update_level_and_limits();
             }
-            Command::Place { log, place } => {
+            Command::SetPlacement { log, place } => {
                 let fits = |partition: &PartitionPlacement| {
                     self.copysets.contains_key(&partition.group)
                         && !partition.order.is_empty()
@@ -316,15 +316,15 @@ impl Members {
                 };
                 // Ignore a placement that was computed before partitions were added to the log, because it would drop
                 // the new partitions.
-                let present = self.places.get(&log).map_or(0, |place| place.partitions.len());
+                let present = self.placements.get(&log).map_or(0, |place| place.partitions.len());
                 if place.partitions.len() >= present && place.partitions.iter().all(fits) {
                     for partition in &place.partitions {
                         self.copysets.entry(partition.group).or_default().extend(&partition.order);
                     }
-                    self.places.insert(log, place);
+                    self.placements.insert(log, place);
                 }
             }
-            Command::Forget { log } => drop(self.places.remove(&log)),
+            Command::RemovePlacement { log } => drop(self.placements.remove(&log)),
             Command::Token { token } => self.token = token,
             Command::Ids { until } => {
                 for (node, until) in until {
@@ -358,7 +358,7 @@ impl Members {
             placement::admit(node, &self.nodes, &mut self.copysets);
             for (group, nodes) in &self.copysets {
                 let first = nodes.iter().min_by_key(|node| self.nodes[*node].slot);
-                self.founders.entry(*group).or_insert(*first.unwrap_or(&node));
+                self.bootstrap_nodes.entry(*group).or_insert(*first.unwrap_or(&node));
             }
             self.update_level_and_limits();
         }
@@ -384,7 +384,7 @@ impl Members {
     /// # Errors
     /// Fails in the same cases as [`Members::apply`].
     pub fn put(&mut self, log: LogId, place: &[u8]) -> Result<(), Malformed> {
-        self.apply(&Command::Place { log, place: decode(place)? }.encode())
+        self.apply(&Command::SetPlacement { log, place: decode(place)? }.encode())
     }
 
     /// Returns the member with this id.
@@ -454,13 +454,13 @@ impl Members {
     /// Returns whether `node` is the one that initializes a copyset's Raft group.
     #[must_use]
     pub fn is_founder(&self, node: NodeId, group: GroupId) -> bool {
-        self.founders.get(&group) == Some(&node)
+        self.bootstrap_nodes.get(&group) == Some(&node)
     }
 
     /// Returns the placement of a log, or `None` if the log exists only on the first node.
     #[must_use]
     pub fn placement_of(&self, log: LogId) -> Option<&LogPlacement> {
-        self.places.get(&log)
+        self.placements.get(&log)
     }
 
     /// Returns the placement of a partition, or `None` if the partition exists only on the first node.
@@ -479,7 +479,7 @@ impl Members {
     }
 
     fn has_any_replica(&self, node: NodeId) -> bool {
-        let mut partitions = self.places.values().flat_map(|place| &place.partitions);
+        let mut partitions = self.placements.values().flat_map(|place| &place.partitions);
         partitions.any(|partition| partition.order.contains(&node))
     }
 
@@ -490,7 +490,7 @@ impl Members {
         group: GroupId,
     ) -> BTreeMap<PartitionKey, DesiredReplication> {
         let mut wanted = BTreeMap::new();
-        for (log, place) in &self.places {
+        for (log, place) in &self.placements {
             for (number, partition) in (0..).zip(&place.partitions) {
                 if partition.group == group {
                     let key = PartitionKey { log: *log, partition: PartitionId::new(number) };
@@ -522,19 +522,19 @@ impl Members {
     /// such a log would be lost.
     ///
     /// # Errors
-    /// Returns `Irreplaceable` if the node's replicas cannot be reassigned.
-    pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, Irreplaceable> {
+    /// Returns `RemoveNodeError` if the node's replicas cannot be reassigned.
+    pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, RemoveNodeError> {
         let mut commands = Vec::new();
-        for (log, place) in &self.places {
+        for (log, place) in &self.placements {
             let on_it: Vec<_> =
                 place.partitions.iter().filter(|it| it.order.contains(&node)).collect();
             if on_it.iter().any(|partition| partition.order.len() == 1) {
-                return Err(Irreplaceable::OnlyReplica { log: *log });
+                return Err(RemoveNodeError::OnlyReplica { log: *log });
             }
             if !on_it.is_empty() {
                 let place = placement::replace(self, place, node);
-                let place = place.ok_or(Irreplaceable::TooFewNodes { log: *log })?;
-                commands.push(Command::Place { log: *log, place });
+                let place = place.ok_or(RemoveNodeError::TooFewNodes { log: *log })?;
+                commands.push(Command::SetPlacement { log: *log, place });
             }
         }
         commands.push(Command::Remove { node });
@@ -543,7 +543,7 @@ impl Members {
 
     /// Returns the placements of all logs.
     pub(crate) fn placements(&self) -> impl Iterator<Item = &LogPlacement> {
-        self.places.values()
+        self.placements.values()
     }
 
     /// Encodes the whole state for a snapshot.

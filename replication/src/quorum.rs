@@ -44,7 +44,7 @@ pub struct Progress {
     /// Every record below this offset has reached the required durability level.
     pub reached: Offset,
     /// Whether the replica accepts all new records and lags only by the records in flight.
-    pub keeps_up: bool,
+    pub is_caught_up: bool,
 }
 
 /// The commit point of an epoch, as computed by its leader. It never decreases.
@@ -84,7 +84,7 @@ impl CommitPoint {
         let by_newest = reached(newest);
         // Once the new replicas have almost caught up, only they can advance the commit point. If the old replicas kept
         // advancing it under load, the new replicas would never reach it.
-        let waits = newest.is_met(|node| progress_of(node).keeps_up);
+        let waits = newest.is_met(|node| progress_of(node).is_caught_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
         if by_any >= self.began {
             self.committed = self.committed.max(by_any);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_final_once_a_write_quorum_has_it() {
+    fn a_record_is_committed_once_a_write_quorum_has_it() {
         let reached = |writes| {
             let quorum = quorum(&[1, 2, 3, 4, 5], writes);
             quorum.reached(|node| Offset::new(node.get() * 10)).get()
@@ -158,13 +158,13 @@ mod tests {
     fn advance(point: &mut CommitPoint, reached: [u64; 4], lagging: u64) -> u64 {
         let progress = |node: NodeId| {
             let reached = reached[usize::try_from(node.get() - 1).unwrap()];
-            Progress { reached: Offset::new(reached), keeps_up: node.get() > lagging }
+            Progress { reached: Offset::new(reached), is_caught_up: node.get() > lagging }
         };
         point.advance(progress).get()
     }
 
     #[test]
-    fn nothing_is_final_before_a_quorum_has_what_the_leader_began_with() {
+    fn nothing_is_committed_before_a_quorum_has_the_leaders_initial_log() {
         let mut point = CommitPoint::new(vec![quorum(&[1, 2, 3], 2)], Offset::new(10));
         assert_eq!(advance(&mut point, [12, 9, 8, 0], 0), 0);
         assert!(!point.covers_start() && !point.is_established());

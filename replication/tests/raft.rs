@@ -7,8 +7,8 @@ mod cores;
 #[path = "raft/member.rs"]
 mod member;
 #[cfg(test)]
+#[path = "raft/simulation.rs"]
+mod simulation;
+#[cfg(test)]
 #[path = "raft/suite.rs"]
 mod suite;
-#[cfg(test)]
-#[path = "raft/worlds.rs"]
-mod worlds;

@@ -51,12 +51,12 @@ impl Member {
 #[non_exhaustive]
 pub enum RingError {
     /// Two members have the same id.
-    Twice {
+    DuplicateMember {
         /// The duplicate id.
         id: u64,
     },
     /// The weights add up to more than [`RING_WEIGHT_MAX`].
-    TooHeavy {
+    WeightTooLarge {
         /// The sum of the weights.
         weight: u64,
     },
@@ -67,8 +67,8 @@ pub enum RingError {
 impl fmt::Display for RingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Twice { id } => write!(f, "two members of the ring have the id {id}"),
-            Self::TooHeavy { weight } => {
+            Self::DuplicateMember { id } => write!(f, "two members of the ring have the id {id}"),
+            Self::WeightTooLarge { weight } => {
                 write!(
                     f,
                     "the total weight of the ring is {weight}, but the limit is {RING_WEIGHT_MAX}"
@@ -101,14 +101,14 @@ impl AnkhRing {
         let mut sorted: Vec<_> = members.iter().collect();
         sorted.sort_by_key(|member| member.id);
         if let Some(pair) = sorted.windows(2).find(|pair| pair[0].id == pair[1].id) {
-            return Err(RingError::Twice { id: pair[0].id });
+            return Err(RingError::DuplicateMember { id: pair[0].id });
         }
         sorted.retain(|member| member.weight > 0);
         let weight = sorted.iter().map(|member| u64::from(member.weight)).sum();
         match weight {
             0 => return Err(RingError::Empty),
             1..=RING_WEIGHT_MAX => {}
-            _ => return Err(RingError::TooHeavy { weight }),
+            _ => return Err(RingError::WeightTooLarge { weight }),
         }
         let mut points = Vec::new();
         for (member, index) in sorted.iter().zip(0_u32..) {

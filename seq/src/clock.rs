@@ -11,7 +11,7 @@
 //! | more than [`BACK_MS_MAX`] behind | follows the monotonic clock at half speed | [`Regressed`](State::Regressed) |
 //! | behind | holds until the wall clock has caught up | [`Steady`](State::Steady) |
 //! | ahead | follows the wall clock | [`Steady`](State::Steady) |
-//! | more than [`LEAP_MS_MAX`] ahead | follows the monotonic clock | [`Leapt`](State::Leapt) |
+//! | more than [`JUMP_MS_MAX`] ahead | follows the monotonic clock | [`JumpedAhead`](State::JumpedAhead) |
 //!
 //! After a backward step, it is impossible to know whether the wall clock is wrong now or was wrong before. Advancing
 //! the reading at half speed handles both cases. If the wall clock was just corrected, it eventually catches up with
@@ -33,7 +33,7 @@ use crate::scarab::{EPOCH_UNIX_MS, EXHAUSTED_UNIX_MS, TIME_MS_END};
 pub const BACK_MS_MAX: u64 = 5_000;
 /// The largest forward step of the wall clock that is still followed, in milliseconds. This tolerates a time zone that
 /// is off by one hour. At worst, such a step wastes one hour of the seventy-year range of id timestamps.
-pub const LEAP_MS_MAX: u64 = 3_600_000;
+pub const JUMP_MS_MAX: u64 = 3_600_000;
 /// The longest downtime (30 days) after which the wall clock is still trusted without an operator's confirmation.
 pub const DOWN_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// While the wall clock has regressed, readings advance at the speed of the monotonic clock divided by this number.
@@ -50,7 +50,7 @@ pub enum State {
         by_ms: u64,
     },
     /// The wall clock has jumped too far ahead and is not followed.
-    Leapt {
+    JumpedAhead {
         /// The size of the deviation, in milliseconds.
         by_ms: u64,
     },
@@ -61,14 +61,14 @@ impl fmt::Display for State {
         match self {
             Self::Steady => f.write_str("steady"),
             Self::Regressed { by_ms } => write!(f, "regressed by {by_ms} ms"),
-            Self::Leapt { by_ms } => write!(f, "leapt by {by_ms} ms"),
+            Self::JumpedAhead { by_ms } => write!(f, "leapt by {by_ms} ms"),
         }
     }
 }
 
 /// A reading of the clock for ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reading {
+pub struct ClockReading {
     /// Milliseconds since the Scarab epoch. The value never decreases from one reading to the next.
     pub time_ms: u64,
     /// Whether this reading followed the wall clock.
@@ -77,12 +77,12 @@ pub struct Reading {
 
 /// Whether to trust the wall clock at startup if it is far ahead of the last recorded time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Trust {
+pub enum ClockTrust {
     /// Such a clock is not followed.
     #[default]
     Bounded,
     /// The clock is trusted, because an operator has confirmed it or there is no recorded time to compare it with.
-    Vouched,
+    Confirmed,
 }
 
 /// The error for a wall clock that is outside the time range of ids. Such a clock was never set.
@@ -126,7 +126,7 @@ impl DisciplinedClock {
     /// Returns `ClockUnset` if the wall clock was never set.
     pub fn start(
         floor_ms: u64,
-        trust: Trust,
+        trust: ClockTrust,
         wall_unix_ms: u64,
         now: Monotonic,
     ) -> Result<Self, ClockUnset> {
@@ -135,13 +135,13 @@ impl DisciplinedClock {
         }
         let wall_ms = wall_unix_ms - EPOCH_UNIX_MS;
         let down_ms = wall_ms.saturating_sub(floor_ms);
-        let believed = down_ms <= DOWN_MS_MAX || trust == Trust::Vouched;
+        let believed = down_ms <= DOWN_MS_MAX || trust == ClockTrust::Confirmed;
         let start_ms = if believed { floor_ms.max(wall_ms) } else { floor_ms };
         Ok(Self { last_ms: start_ms, anchor: (start_ms, now) })
     }
 
     /// Returns the time for ids, given the host's current wall clock and monotonic clock.
-    pub fn observe(&mut self, wall_unix_ms: u64, now: Monotonic) -> Reading {
+    pub fn observe(&mut self, wall_unix_ms: u64, now: Monotonic) -> ClockReading {
         let (anchor_ms, anchored_at) = self.anchor;
         let passed_ms = now.as_nanos().saturating_sub(anchored_at.as_nanos()) / 1_000_000;
         let expected_ms = anchor_ms + passed_ms;
@@ -152,8 +152,8 @@ impl DisciplinedClock {
         let ahead_ms = wall_ms.saturating_sub(expected_ms);
         let (time_ms, state) = if behind_ms > BACK_MS_MAX {
             (slowed_ms, State::Regressed { by_ms: behind_ms })
-        } else if ahead_ms > LEAP_MS_MAX {
-            (expected_ms, State::Leapt { by_ms: ahead_ms })
+        } else if ahead_ms > JUMP_MS_MAX {
+            (expected_ms, State::JumpedAhead { by_ms: ahead_ms })
         } else {
             (wall_ms, State::Steady)
         };
@@ -161,14 +161,14 @@ impl DisciplinedClock {
         match state {
             State::Steady => self.anchor = (self.last_ms, now),
             // Advance the anchor by whole milliseconds only, so that the remainder counts in the next reading.
-            State::Leapt { .. } => {
+            State::JumpedAhead { .. } => {
                 self.anchor = (expected_ms, anchored_at + Duration::from_millis(passed_ms));
             }
             // Keep the anchor, because both the half-speed time and the expected time are measured from the last
             // trusted reading.
             State::Regressed { .. } => {}
         }
-        Reading { time_ms: self.last_ms, state }
+        ClockReading { time_ms: self.last_ms, state }
     }
 }
 

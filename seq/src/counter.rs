@@ -25,7 +25,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Task, spawn_durable};
 
 use crate::limits::{VALUE_MAX, WAITING_MAX};
-use crate::obelisk::{Mode, Obelisk, Unqueued};
+use crate::obelisk::{EnqueueError, Mode, Obelisk};
 use crate::obelisk_file::{ObeliskError, ObeliskFile, Options, Stat};
 
 /// The reason why a counter issued no numbers.
@@ -129,14 +129,14 @@ type Reply<T> = OnceSender<Result<T, CounterError>>;
 pub struct Counter {
     shared: Rc<Shared>,
     /// The background task. `None` after `close`, and for a counter without reservations.
-    keeper: RefCell<Option<Task<Result<(), ObeliskError>>>>,
+    task: RefCell<Option<Task<Result<(), ObeliskError>>>>,
 }
 
 #[derive(Debug)]
 struct Shared {
     state: RefCell<State>,
     /// Wakes the keeper task when it may have work.
-    stirred: Event,
+    wake: Event,
 }
 
 #[derive(Debug)]
@@ -155,7 +155,7 @@ struct State {
 /// The keeper task's next action.
 enum Step {
     Extend(u64),
-    Rest(Option<Monotonic>),
+    Idle(Option<Monotonic>),
     End,
 }
 
@@ -218,7 +218,7 @@ impl Counter {
     #[must_use]
     pub fn in_memory() -> Self {
         let shared = Shared::new(Obelisk::new(Mode::Memory, 0), None);
-        Self { shared: Rc::new(shared), keeper: RefCell::new(None) }
+        Self { shared: Rc::new(shared), task: RefCell::new(None) }
     }
 
     /// Creates a counter from an open file, in the mode that is stored with the file.
@@ -240,7 +240,7 @@ impl Counter {
         let value = if mode == Mode::Memory { 0 } else { reservations.value() };
         let shared = Rc::new(Shared::new(Obelisk::new(mode, value), reservations.stat()));
         let keeper = spawn_durable("counter", run_keeper(Rc::clone(&shared), reservations));
-        Self { shared, keeper: RefCell::new(Some(keeper)) }
+        Self { shared, task: RefCell::new(Some(keeper)) }
     }
 
     /// Issues `count` consecutive numbers without waiting. If this returns `None`, call [`take`](Self::take), which
@@ -256,7 +256,7 @@ impl Counter {
         let is_stirred = state.obelisk.needs_poll();
         drop(state);
         if is_stirred {
-            self.shared.stirred.notify_all();
+            self.shared.wake.notify_all();
         }
         dealt
     }
@@ -279,11 +279,11 @@ impl Counter {
             state.check()?;
             match state.obelisk.wait(count, answer) {
                 Ok(()) => {}
-                Err(Unqueued::Busy(_)) => return Err(CounterError::Busy),
-                Err(Unqueued::Exhausted(_)) => return Err(CounterError::Exhausted),
+                Err(EnqueueError::Busy(_)) => return Err(CounterError::Busy),
+                Err(EnqueueError::Exhausted(_)) => return Err(CounterError::Exhausted),
             }
         }
-        self.shared.stirred.notify_all();
+        self.shared.wake.notify_all();
         answered.await.unwrap_or(Err(CounterError::Closed))
     }
 
@@ -307,7 +307,7 @@ impl Counter {
             state.raises.push((value, answer));
             state.complete_waiters();
         }
-        self.shared.stirred.notify_all();
+        self.shared.wake.notify_all();
         answered.await.unwrap_or(Err(CounterError::Closed))
     }
 
@@ -340,8 +340,8 @@ impl Counter {
     /// Fails if the file could not be closed cleanly; see [`ObeliskFile::close`].
     pub async fn close(&self) -> Result<(), ObeliskError> {
         self.shared.state.borrow_mut().is_closing = true;
-        self.shared.stirred.notify_all();
-        let keeper = self.keeper.borrow_mut().take();
+        self.shared.wake.notify_all();
+        let keeper = self.task.borrow_mut().take();
         let closed = match keeper {
             Some(keeper) => {
                 keeper.await.unwrap_or_else(|panicked| Err(ObeliskError::Broken(panicked)))
@@ -362,7 +362,7 @@ impl Drop for Counter {
 impl Shared {
     fn new(obelisk: Obelisk<Reply<Range<u64>>>, file: Option<Stat>) -> Self {
         let state = State { obelisk, raises: Vec::new(), file, ended: None, is_closing: false };
-        Self { state: RefCell::new(state), stirred: Event::new() }
+        Self { state: RefCell::new(state), wake: Event::new() }
     }
 }
 
@@ -382,7 +382,7 @@ impl State {
         }
         match self.obelisk.poll_extend(time::now()) {
             Some(value) => Step::Extend(value),
-            None => Step::Rest(self.obelisk.deadline()),
+            None => Step::Idle(self.obelisk.deadline()),
         }
     }
 
@@ -451,7 +451,7 @@ async fn run_keeper(
     mut reservations: impl Reservations,
 ) -> Result<(), ObeliskError> {
     loop {
-        let stirred = shared.stirred.listen();
+        let stirred = shared.wake.listen();
         let step = shared.state.borrow_mut().step();
         match step {
             Step::Extend(value) => {
@@ -459,8 +459,8 @@ async fn run_keeper(
                 shared.state.borrow_mut().finish_extension(result, &reservations);
             }
             // A timeout is not an error: the task was waiting for this deadline.
-            Step::Rest(Some(deadline)) => time::timeout_at(deadline, stirred).await.unwrap_or(()),
-            Step::Rest(None) => stirred.await,
+            Step::Idle(Some(deadline)) => time::timeout_at(deadline, stirred).await.unwrap_or(()),
+            Step::Idle(None) => stirred.await,
             Step::End => break,
         }
     }

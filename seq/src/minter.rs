@@ -14,7 +14,7 @@
 //! ```
 //!
 //! An id slot provides 8192 ids per millisecond, and runs ahead of the clock if demand is higher. Once a slot is
-//! [`TURN_MS`] ahead, the next slot takes over. The caller has to wait only if the next slot is [`AHEAD_MS_MAX`] ahead.
+//! [`SLOT_LEAD_MS`] ahead, the next slot takes over. The caller has to wait only if the next slot is [`AHEAD_MS_MAX`] ahead.
 //! Issuing costs a comparison and an addition, whether for one id or a million.
 //!
 //! Two alternatives were rejected. A high-water mark per id slot would need a thousand files with nearly the same
@@ -30,7 +30,7 @@ use crate::scarab::{IDS_PER_MS, SEQUENCE_BITS, ScarabId, Slot, TIME_MS_END, Tick
 
 /// Milliseconds that an id slot may run ahead of the clock before the next slot takes over. The clocks of different
 /// nodes differ by this much anyway.
-pub const TURN_MS: u64 = 10;
+pub const SLOT_LEAD_MS: u64 = 10;
 /// The *reserve*: the number of milliseconds by which the high-water mark is set ahead of the clock and the issued ids.
 /// The mark is extended when half of the reserve is left. This costs one fsync per second while ids are issued.
 ///
@@ -44,7 +44,7 @@ pub const RESERVE_MS_MIN: u64 = 50;
 /// every few seconds therefore never waits for the disk.
 pub const KEEP_MS: u64 = 10_000;
 
-const _: () = assert!(TURN_MS < AHEAD_MS_MAX);
+const _: () = assert!(SLOT_LEAD_MS < AHEAD_MS_MAX);
 const _: () = assert!(
     READY_COUNT_MAX / IDS_PER_MS < RESERVE_MS / 2,
     "the longest run of ids must fit in the reserve that is left when an extension starts"
@@ -98,7 +98,7 @@ pub struct Minter {
     /// The index of the current lane.
     turn: usize,
     /// The ticks of the current id slot that [`take`](Self::take) may issue.
-    promised: Range<u64>,
+    reserved: Range<u64>,
     /// The tick after the newest issued tick of any id slot.
     newest: u64,
     /// The high-water mark on disk. All earlier timestamps are reserved.
@@ -106,13 +106,13 @@ pub struct Minter {
     /// The requested high-water mark. It exceeds `durable_ms` while an extension is in flight.
     requested_ms: u64,
     /// The high-water mark that is needed to satisfy the last request for ids that was not ready.
-    wanted_ms: u64,
+    needed_ms: u64,
     /// The time at which the minter was created. It is backdated if the minter may use the full reserve immediately.
     started_ms: u64,
     /// The time of the last request for ids.
-    asked_ms: u64,
+    last_request_ms: u64,
     /// The number of ids issued.
-    dealt: u64,
+    issued: u64,
 }
 
 impl Minter {
@@ -129,14 +129,14 @@ impl Minter {
         Self {
             lanes: slots.iter().map(|slot| Lane { slot, next: floor }).collect(),
             turn: 0,
-            promised: floor..floor,
+            reserved: floor..floor,
             newest: floor,
             durable_ms: floor_ms,
             requested_ms: floor_ms,
-            wanted_ms: floor_ms,
+            needed_ms: floor_ms,
             started_ms: if now_ms > floor_ms { now_ms.saturating_sub(RESERVE_MS) } else { now_ms },
-            asked_ms: now_ms,
-            dealt: 0,
+            last_request_ms: now_ms,
+            issued: 0,
         }
     }
 
@@ -169,9 +169,9 @@ impl Minter {
             count <= READY_COUNT_MAX,
             "requested {count} ids, but the limit is {READY_COUNT_MAX}"
         );
-        self.asked_ms = self.asked_ms.max(now_ms);
-        self.promised.end = self.promised.start;
-        if self.ahead_ms(now_ms) > TURN_MS {
+        self.last_request_ms = self.last_request_ms.max(now_ms);
+        self.reserved.end = self.reserved.start;
+        if self.ahead_ms(now_ms) > SLOT_LEAD_MS {
             self.turn = (self.turn + 1) % self.lanes.len();
             let ahead_ms = self.ahead_ms(now_ms);
             if ahead_ms > AHEAD_MS_MAX {
@@ -185,10 +185,10 @@ impl Minter {
             if end > TIME_MS_END << SEQUENCE_BITS {
                 return Err(NotReady::Exhausted);
             }
-            self.wanted_ms = end.div_ceil(IDS_PER_MS);
+            self.needed_ms = end.div_ceil(IDS_PER_MS);
             return Err(NotReady::NotDurable);
         }
-        self.promised = first..end;
+        self.reserved = first..end;
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Minter {
     /// Panics if `count` is zero or exceeds the number of prepared ids.
     #[inline]
     pub fn take(&mut self, count: u32) -> ScarabId {
-        let Range { start: first, end } = self.promised;
+        let Range { start: first, end } = self.reserved;
         assert!(count > 0, "cannot take zero ids");
         assert!(
             u64::from(count) <= end - first,
@@ -209,9 +209,9 @@ impl Minter {
         let lane = &mut self.lanes[self.turn];
         assert!(lane.next <= first, "tick {first} is below the slot's next tick {}", lane.next);
         lane.next = first + u64::from(count);
-        self.promised.start = lane.next;
+        self.reserved.start = lane.next;
         self.newest = self.newest.max(lane.next);
-        self.dealt += u64::from(count);
+        self.issued += u64::from(count);
         ScarabId::new(lane.slot, Tick::new(first).expect("the tick is below the high-water mark"))
     }
 
@@ -250,7 +250,7 @@ impl Minter {
     /// issued meanwhile. Returns `None` if only a request for ids or the end of a write can make an extension due.
     #[must_use]
     pub fn extend_in_ms(&self, now_ms: u64) -> Option<u64> {
-        let idle = now_ms.saturating_sub(self.asked_ms) > KEEP_MS;
+        let idle = now_ms.saturating_sub(self.last_request_ms) > KEEP_MS;
         if self.is_extending() || idle || self.durable_ms == TIME_MS_END {
             return None;
         }
@@ -299,7 +299,7 @@ impl Minter {
     /// Returns the number of ids issued since the minter was created.
     #[must_use]
     pub const fn issued_count(&self) -> u64 {
-        self.dealt
+        self.issued
     }
 
     /// Returns the milliseconds by which the mark is set ahead of the required minimum.
@@ -309,7 +309,7 @@ impl Minter {
 
     /// Returns the timestamp that the high-water mark must at least reach.
     fn needed_ms(&self, now_ms: u64) -> u64 {
-        now_ms.max(self.newest >> SEQUENCE_BITS).max(self.wanted_ms)
+        now_ms.max(self.newest >> SEQUENCE_BITS).max(self.needed_ms)
     }
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Task, spawn_durable, time};
 
-use crate::clock::{ClockUnset, DisciplinedClock, Reading, State, Trust};
+use crate::clock::{ClockReading, ClockTrust, ClockUnset, DisciplinedClock, State};
 use crate::minter::{Minter, NotReady};
 use crate::obelisk_file::{self, ObeliskError, ObeliskFile};
 use crate::pharaoh::{Block, SlotSet};
@@ -29,19 +29,19 @@ use crate::scarab::{EPOCH_UNIX_MS, ScarabId};
 /// quickly, and one log line per second is enough.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The slots and clock settings of a `Mint`.
+/// The slots and clock settings of a `IdGenerator`.
 #[derive(Clone, Copy, Debug)]
-pub struct MintOptions {
+pub struct IdGeneratorOptions {
     /// The slots to issue ids from. No other generator may use them.
     pub slots: SlotSet,
     /// Whether to trust a wall clock that is far ahead of the stored mark.
-    pub trust: Trust,
+    pub trust: ClockTrust,
     /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It prevents duplicate ids if another
     /// node used the same id slots before.
     pub not_before_unix_ms: u64,
 }
 
-/// The reason why a `Mint` cannot be opened.
+/// The reason why a `IdGenerator` cannot be opened.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -69,20 +69,20 @@ impl std::error::Error for OpenError {
     }
 }
 
-/// The reason why a `Mint` issued no ids.
+/// The reason why a `IdGenerator` issued no ids.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum MintError {
+pub enum IdGeneratorError {
     /// Ids cannot be issued right now.
     NotReady(NotReady),
     /// The high-water mark could not be written. A [retryable](ObeliskError::is_retryable) error is retried
     /// automatically; any other error requires a restart.
     Mark(Rc<ObeliskError>),
-    /// The `Mint` is closed.
+    /// The `IdGenerator` is closed.
     Closed,
 }
 
-impl fmt::Display for MintError {
+impl fmt::Display for IdGeneratorError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotReady(reason) => reason.fmt(f),
@@ -98,7 +98,7 @@ impl fmt::Display for MintError {
     }
 }
 
-impl std::error::Error for MintError {
+impl std::error::Error for IdGeneratorError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::NotReady(reason) => Some(reason),
@@ -108,11 +108,11 @@ impl std::error::Error for MintError {
     }
 }
 
-/// The status of a `Mint`.
+/// The status of a `IdGenerator`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MintStat {
+pub struct IdGeneratorStat {
     /// The current reading of the clock for ids.
-    pub clock: Reading,
+    pub clock: ClockReading,
     /// Milliseconds by which the current slot is ahead of `clock`.
     pub ahead_ms: u64,
     /// The high-water mark, in milliseconds since the Scarab epoch. After a restart, no id has an earlier timestamp.
@@ -121,19 +121,19 @@ pub struct MintStat {
     /// The number of slots.
     pub slots: usize,
     /// The number of ids issued.
-    pub dealt: u64,
+    pub issued: u64,
 }
 
 /// An id generator for the core that created it. Call [`close`](Self::close) when done. Dropping it acts like a
 /// crash, which is safe for ids.
 #[derive(Debug)]
-pub struct Mint {
+pub struct IdGenerator {
     inner: Rc<Inner>,
-    keeper: RefCell<Option<Task<ObeliskFile>>>,
+    task: RefCell<Option<Task<ObeliskFile>>>,
     is_durable: bool,
 }
 
-/// State shared by the `Mint` and its keeper task.
+/// State shared by the `IdGenerator` and its keeper task.
 #[derive(Debug)]
 struct Inner {
     clock: RefCell<DisciplinedClock>,
@@ -150,14 +150,14 @@ struct Inner {
 
 /// The result of a write of the high-water mark.
 enum MarkWriteOutcome {
-    Moved,
+    Advanced,
     /// The write was rejected and changed nothing.
     Refused,
     /// The state on disk is unknown.
     Poisoned,
 }
 
-impl Mint {
+impl IdGenerator {
     /// Opens or creates the high-water mark of `shard` in `directory`, and extends the mark so that ids can be issued
     /// as soon as this returns. All shards of a node use the same directory and may open it concurrently.
     ///
@@ -170,11 +170,11 @@ impl Mint {
     pub async fn open(
         directory: &Path,
         shard: usize,
-        options: &MintOptions,
+        options: &IdGeneratorOptions,
     ) -> Result<Self, OpenError> {
         let mark = open_mark(directory, shard);
         let (mut file, found_ms) = mark.await.map_err(OpenError::Mark)?;
-        let trust = if found_ms == 0 { Trust::Vouched } else { options.trust };
+        let trust = if found_ms == 0 { ClockTrust::Confirmed } else { options.trust };
         let floor_ms = found_ms.max(options.not_before_ms());
         let (clock, now_ms) = start_clock(floor_ms, trust)?;
         let mut minter = Minter::new(&options.slots, floor_ms, now_ms);
@@ -184,10 +184,10 @@ impl Mint {
         }
         let inner = Inner::new(clock, minter);
         let keeper = spawn_durable("id high-water mark", run_keeper(Rc::clone(&inner), file));
-        Ok(Self { inner, keeper: RefCell::new(Some(keeper)), is_durable: true })
+        Ok(Self { inner, task: RefCell::new(Some(keeper)), is_durable: true })
     }
 
-    /// Creates a `Mint` without a file, for a server without a disk. It starts at the current wall clock time.
+    /// Creates a `IdGenerator` without a file, for a server without a disk. It starts at the current wall clock time.
     ///
     /// If the clock goes back across a restart, both runs can issue the same ids. This breaks no guarantee: ids are
     /// unique within a cluster, and a diskless server is a new cluster after each restart. Applications that keep ids
@@ -198,10 +198,10 @@ impl Mint {
     ///
     /// # Panics
     /// Panics if there are no slots.
-    pub fn in_memory(options: &MintOptions) -> Result<Self, OpenError> {
-        let (clock, now_ms) = start_clock(options.not_before_ms(), Trust::Vouched)?;
+    pub fn in_memory(options: &IdGeneratorOptions) -> Result<Self, OpenError> {
+        let (clock, now_ms) = start_clock(options.not_before_ms(), ClockTrust::Confirmed)?;
         let inner = Inner::new(clock, Minter::in_memory(&options.slots, now_ms));
-        Ok(Self { inner, keeper: RefCell::new(None), is_durable: false })
+        Ok(Self { inner, task: RefCell::new(None), is_durable: false })
     }
 
     /// Prepares `count` ids from one id slot for [`take`](Self::take), without waiting. These ids are for records, and
@@ -212,7 +212,7 @@ impl Mint {
     ///
     /// # Panics
     /// Panics if `count` exceeds [`READY_COUNT_MAX`](crate::limits::READY_COUNT_MAX).
-    pub fn ready(&self, count: u64) -> Result<(), MintError> {
+    pub fn ready(&self, count: u64) -> Result<(), IdGeneratorError> {
         let now_ms = self.inner.read_clock().time_ms;
         self.inner.call_minter(now_ms, |minter| minter.ready(count, now_ms))
     }
@@ -235,12 +235,12 @@ impl Mint {
     ///
     /// # Panics
     /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`](crate::limits::DEAL_COUNT_MAX).
-    pub async fn allocate_block(&self, count: u32) -> Result<Block, MintError> {
+    pub async fn allocate_block(&self, count: u32) -> Result<Block, IdGeneratorError> {
         loop {
             let settled = self.inner.settled.listen();
             let now_ms = self.inner.read_clock().time_ms;
             match self.inner.call_minter(now_ms, |minter| minter.allocate_block(count, now_ms)) {
-                Err(MintError::NotReady(NotReady::NotDurable)) => settled.await,
+                Err(IdGeneratorError::NotReady(NotReady::NotDurable)) => settled.await,
                 answer => return answer,
             }
         }
@@ -264,15 +264,15 @@ impl Mint {
 
     /// Returns the current status.
     #[must_use]
-    pub fn stat(&self) -> MintStat {
+    pub fn stat(&self) -> IdGeneratorStat {
         let clock = self.inner.read_clock();
         let minter = self.inner.minter.borrow();
-        MintStat {
+        IdGeneratorStat {
             clock,
             ahead_ms: minter.ahead_ms(clock.time_ms),
             high_water_ms: self.is_durable.then(|| minter.high_water_ms()),
             slots: minter.slots(),
-            dealt: minter.issued_count(),
+            issued: minter.issued_count(),
         }
     }
 
@@ -284,13 +284,13 @@ impl Mint {
         self.inner.is_closed.set(true);
         self.inner.due.notify_all();
         self.inner.settled.notify_all();
-        let keeper = self.keeper.borrow_mut().take();
+        let keeper = self.task.borrow_mut().take();
         let Some(keeper) = keeper else { return Ok(()) };
         keeper.await.map_err(ObeliskError::Broken)?.close().await
     }
 }
 
-impl MintOptions {
+impl IdGeneratorOptions {
     /// Returns `not_before_unix_ms` in milliseconds since the Scarab epoch.
     const fn not_before_ms(&self) -> u64 {
         self.not_before_unix_ms.saturating_sub(EPOCH_UNIX_MS)
@@ -310,7 +310,7 @@ impl Inner {
         })
     }
 
-    fn read_clock(&self) -> Reading {
+    fn read_clock(&self) -> ClockReading {
         let reading = self.clock.borrow_mut().observe(wall_unix_ms(), time::now());
         let before = self.state.replace(reading.state);
         if mem::discriminant(&before) != mem::discriminant(&reading.state) {
@@ -320,7 +320,7 @@ impl Inner {
                     "the clock went back: ids stay unique, but their timestamps run ahead of the \
                      clock until it catches up; if the clock is now correct, no action is needed"
                 }
-                State::Leapt { .. } => {
+                State::JumpedAhead { .. } => {
                     "the system clock jumped ahead: ids stay unique, but their timestamps do not \
                      follow the clock; if the clock is correct, start the server once with \
                      ids.accept_clock=true"
@@ -336,9 +336,9 @@ impl Inner {
         &self,
         now_ms: u64,
         question: impl FnOnce(&mut Minter) -> Result<T, NotReady>,
-    ) -> Result<T, MintError> {
+    ) -> Result<T, IdGeneratorError> {
         if self.is_closed.get() {
-            return Err(MintError::Closed);
+            return Err(IdGeneratorError::Closed);
         }
         let mut minter = self.minter.borrow_mut();
         let answer = question(&mut minter);
@@ -346,8 +346,10 @@ impl Inner {
             self.due.notify_all();
         }
         answer.map_err(|reason| match &*self.failure.borrow() {
-            Some(error) if reason == NotReady::NotDurable => MintError::Mark(Rc::clone(error)),
-            _ => MintError::NotReady(reason),
+            Some(error) if reason == NotReady::NotDurable => {
+                IdGeneratorError::Mark(Rc::clone(error))
+            }
+            _ => IdGeneratorError::NotReady(reason),
         })
     }
 
@@ -365,7 +367,7 @@ impl Inner {
         let (failure, settled) = match written {
             Ok(()) => {
                 minter.extended();
-                (None, MarkWriteOutcome::Moved)
+                (None, MarkWriteOutcome::Advanced)
             }
             Err(error) => {
                 minter.not_extended();
@@ -395,7 +397,7 @@ async fn open_mark(directory: &Path, shard: usize) -> Result<(ObeliskFile, u64),
     Ok((file, highest_ms))
 }
 
-fn start_clock(floor_ms: u64, trust: Trust) -> Result<(DisciplinedClock, u64), OpenError> {
+fn start_clock(floor_ms: u64, trust: ClockTrust) -> Result<(DisciplinedClock, u64), OpenError> {
     let (wall_unix_ms, now) = (wall_unix_ms(), time::now());
     let mut clock =
         DisciplinedClock::start(floor_ms, trust, wall_unix_ms, now).map_err(OpenError::Clock)?;
@@ -408,7 +410,7 @@ fn wall_unix_ms() -> u64 {
     u64::try_from(time::unix_us() / 1000).unwrap_or(0)
 }
 
-/// The keeper task: extends the mark until the `Mint` is closed or the file is poisoned.
+/// The keeper task: extends the mark until the `IdGenerator` is closed or the file is poisoned.
 async fn run_keeper(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
     while !inner.is_closed.get() {
         let due = inner.due.listen();
@@ -426,7 +428,7 @@ async fn run_keeper(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
             continue;
         };
         match inner.finish_mark_write(file.extend_to(mark_ms).await) {
-            MarkWriteOutcome::Moved => {}
+            MarkWriteOutcome::Advanced => {}
             // Requests that need the extension fail during this backoff.
             MarkWriteOutcome::Refused => time::sleep(RETRY).await,
             MarkWriteOutcome::Poisoned => break,

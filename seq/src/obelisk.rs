@@ -89,7 +89,7 @@ impl Mode {
 
 /// The reason why a request was not queued. It contains the rejected waiter.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Unqueued<W> {
+pub enum EnqueueError<W> {
     /// [`WAITING_MAX`] requests are already waiting.
     Busy(W),
     /// The counter does not have enough numbers left.
@@ -98,8 +98,8 @@ pub enum Unqueued<W> {
 
 /// The state machine of a counter. `W` is a waiter: the handle that a response is sent to.
 ///
-/// Invariants: `durable <= requested`. In the modes that never repeat a number, `next <= durable`. `asked` is the sum
-/// of the counts in `line`, and at least `asked` numbers are left above both `next` and `floor`.
+/// Invariants: `durable <= requested`. In the modes that never repeat a number, `next <= durable`. `waiting_count` is the sum
+/// of the counts in `waiters`, and at least `waiting_count` numbers are left above both `next` and `floor`.
 #[derive(Debug)]
 pub struct Obelisk<W> {
     mode: Mode,
@@ -111,15 +111,15 @@ pub struct Obelisk<W> {
     requested: u64,
     /// Numbers below this value may be issued. In the modes that wait for the disk, it equals `durable`. In the other
     /// modes, it is unlimited.
-    dealable: u64,
+    issuable: u64,
     /// `try_take` calls need no background work until `next` exceeds this value.
-    calm_until: u64,
+    refill_at: u64,
     /// The value that an operator raised the counter to. `next` jumps to this value as soon as the value is durable.
     floor: u64,
     /// The waiting requests in arrival order, each with its count.
-    line: VecDeque<(NonZeroU64, W)>,
+    waiters: VecDeque<(NonZeroU64, W)>,
     /// The total count of numbers that the waiting requests need.
-    asked: u64,
+    waiting_count: u64,
     /// The earliest time at which to start a background extension, that is, one that no request is waiting for.
     not_before: Monotonic,
     /// Whether no extension has happened yet. An unused counter reserves nothing.
@@ -141,11 +141,11 @@ impl<W> Obelisk<W> {
             next: value,
             durable: value,
             requested: value,
-            dealable: value,
-            calm_until: value,
+            issuable: value,
+            refill_at: value,
             floor: value,
-            line: VecDeque::new(),
-            asked: 0,
+            waiters: VecDeque::new(),
+            waiting_count: 0,
             not_before: Monotonic::ZERO,
             is_fresh: true,
         };
@@ -164,13 +164,13 @@ impl<W> Obelisk<W> {
             count.get() <= TAKE_COUNT_MAX,
             "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}"
         );
-        if self.line.is_empty() { self.issue_range(count) } else { None }
+        if self.waiters.is_empty() { self.issue_range(count) } else { None }
     }
 
     #[inline]
     fn issue_range(&mut self, count: NonZeroU64) -> Option<Range<u64>> {
         let end = self.next.checked_add(count.get())?;
-        if end > self.dealable {
+        if end > self.issuable {
             return None;
         }
         let dealt = self.next..end;
@@ -183,7 +183,7 @@ impl<W> Obelisk<W> {
     #[inline]
     #[must_use]
     pub fn needs_poll(&self) -> bool {
-        self.next > self.calm_until
+        self.next > self.refill_at
     }
 
     /// Queues a request. [`pop_issued`](Self::pop_issued) or [`pop_waiting`](Self::pop_waiting) later returns the waiter.
@@ -193,20 +193,20 @@ impl<W> Obelisk<W> {
     ///
     /// # Panics
     /// Panics if `count` exceeds [`TAKE_COUNT_MAX`].
-    pub fn wait(&mut self, count: NonZeroU64, waiter: W) -> Result<(), Unqueued<W>> {
+    pub fn wait(&mut self, count: NonZeroU64, waiter: W) -> Result<(), EnqueueError<W>> {
         assert!(
             count.get() <= TAKE_COUNT_MAX,
             "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}"
         );
-        if self.line.len() == WAITING_MAX {
-            return Err(Unqueued::Busy(waiter));
+        if self.waiters.len() == WAITING_MAX {
+            return Err(EnqueueError::Busy(waiter));
         }
-        let asked = self.asked + count.get();
+        let asked = self.waiting_count + count.get();
         if self.next.max(self.floor).checked_add(asked).is_none() {
-            return Err(Unqueued::Exhausted(waiter));
+            return Err(EnqueueError::Exhausted(waiter));
         }
-        self.asked = asked;
-        self.line.push_back((count, waiter));
+        self.waiting_count = asked;
+        self.waiters.push_back((count, waiter));
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl<W> Obelisk<W> {
             value <= VALUE_MAX,
             "cannot raise the counter to {value}: the limit is {VALUE_MAX}"
         );
-        if value <= self.dealable {
+        if value <= self.issuable {
             self.next = self.next.max(value);
         }
         self.floor = self.floor.max(value);
@@ -228,13 +228,13 @@ impl<W> Obelisk<W> {
 
     /// Returns the value to extend the file to, if an extension is due and none is in flight.
     pub fn poll_extend(&mut self, now: Monotonic) -> Option<u64> {
-        self.calm_until = u64::MAX;
+        self.refill_at = u64::MAX;
         if self.requested > self.durable {
             return None;
         }
-        let is_needed = !self.line.is_empty() || self.floor > self.dealable;
+        let is_needed = !self.waiters.is_empty() || self.floor > self.issuable;
         if !is_needed && !self.is_low() {
-            self.calm_until = self.extension_threshold();
+            self.refill_at = self.extension_threshold();
             return None;
         }
         if !is_needed && now < self.not_before {
@@ -242,9 +242,11 @@ impl<W> Obelisk<W> {
         }
         let from = self.next.max(self.floor);
         let value = match self.mode {
-            Mode::Always => from + self.line.front().map_or(0, |(count, _)| count.get()),
-            Mode::Group => from + self.asked,
-            Mode::Reserve { block, .. } => from.saturating_add(self.asked).saturating_add(block),
+            Mode::Always => from + self.waiters.front().map_or(0, |(count, _)| count.get()),
+            Mode::Group => from + self.waiting_count,
+            Mode::Reserve { block, .. } => {
+                from.saturating_add(self.waiting_count).saturating_add(block)
+            }
             Mode::UnsafeInterval { interval } => {
                 self.not_before = now.after(interval);
                 from
@@ -309,7 +311,7 @@ impl<W> Obelisk<W> {
         assert!(self.requested > self.durable, "no extension was requested");
         self.not_before = now.after(REFUSED_PAUSE);
         self.set_durable(self.durable);
-        self.calm_until = u64::MAX;
+        self.refill_at = u64::MAX;
         // Abandon a raise that cannot be persisted. The operator gets an error.
         self.floor = self.next;
     }
@@ -318,42 +320,42 @@ impl<W> Obelisk<W> {
     fn set_durable(&mut self, durable: u64) {
         self.durable = durable;
         self.requested = durable;
-        self.dealable = match self.mode {
+        self.issuable = match self.mode {
             Mode::Always | Mode::Group | Mode::Reserve { .. } => durable,
             Mode::UnsafeInterval { .. } | Mode::Memory => u64::MAX,
         };
-        if self.floor <= self.dealable {
+        if self.floor <= self.issuable {
             self.next = self.next.max(self.floor);
         }
-        self.calm_until = self.extension_threshold();
+        self.refill_at = self.extension_threshold();
         assert!(
-            self.next <= self.dealable,
+            self.next <= self.issuable,
             "the next number {} exceeds the issuable limit {}",
             self.next,
-            self.dealable
+            self.issuable
         );
     }
 
     /// Dequeues the first waiter together with its numbers, if they can be issued.
     pub fn pop_issued(&mut self) -> Option<(W, Range<u64>)> {
-        let (count, _) = self.line.front()?;
+        let (count, _) = self.waiters.front()?;
         let dealt = self.issue_range(*count)?;
-        let (count, waiter) = self.line.pop_front()?;
-        self.asked -= count.get();
+        let (count, waiter) = self.waiters.pop_front()?;
+        self.waiting_count -= count.get();
         Some((waiter, dealt))
     }
 
     /// Dequeues the first waiter without issuing numbers.
     pub fn pop_waiting(&mut self) -> Option<W> {
-        let (count, waiter) = self.line.pop_front()?;
-        self.asked -= count.get();
+        let (count, waiter) = self.waiters.pop_front()?;
+        self.waiting_count -= count.get();
         Some(waiter)
     }
 
     /// Stops issuing numbers, because the durable state is no longer known.
     pub fn stop(&mut self) {
-        self.dealable = 0;
-        self.calm_until = u64::MAX;
+        self.issuable = 0;
+        self.refill_at = u64::MAX;
     }
 
     /// Returns the first number that has not been issued.
@@ -378,7 +380,7 @@ impl<W> Obelisk<W> {
     /// Returns the number of waiting requests.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.line.len()
+        self.waiters.len()
     }
 
     /// Returns the counter's durability mode.

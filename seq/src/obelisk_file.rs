@@ -81,7 +81,7 @@ pub struct Stat {
 
 /// The state found in an obelisk's files, which is enough to migrate the counter to other storage.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Survey {
+pub struct ObeliskState {
     /// The counter's durability mode.
     pub mode: Mode,
     /// According to the files, no number at or above this value was issued.
@@ -107,7 +107,7 @@ impl ObeliskFile {
     /// obelisk has ever issued is below it.
     ///
     /// # Errors
-    /// Returns `AlreadyOpen`, `BadName` or `Unopened`. Returns `CameBackShorter`, `Unattested` or `Newer` if the files
+    /// Returns `AlreadyOpen`, `BadName` or `OpenFailed`. Returns `RolledBack`, `Unverifiable` or `NewerVersion` if the files
     /// were altered since they were last used. Nothing has changed on error, except that a directory may have been
     /// created.
     ///
@@ -129,7 +129,7 @@ impl ObeliskFile {
     /// obelisk has no stored mode yet. The caller must create it again.
     ///
     /// # Errors
-    /// Fails in the same cases as [`open`](Self::open), and returns `NotMade` if the obelisk does not exist.
+    /// Fails in the same cases as [`open`](Self::open), and returns `NotCreated` if the obelisk does not exist.
     ///
     /// # Panics
     /// Panics if called outside a core.
@@ -148,7 +148,7 @@ impl ObeliskFile {
     /// Resolves when the new value is durable and recorded in the sidecar.
     ///
     /// # Errors
-    /// Fails like [`open`](Self::open), but never with `CameBackShorter` or `Unattested`. May also return `Refused` or
+    /// Fails like [`open`](Self::open), but never with `RolledBack` or `Unverifiable`. May also return `Refused` or
     /// `Unsynced`. Returns `Exhausted` if `value` exceeds [`VALUE_MAX`](crate::limits::VALUE_MAX). The obelisk may have
     /// been raised despite an error.
     ///
@@ -282,7 +282,7 @@ pub async fn names(directory: impl AsRef<Path>) -> Result<Vec<String>, ObeliskEr
             Ok(entries.into_iter().filter(is_obelisk).map(|entry| entry.name).collect())
         }
         Err(error) if error.kind() == IoErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(ObeliskError::Unopened(error)),
+        Err(error) => Err(ObeliskError::OpenFailed(error)),
     }
 }
 
@@ -291,7 +291,7 @@ pub async fn names(directory: impl AsRef<Path>) -> Result<Vec<String>, ObeliskEr
 /// does not exist yet.
 ///
 /// # Errors
-/// Returns `Unopened`. Also returns `CameBackShorter`, `Unattested` or `Newer` in the same cases as
+/// Returns `OpenFailed`. Also returns `RolledBack`, `Unverifiable` or `NewerVersion` in the same cases as
 /// [`ObeliskFile::open`].
 ///
 /// # Panics
@@ -306,14 +306,14 @@ pub async fn peek(directory: impl AsRef<Path>, name: &str) -> Result<u64, Obelis
 /// interrupted.
 ///
 /// # Errors
-/// Returns `Unopened`. Also returns `Newer` in the same case as [`ObeliskFile::open`].
+/// Returns `OpenFailed`. Also returns `NewerVersion` in the same case as [`ObeliskFile::open`].
 ///
 /// # Panics
 /// Panics if called outside a core.
 pub async fn survey(
     directory: impl AsRef<Path>,
     name: &str,
-) -> Result<Option<Survey>, ObeliskError> {
+) -> Result<Option<ObeliskState>, ObeliskError> {
     let (directory, name) = (directory.as_ref().to_owned(), name.to_owned());
     let surveyed = spawn_blocking(move || store::survey(&directory, &name));
     surveyed.await.map_err(ObeliskError::Broken)?

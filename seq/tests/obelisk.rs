@@ -11,8 +11,8 @@ mod children;
 mod disk;
 #[path = "obelisk/files.rs"]
 mod files;
-#[path = "obelisk/world.rs"]
-mod world;
+#[path = "obelisk/simulation.rs"]
+mod simulation;
 
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::sim::{NodeId, Simulation};

@@ -38,9 +38,9 @@ const TIME_MAX: Duration = Duration::from_mins(15);
 /// counts as the pause.
 const RECORDS_AFTER: u64 = 10;
 /// The delay between the end of a fault and the next one, in addition to the time for all nodes to catch up.
-const BETWEEN: Duration = Duration::from_secs(1);
+const FAULT_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between an acknowledgement and the next record.
-const REST: Duration = Duration::from_millis(1);
+const RECORD_DELAY: Duration = Duration::from_millis(1);
 
 /// The partition count of each large log. There are as many large logs as nodes, so each node leads about this many
 /// partitions.
@@ -48,7 +48,7 @@ const PARTITIONS: u32 = 1000;
 const MANY_LOGS: [&str; 3] = ["many-0", "many-1", "many-2"];
 /// The delay between writing to all partitions and injecting the fault. It gives the Raft group time to balance the
 /// partitions' leaders.
-const BETWEEN_MANY: Duration = Duration::from_secs(10);
+const BALANCE_DELAY: Duration = Duration::from_secs(10);
 /// The number of times that a node leading many partitions is killed.
 const TIMES_MANY: usize = 5;
 
@@ -190,7 +190,7 @@ fn write(client: &Client, seen: &ProducerMeasurements) -> Outcome<()> {
         let took = u64::try_from(sent.elapsed().as_micros())?;
         seen.longest_us.fetch_max(took, Ordering::Relaxed);
         seen.records.fetch_add(1, Ordering::Release);
-        thread::sleep(REST);
+        thread::sleep(RECORD_DELAY);
     }
 }
 
@@ -230,7 +230,7 @@ fn pause(
     seen: &ProducerMeasurements,
     steps: &'static FailoverSteps,
 ) -> Outcome<[u64; 4]> {
-    thread::sleep(BETWEEN);
+    thread::sleep(FAULT_INTERVAL);
     let leader = settle(client);
     let node = nodes.iter_mut().find(|node| node.id == leader).ok_or("no such node")?;
     seen.longest_us.store(0, Ordering::Relaxed);
@@ -243,7 +243,7 @@ fn pause(
     // The record in flight may have been acknowledged before the fault.
     let before = seen.records.load(Ordering::Acquire);
     while seen.records.load(Ordering::Acquire) < before + RECORDS_AFTER {
-        thread::sleep(REST);
+        thread::sleep(RECORD_DELAY);
     }
     let longest = seen.longest_us.load(Ordering::Relaxed);
     let [noticed, elected, led] = steps.since(start);
@@ -276,7 +276,7 @@ fn pause_many(
         Ok(producers.iter_mut().try_for_each(Producer::flush)?)
     };
     write()?;
-    thread::sleep(BETWEEN_MANY);
+    thread::sleep(BALANCE_DELAY);
     let start = steps.begin();
     nodes[0].kill()?;
     write()?;
@@ -360,7 +360,7 @@ fn main() -> Outcome<()> {
         let config = LogConfig { partitions: PARTITIONS, ..LogConfig::default() };
         // The request may time out even though the log is created.
         while client.create_log(log, config).is_err() && client.list_replicas(log).is_err() {
-            thread::sleep(BETWEEN);
+            thread::sleep(FAULT_INTERVAL);
         }
     }
     let keys = key_of_each_partition();

@@ -22,7 +22,7 @@ use crate::args::{
 };
 use crate::connect::{Connected, connect, connect_as, explain, servers};
 use crate::credentials::{self, Credentials};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 pub(crate) use show::whoami;
@@ -105,7 +105,7 @@ pub(crate) fn grant(
         return output.document(&json!({ word: args.grants, "account": args.name }));
     }
     let grants = plain(&args.grants.join(" "));
-    output.line(&format!("{} {}: {grants}", output.paint(Tone::Good, word), args.name))
+    output.line(&format!("{} {}: {grants}", output.paint(TextStyle::Good, word), args.name))
 }
 
 /// Verifies a password with the server and saves it.
@@ -353,7 +353,7 @@ fn print_account_change(output: Output, word: &str, name: &str) -> CommandResult
     if output.json() {
         return output.document(&json!({ word.replace(' ', "_"): name }));
     }
-    output.line(&format!("{} {name}", output.paint(Tone::Good, word)))
+    output.line(&format!("{} {name}", output.paint(TextStyle::Good, word)))
 }
 
 /// Prints the result of an account change, and the password if this process generated it.
@@ -370,5 +370,5 @@ fn print_password_change(
         return output.document(&json!({ word: new.user, "password": new.password }));
     }
     print_account_change(output, word, &new.user)?;
-    output.line(&format!("password {}", output.paint(Tone::Strong, &new.password)))
+    output.line(&format!("password {}", output.paint(TextStyle::Strong, &new.password)))
 }

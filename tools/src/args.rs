@@ -6,10 +6,10 @@
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
 mod account;
+mod backup;
 mod cluster;
 mod consume;
 mod group;
-mod keep;
 mod kv;
 mod lifecycle;
 mod log;
@@ -32,13 +32,13 @@ pub(crate) use account::{
     AccountRemoveArgs, GrantArgs, LimitArgs, LoginArgs, NewPassword, OwnAccountArgs, RecoverArgs,
     RoleCommand, TokenAddArgs, TokenCommand, UserAddArgs, UserCommand,
 };
+pub(crate) use backup::{BackupArgs, BackupCommand, InspectArgs, RestoreArgs};
 pub(crate) use cluster::{
     ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
     ClusterTokenArgs, PartitionCommand, PartitionListArgs, PartitionTransferArgs,
 };
 pub(crate) use consume::{ConsumeArgs, OutputFormat, ReadConsistencyArgs};
 pub(crate) use group::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
-pub(crate) use keep::{BackupArgs, BackupCommand, InspectArgs, RestoreArgs};
 pub(crate) use kv::{
     KvAlterArgs, KvCommand, KvCreateArgs, KvKeyArgs, KvPrefixArgs, KvPutArgs, KvSpaceArgs,
 };

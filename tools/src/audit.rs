@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::args::AuditArgs;
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::pause;
@@ -84,7 +84,7 @@ struct PartitionAudit {
     auditor: Auditor,
     state: PartitionAuditState,
     /// Alarms that were already reported.
-    told: Vec<Alarm>,
+    reported: Vec<Alarm>,
 }
 
 /// An audit of one or more logs.
@@ -166,7 +166,7 @@ impl Audit {
         if !auditor.is_sound() {
             return Err(state::corrupt_state_error(state.file()));
         }
-        Ok(PartitionAudit { log: log.to_owned(), subject, auditor, state, told: Vec::new() })
+        Ok(PartitionAudit { log: log.to_owned(), subject, auditor, state, reported: Vec::new() })
     }
 
     /// Audits every partition up to its newest checkpoint. If `full` is set, also rereads previously audited records. A
@@ -211,9 +211,9 @@ impl Audit {
             }))?;
         } else {
             let word = if alarms == 0 {
-                self.output.paint(Tone::Good, "sound")
+                self.output.paint(TextStyle::Good, "sound")
             } else {
-                self.output.paint(Tone::Bad, "ALARM")
+                self.output.paint(TextStyle::Bad, "ALARM")
             };
             self.output.line(&format!(
                 "{word}  {}, {} read, {said}",
@@ -258,7 +258,8 @@ impl PartitionAudit {
     /// Prints the new alarms with their evidence, and returns their count.
     fn report_alarms(&mut self, output: Output) -> Result<usize, Failure> {
         let alarms = self.auditor.alarms.iter();
-        let new: Vec<Alarm> = alarms.filter(|alarm| !self.told.contains(alarm)).cloned().collect();
+        let new: Vec<Alarm> =
+            alarms.filter(|alarm| !self.reported.contains(alarm)).cloned().collect();
         for alarm in &new {
             // The alarm is reported even if its evidence cannot be saved.
             let evidence = self.state.save_evidence(alarm).unwrap_or_else(|failure| {
@@ -268,7 +269,7 @@ impl PartitionAudit {
             report_alarms(output, &self.log, self.subject.partition, alarm, evidence)?;
         }
         let count = new.len();
-        self.told.extend(new);
+        self.reported.extend(new);
         Ok(count)
     }
 }
@@ -332,7 +333,7 @@ fn report_alarms(
             .to_string(),
         );
     }
-    output.line(&output.paint(Tone::Bad, &alarm.line(log, partition.get())))?;
+    output.line(&output.paint(TextStyle::Bad, &alarm.line(log, partition.get())))?;
     match evidence {
         Some(path) => output.line(&format!("  evidence for third parties: {}", path.display())),
         None => Ok(()),

@@ -5,10 +5,10 @@
 //! instead would have three drawbacks: each file would be from a different point in time, the files contain records
 //! that readers may not see yet, and they are only accessible on the server's host.
 
+mod copy;
 pub(crate) mod files;
 pub(crate) mod manifest;
 mod source;
-mod take;
 pub(crate) mod tree;
 mod verify;
 
@@ -21,7 +21,7 @@ use pyralog_client::{Integrity, LogDescription, LogStorage, PartitionId};
 use pyralog_formats::hex::to_hex;
 use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_runtime::file::FileLock;
-use pyralog_runtime::file::blocking::{self, Locking};
+use pyralog_runtime::file::blocking::{self, LockOutcome};
 use pyralog_shard::catalog::{self, Command};
 use pyralog_text::exit::Failure;
 use serde_json::json;
@@ -30,16 +30,16 @@ use crate::args::{BackupArgs, BackupCommand};
 use crate::connect::{Connected, connect, explain};
 use crate::id_command::issued_unix_ms;
 use crate::limits::{BACKUP_ID_MARGIN_MS, LOCK_BYTES_MAX};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::progress::{Progress, rates};
 use crate::session::Session;
 use files::{failed, name, parse_name};
 pub(crate) use verify::verified;
 
+use copy::{BackupProgress, BackupTarget, CopyTotals};
 use manifest::{LogBackup, Manifest, PartitionBackup};
 use source::{BackupSource, SourceLog, require_grants};
-use take::{BackupProgress, BackupTarget, CopyTotals};
 use tree::ServerCheckpoint;
 
 /// Name of the file that holds the id of the backed-up cluster. It is written before the first manifest.
@@ -216,8 +216,8 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
     let lock = match blocking::lock(&path, LOCK_BYTES_MAX)
         .map_err(|error| failed("lock", &path, &error))?
     {
-        Locking::Taken(lock) => lock,
-        Locking::Held { .. } => {
+        LockOutcome::Acquired(lock) => lock,
+        LockOutcome::Contended { .. } => {
             return Err(Failure::failed(format!(
                 "another backup into {} is running",
                 dir.display()
@@ -323,7 +323,7 @@ fn back_up_log(
             is_encrypted,
             has_leader: !is_isolated,
         };
-        let mut copy = take::partition(&connected.client, &target, dir, known, tally)?;
+        let mut copy = copy::partition(&connected.client, &target, dir, known, tally)?;
         let known = known.and_then(|known| known.tree.as_ref());
         copy.tree = match &stated {
             Some(stated) => {
@@ -458,7 +458,7 @@ fn report(
     } else {
         output.line(&format!(
             "{} {}, {} in {} ({})",
-            output.paint(Tone::Good, "copied"),
+            output.paint(TextStyle::Good, "copied"),
             counted(copied.records, "record"),
             bytes_human(copied.bytes),
             seconds_human(*elapsed),

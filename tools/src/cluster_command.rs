@@ -19,7 +19,7 @@ use crate::args::{
     ClusterTokenArgs,
 };
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 use crate::stopwatch::pause;
 use crate::{cluster_recover, inspect};
@@ -65,7 +65,7 @@ fn init(session: &Session, args: &ClusterInitArgs) -> Result<(), Failure> {
             "token": founded.token,
         }));
     }
-    let (done, data) = (output.paint(Tone::Good, "began"), data.display());
+    let (done, data) = (output.paint(TextStyle::Good, "began"), data.display());
     output.line(&format!("{done} a cluster with the node in {data}\n"))?;
     output.line(&format!("Start it:          pyralog serve --data-dir {data}"))?;
     print_join_command(output, &reachable(&server), &founded.token)?;
@@ -127,7 +127,7 @@ fn warn_of_loopback(output: Output, server: &ServerConfig) {
     if listen.ip().is_loopback() {
         output.note(&format!(
             "\n{} nodes on other machines cannot reach {listen}: start this node with --set cluster.listen=ADDRESS:{}",
-            output.paint_note(Tone::Caution, "note:"),
+            output.paint_note(TextStyle::Caution, "note:"),
             listen.port()
         ));
     }
@@ -155,7 +155,7 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
         return output
             .document(&json!({ "cluster": joined.cluster, "node": node, "slot": joined.slot }));
     }
-    let (done, data) = (output.paint(Tone::Good, "joined"), data.display());
+    let (done, data) = (output.paint(TextStyle::Good, "joined"), data.display());
     output.line(&format!("{done} a cluster of {count} nodes\n"))?;
     output.line(&format!("Start the node:  pyralog serve --data-dir {data}"))
 }

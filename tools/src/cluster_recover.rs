@@ -8,7 +8,7 @@ use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::inspect::end_on_disk;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 
 /// A partition and the offset after its last record on this node. `end` is `None` if this node has no replica.
 struct PartitionEnd<'a> {
@@ -54,7 +54,7 @@ pub(crate) fn run(output: Output, data: &Path, mode: RecoveryMode) -> Result<(),
     if is_forced {
         output.line(&format!(
             "{} the cluster without {removed}. Next:",
-            output.paint(Tone::Good, "recovered")
+            output.paint(TextStyle::Good, "recovered")
         ))?;
         print_next_steps(output, data, &report)
     } else {

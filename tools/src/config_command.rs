@@ -4,8 +4,8 @@ use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{ConfigCommand, ValidateArgs};
-use crate::machine;
-use crate::output::{Output, Tone};
+use crate::host;
+use crate::output::{Output, TextStyle};
 use crate::session::{Session, read_settings};
 use crate::settings::{
     Finding, Settings, Severity, check, check_exposure, print_default, print_reference,
@@ -56,7 +56,7 @@ fn validate(mut session: Session, args: &ValidateArgs) -> Result<(), Failure> {
         session.layers().problems().iter().map(ToString::to_string).collect();
     let findings = if problems.is_empty() {
         let settings = Settings::from_layers(session.layers());
-        [check(&settings, machine::facts()), check_exposure(&settings)].concat()
+        [check(&settings, host::facts()), check_exposure(&settings)].concat()
     } else {
         Vec::new()
     };
@@ -88,18 +88,18 @@ fn report(
         return output.document(&json!({ "file": file, "valid": valid, "findings": all }));
     }
     for problem in problems {
-        output.line(&format!("{}  {problem}", output.paint(Tone::Bad, "error  ")))?;
+        output.line(&format!("{}  {problem}", output.paint(TextStyle::Bad, "error  ")))?;
     }
     for finding in findings {
         let tone = match finding.severity {
-            Severity::Error => Tone::Bad,
-            Severity::Warning => Tone::Caution,
+            Severity::Error => TextStyle::Bad,
+            Severity::Warning => TextStyle::Caution,
         };
         let word = format!("{:<7}", word(finding.severity));
         output.line(&format!("{}  {}", output.paint(tone, &word), finding.message))?;
     }
     if problems.is_empty() && findings.is_empty() {
-        output.line(&format!("{}  {file} is valid", output.paint(Tone::Good, "ok     ")))?;
+        output.line(&format!("{}  {file} is valid", output.paint(TextStyle::Good, "ok     ")))?;
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ pub(crate) fn connect_as(
             "--timeout 0: the timeout must be greater than zero; even 1s is short",
         ));
     }
-    if session.is_brief && args.timeout.is_some() {
+    if session.has_overall_timeout && args.timeout.is_some() {
         exit_after(timeout, session.output);
     }
     let servers = servers(&settings, args)?;
@@ -129,7 +129,7 @@ fn encryption(settings: &ClientTls, args: &ClientArgs) -> Result<Security, Clien
     };
     let mut tls = match args.ca.as_ref().or(settings.ca.as_ref()) {
         Some(ca) => Tls::trusting(ca)?,
-        None if settings.is_on || shown.is_some() => Tls::trusting_system()?,
+        None if settings.is_enabled || shown.is_some() => Tls::trusting_system()?,
         None => return Ok(Security::default()),
     };
     if let Some((certificate, key)) = shown {

@@ -76,19 +76,19 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
         member,
         interrupted,
         formatter: Formatter::new(args.format, args.template),
-        left: args.max.unwrap_or(u64::MAX),
+        remaining: args.max.unwrap_or(u64::MAX),
         follow: args.follow,
         buffer: Vec::with_capacity(WRITE_BYTES + WRITE_BYTES / 4),
-        gathered: BTreeMap::new(),
-        damaged: 0,
+        buffered_until: BTreeMap::new(),
+        corrupt_ranges: 0,
         deleted: 0,
         unread: Vec::new(),
     };
     let poured = work.consume_records();
     let verdict = work.fail_if_records_skipped(&unread_hint);
     let finished = match work.consumer {
-        ConsumeSource::Chosen(_) => work.member.map_or(Ok(()), OffsetCommitter::finish),
-        ConsumeSource::Assigned(consumer) => {
+        ConsumeSource::Partitions(_) => work.member.map_or(Ok(()), OffsetCommitter::finish),
+        ConsumeSource::Group(consumer) => {
             consumer.leave().map_err(|error| member::uncommitted(&error))
         }
     };
@@ -171,14 +171,14 @@ fn open(
         let starts = starts.into_iter().map(|(partition, at)| (partition, StartFrom::Offset(at)));
         let consumer = client.consumer_at(&args.log, starts, config);
         return Ok((
-            ConsumeSource::Chosen(Box::new(consumer.map_err(|error| explain(&error))?)),
+            ConsumeSource::Partitions(Box::new(consumer.map_err(|error| explain(&error))?)),
             None,
         ));
     };
     if args.split {
         let consumer = client.group_consumer(group, &args.log, config);
         return Ok((
-            ConsumeSource::Assigned(Box::new(consumer.map_err(|error| explain(&error))?)),
+            ConsumeSource::Group(Box::new(consumer.map_err(|error| explain(&error))?)),
             None,
         ));
     }
@@ -198,7 +198,7 @@ fn open(
     }
     let consumer = member.consumer(config).map_err(|error| explain(&error))?;
     Ok((
-        ConsumeSource::Chosen(Box::new(consumer)),
+        ConsumeSource::Partitions(Box::new(consumer)),
         Some(OffsetCommitter::new(member, &args.log, output)),
     ))
 }
@@ -243,13 +243,13 @@ struct ConsumeLoop {
     interrupted: Arc<AtomicBool>,
     formatter: Formatter,
     /// Number of records that may still be written before `--max` is reached.
-    left: u64,
+    remaining: u64,
     follow: bool,
     buffer: Vec<u8>,
     /// For each partition, the offset up to which records have been buffered or written.
-    gathered: BTreeMap<PartitionId, Offset>,
+    buffered_until: BTreeMap<PartitionId, Offset>,
     /// Number of corrupt offset ranges that were skipped.
-    damaged: u64,
+    corrupt_ranges: u64,
     /// Number of offset ranges that were deleted before the consumer group read them.
     deleted: u64,
     /// One error for each partition in which the start position is out of range.
@@ -258,7 +258,7 @@ struct ConsumeLoop {
 
 impl ConsumeLoop {
     fn consume_records(&mut self) -> Result<(), Failure> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             match self.consumer.next(FETCH_POLL_TIMEOUT) {
                 Ok(Some(batch)) => self.write(&batch)?,
                 Ok(None) => break,
@@ -292,7 +292,7 @@ impl ConsumeLoop {
     }
 
     const fn is_split(&self) -> bool {
-        matches!(self.consumer, ConsumeSource::Assigned(_))
+        matches!(self.consumer, ConsumeSource::Group(_))
     }
 
     fn write(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
@@ -312,17 +312,17 @@ impl ConsumeLoop {
         let partition = batch.partition();
         let mut end = batch.offsets().end;
         for record in batch.records() {
-            if self.left == 0 {
+            if self.remaining == 0 {
                 end = record.offset;
                 break;
             }
-            self.left -= 1;
+            self.remaining -= 1;
             write_record(&self.formatter, partition.get(), &record, &mut self.buffer);
             if self.buffer.len() >= WRITE_BYTES {
                 self.flush()?;
             }
         }
-        self.gathered.insert(partition, end);
+        self.buffered_until.insert(partition, end);
         // --follow shows a record when it arrives, not when a buffer is full.
         if self.follow {
             self.flush()?;
@@ -337,8 +337,8 @@ impl ConsumeLoop {
         match error {
             ClientError::Damaged { partition, offsets }
             | ClientError::Corrupt { partition, offsets, .. } => {
-                self.damaged += 1;
-                self.gathered.insert(*partition, offsets.end);
+                self.corrupt_ranges += 1;
+                self.buffered_until.insert(*partition, offsets.end);
                 self.output.caution("skipped:", &error.to_string());
                 self.consumer.seek(*partition, StartFrom::Offset(offsets.end))
             }
@@ -347,7 +347,7 @@ impl ConsumeLoop {
                 if (self.member.is_some() || self.is_split()) && asked < low =>
             {
                 self.deleted += 1;
-                self.gathered.insert(*partition, *low);
+                self.buffered_until.insert(*partition, *low);
                 let text = format!(
                     "records {asked} to {low} (exclusive) of partition {partition} were deleted before the group read them"
                 );
@@ -382,7 +382,7 @@ impl ConsumeLoop {
             self.buffer.clear();
             written?;
         }
-        let gathered = std::mem::take(&mut self.gathered);
+        let gathered = std::mem::take(&mut self.buffered_until);
         if let Some(member) = &mut self.member {
             member.written(gathered);
         }
@@ -392,7 +392,7 @@ impl ConsumeLoop {
     /// Fails if any requested records were skipped or could not be read.
     fn fail_if_records_skipped(&self, unread_hint: &str) -> Result<(), Failure> {
         // If `--max` was reached, all requested records were written, even if some partition could not be read.
-        if let Some(first) = self.unread.first().filter(|_| self.left > 0) {
+        if let Some(first) = self.unread.first().filter(|_| self.remaining > 0) {
             let failure = explain(first);
             let text = match self.unread.len() {
                 1 => failure.message().to_owned(),
@@ -406,13 +406,13 @@ impl ConsumeLoop {
                 format!("all partitions that contain the start position were read; {unread_hint}");
             return Err(Failure::new(failure.status(), text).hint(hint));
         }
-        let ranges = [(self.damaged, "damaged range"), (self.deleted, "deleted range")];
+        let ranges = [(self.corrupt_ranges, "damaged range"), (self.deleted, "deleted range")];
         let ranges = ranges.iter().filter(|(count, _)| *count > 0);
         let ranges: Vec<String> = ranges.map(|(count, what)| counted(*count, what)).collect();
         if ranges.is_empty() {
             return Ok(());
         }
-        let were = if self.damaged + self.deleted == 1 { "was" } else { "were" };
+        let were = if self.corrupt_ranges + self.deleted == 1 { "was" } else { "were" };
         Err(Failure::failed(format!("{} {were} skipped", ranges.join(" and ")))
             .hint("the skipped ranges are listed above; all other records were written"))
     }

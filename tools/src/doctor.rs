@@ -12,7 +12,7 @@ use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::DoctorArgs;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
 use checks::{DoctorCheckResult, Level};
@@ -52,15 +52,15 @@ fn print(output: Output, verdicts: &[DoctorCheckResult]) -> Result<(), Failure> 
     }
     for verdict in verdicts {
         let tone = match verdict.level {
-            Level::Ok => Tone::Good,
-            Level::Warn => Tone::Caution,
-            Level::Fail => Tone::Bad,
-            Level::Skip => Tone::Faint,
+            Level::Ok => TextStyle::Good,
+            Level::Warn => TextStyle::Caution,
+            Level::Fail => TextStyle::Bad,
+            Level::Skip => TextStyle::Faint,
         };
         let word = output.paint(tone, &format!("{:<4}", verdict.level.word()));
         output.line(&format!("{word}  {:<14} {}", verdict.check, verdict.found))?;
         if let Some(advice) = &verdict.advice {
-            output.line(&format!("      {:<14} {}", "", output.paint(Tone::Code, advice)))?;
+            output.line(&format!("      {:<14} {}", "", output.paint(TextStyle::Code, advice)))?;
         }
     }
     Ok(())

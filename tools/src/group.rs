@@ -7,8 +7,8 @@ use pyralog_client::{
     ClientError, CommittedPosition, ErrorCode, GroupProgress, LogDescription, Offset, PartitionId,
     PartitionInfo, StartFrom,
 };
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{count_human, counted};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_http::start::Start;
 use pyralog_kafka::Malformed;
 use pyralog_kafka::members::{self, Member};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::args::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
 use crate::connect::{connect, explain};
 use crate::consume::{common_start_position, last};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 /// Runs one of the `group` commands.
@@ -48,7 +48,7 @@ struct GroupLogProgress {
 }
 
 enum GroupLogState {
-    There(LogDescription),
+    Exists(LogDescription),
     Deleted,
     /// The log was deleted, and another log now has its name.
     Replaced,
@@ -57,7 +57,7 @@ enum GroupLogState {
 impl GroupLogState {
     fn find(client: &Client, name: &str, read: Option<&GroupProgress>) -> Result<Self, Failure> {
         match client.describe_log(name) {
-            Ok(log) if read.is_none_or(|read| read.log_id == log.id) => Ok(Self::There(log)),
+            Ok(log) if read.is_none_or(|read| read.log_id == log.id) => Ok(Self::Exists(log)),
             Ok(_) => Ok(Self::Replaced),
             Err(ClientError::UnknownLog { .. }) => Ok(Self::Deleted),
             Err(error) => Err(explain(&error)),
@@ -68,7 +68,7 @@ impl GroupLogState {
 impl GroupLogProgress {
     /// Returns the log's partitions, each with the group's committed offset.
     fn partitions(&self) -> Vec<(&PartitionInfo, Option<&CommittedPosition>)> {
-        let GroupLogState::There(log) = &self.log else { return Vec::new() };
+        let GroupLogState::Exists(log) = &self.log else { return Vec::new() };
         let positions = self.progress.iter().flat_map(|progress| &progress.positions);
         let committed = |info: &PartitionInfo| {
             positions.clone().find(|position| position.partition == info.partition)
@@ -79,7 +79,7 @@ impl GroupLogProgress {
     /// Returns the number of unread records, or `None` if the log no longer exists.
     fn lag(&self) -> Option<u64> {
         let lags = self.partitions().into_iter().map(|(info, committed)| lag(info, committed));
-        matches!(self.log, GroupLogState::There(_)).then(|| lags.sum())
+        matches!(self.log, GroupLogState::Exists(_)).then(|| lags.sum())
     }
 
     /// Returns the native consumer that is reading the log, if any.
@@ -103,10 +103,10 @@ impl GroupLogProgress {
 
     fn state(&self) -> &'static str {
         match &self.log {
-            GroupLogState::There(_) if self.reader().is_some() || !self.members.is_empty() => {
+            GroupLogState::Exists(_) if self.reader().is_some() || !self.members.is_empty() => {
                 "reading"
             }
-            GroupLogState::There(_) => "stopped",
+            GroupLogState::Exists(_) => "stopped",
             GroupLogState::Deleted => "log deleted",
             GroupLogState::Replaced => "log replaced",
         }
@@ -242,7 +242,7 @@ fn print(output: Output, reading: &GroupLogProgress) -> Result<(), Failure> {
             format!(" by {} ({group_type} group)", counted(count as u64, "member"))
         }
     };
-    let title = output.paint(Tone::Strong, &plain(&reading.group));
+    let title = output.paint(TextStyle::Strong, &plain(&reading.group));
     output.line(&format!("{title}  {}, {}{who}", reading.log_name, reading.state()))?;
     let row = |(info, committed): (&PartitionInfo, Option<&CommittedPosition>)| {
         let position = committed.map(|committed| count_human(committed.next.get()));
@@ -288,7 +288,7 @@ fn reset(session: &Session, args: &GroupResetArgs) -> Result<(), Failure> {
         return output
             .document(&json!({ "group": args.name, "log": args.log, "partitions": positions }));
     }
-    let done = output.paint(Tone::Good, "reset");
+    let done = output.paint(TextStyle::Good, "reset");
     let (name, log, partitions) = (&args.name, &args.log, counted(count, "partition"));
     output.line(&format!("{done} {name} to {} in {partitions} of {log}", args.to))
 }
@@ -358,7 +358,7 @@ fn delete(session: &Session, args: &GroupNameArgs) -> Result<(), Failure> {
     if output.json() {
         return output.document(&json!({ "group": args.name, "deleted": true }));
     }
-    output.line(&format!("{} {}", output.paint(Tone::Good, "deleted"), args.name))
+    output.line(&format!("{} {}", output.paint(TextStyle::Good, "deleted"), args.name))
 }
 
 fn unknown(group: &str) -> Failure {

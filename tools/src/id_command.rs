@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::IdSource;
 use pyralog_client::{ClientError, ErrorCode, IdConfig, ScarabId};
-use pyralog_formats::moment::rfc3339;
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use pyralog_wire::Retry;
 use serde_json::{Value, json};

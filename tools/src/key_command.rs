@@ -8,7 +8,7 @@ use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::KeyArgs;
-use crate::output::Tone;
+use crate::output::TextStyle;
 use crate::session::Session;
 
 /// Runs `key`.
@@ -24,7 +24,7 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
     let key = key.ok_or_else(|| missing_key_error(&data))?.public();
     let output = session.output;
     if output.json() {
-        let file = data.join(node_key::KEY_FOLDER).join(node_key::KEY_FILE);
+        let file = data.join(node_key::KEY_DIR).join(node_key::KEY_FILE);
         return output.document(&json!({
             "public_key": key.to_string(),
             "fingerprint": key.fingerprint(),
@@ -32,7 +32,7 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
         }));
     }
     output.line(&key.to_string())?;
-    output.line(&output.paint(Tone::Faint, &format!("fingerprint {}", key.fingerprint())))
+    output.line(&output.paint(TextStyle::Faint, &format!("fingerprint {}", key.fingerprint())))
 }
 
 fn missing_key_error(data: &Path) -> Failure {

@@ -17,7 +17,7 @@ use crate::args::{
     KvSpaceArgs,
 };
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 /// Runs one of the `kv` commands.
@@ -98,7 +98,7 @@ fn show(output: Output, done: &str, space: &SpaceInfo) -> Result<(), Failure> {
     ];
     facts.extend(time_to_live(space.config).map(|ttl| format!("time to live {ttl}")));
     facts.extend(space.config.database.map(|number| format!("database {number}")));
-    let done = output.paint(Tone::Good, done);
+    let done = output.paint(TextStyle::Good, done);
     output.line(&format!("{done} {} ({})", space.name, facts.join(", ")))
 }
 

@@ -12,8 +12,8 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogStorage, PartitionInfo,
 };
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use pyralog_wire::Request;
 use pyralog_wire::message::SetReplicas;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 use usage::Usage;
 
@@ -220,14 +220,14 @@ fn print_delete_result(output: Output, name: &str, deleted: bool) -> Result<(), 
         return output.document(&json!({ "name": name, "deleted": deleted }));
     }
     if deleted {
-        return output.line(&format!("{} {name}", output.paint(Tone::Good, "deleted")));
+        return output.line(&format!("{} {name}", output.paint(TextStyle::Good, "deleted")));
     }
     output.line(&format!("the log {name} did not exist"))
 }
 
 /// Prompts the user to confirm deleting `what` by typing the log's name.
 fn confirmed(output: Output, name: &str, what: &str) -> Result<bool, Failure> {
-    let shown = output.paint_note(Tone::Strong, name);
+    let shown = output.paint_note(TextStyle::Strong, name);
     output.confirm(&format!("This permanently deletes {what}. Type {shown} to confirm:"), name)
 }
 
@@ -244,9 +244,10 @@ fn print(
         }
         return output.document(&document);
     }
-    output.line(&format!("{}  {}", output.paint(Tone::Strong, &log.name), summary(log)))?;
+    output.line(&format!("{}  {}", output.paint(TextStyle::Strong, &log.name), summary(log)))?;
     let created = rfc3339(log.created.get())[..19].replace('T', " ");
-    output.line(&output.paint(Tone::Faint, &format!("id {}, created {created} UTC", log.id)))?;
+    output
+        .line(&output.paint(TextStyle::Faint, &format!("id {}, created {created} UTC", log.id)))?;
     if let Some(master) = master {
         output.line(&format!("encrypted at rest, under the master key {master}"))?;
     }

@@ -17,14 +17,14 @@ mod consume;
 mod credentials;
 mod doctor;
 mod group;
+mod host;
 mod id_command;
+mod id_marks;
 mod inspect;
 mod key_command;
 mod kv;
 mod limits;
 mod log_command;
-mod machine;
-mod marks;
 mod migrate;
 mod notary;
 mod obelisk_command;
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<(), Failure> {
-    session.is_brief = command.is_brief();
+    session.has_overall_timeout = command.is_brief();
     match command {
         Command::Serve(args) => serve::run(session, args),
         Command::Log(command) => log_command::run(&session, command),

@@ -7,7 +7,7 @@
 
 mod copy;
 mod groups;
-mod place;
+mod partition;
 mod topic;
 
 use std::collections::BTreeMap;
@@ -23,14 +23,14 @@ use serde_json::json;
 
 use crate::args::{MigrateCommand, MigrateKafkaArgs};
 use crate::connect::{check_address, connect};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::progress::Progress;
 use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::pause;
 use copy::{MigrationContext, MigrationProgress, assign_to_workers};
 use groups::GroupCopyResult;
-use place::MigrationError;
+use partition::MigrationError;
 use topic::TopicMigration;
 
 /// Maximum number of attempts to find a partition's leader while the copy makes no progress.
@@ -95,7 +95,7 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
         client,
         timeout,
         follows: args.follow,
-        skips_unfit: args.skip_unfit,
+        skips_unsupported: args.skip_unfit,
         stop: &stop,
         has_moved: AtomicBool::new(false),
         counts: MigrationProgress::default(),
@@ -146,9 +146,9 @@ fn copy_all(
             let (name, partition) = outcome.part;
             let Some(topic) = topics.get_mut(&name) else { continue };
             topic.records += outcome.records;
-            topic.unfit += outcome.unfit;
+            topic.skipped += outcome.skipped;
             topic.waiting += outcome.waiting;
-            match outcome.trouble {
+            match outcome.error {
                 Some(MigrationError::Source(error)) if error.has_moved() => moved = Some(error),
                 Some(trouble) => {
                     let failure = Failure::from(trouble);
@@ -200,7 +200,7 @@ fn report(
         let reading: Vec<_> = copied.clone().filter(|group| group.members > 0).collect();
         let names: Vec<_> = copied.map(|group| plain(&group.name)).collect();
         if !names.is_empty() {
-            let done = output.paint(Tone::Good, "copied");
+            let done = output.paint(TextStyle::Good, "copied");
             output.line(&format!("{done} the committed offsets of {}", names.join(", ")))?;
         }
         if !reading.is_empty() {

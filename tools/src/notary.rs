@@ -9,14 +9,14 @@ use std::fs::OpenOptions;
 use std::path::Path;
 
 use pyralog_formats::hex::to_hex;
-use pyralog_formats::moment::rfc3339;
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_log::proof::notary::hash_of;
 use pyralog_log::proof::{ProvenRecord, PublicKey, Receipt};
 use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::VerifyArgs;
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 
 /// Runs `verify`.
 ///
@@ -78,7 +78,7 @@ fn print_verification(
             "key_pinned": is_pinned,
         }));
     }
-    let strong = output.paint(Tone::Good, "verified");
+    let strong = output.paint(TextStyle::Good, "verified");
     output.line(&format!(
         "{strong}   `{}`, {} bytes, unchanged",
         plain(&receipt.committed.name),
@@ -111,8 +111,10 @@ fn print_verification(
         "           this key comes from the receipt itself, and anyone can sign with their own \
          key. Check the key, or pin it with --key"
     };
-    output.line(&output.paint(if is_pinned { Tone::Faint } else { Tone::Caution }, warning))?;
+    output.line(
+        &output.paint(if is_pinned { TextStyle::Faint } else { TextStyle::Caution }, warning),
+    )?;
     let not = "not proven whether the signer's clock was correct, who created the file, or whether \
          anyone had the file earlier";
-    output.line(&output.paint(Tone::Faint, not))
+    output.line(&output.paint(TextStyle::Faint, not))
 }

@@ -14,7 +14,7 @@ use crate::args::{
     CounterStatArgs, ObeliskCommand,
 };
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
 /// Runs one of the `obelisk` commands.
@@ -62,7 +62,7 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
     let done = if is_there { "exists already:" } else { "created" };
     output.line(&format!(
         "{} {} ({})",
-        output.paint(Tone::Good, done),
+        output.paint(TextStyle::Good, done),
         counter.name,
         summary(&config)
     ))
@@ -186,21 +186,23 @@ fn raise(session: &Session, args: &CounterRaiseArgs) -> Result<(), Failure> {
         return output.document(&counter_json(&counter));
     }
     let next = counter.last.saturating_add(1);
-    output
-        .line(&format!("{} continues at {next} or above", output.paint(Tone::Good, &counter.name)))
+    output.line(&format!(
+        "{} continues at {next} or above",
+        output.paint(TextStyle::Good, &counter.name)
+    ))
 }
 
 fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     if output.json() {
         return output.document(&counter_json(counter));
     }
-    let strong = output.paint(Tone::Strong, &counter.name);
+    let strong = output.paint(TextStyle::Strong, &counter.name);
     if !counter.problem.is_empty() {
         return output.line(&format!("{strong}  on shard {}, cannot issue numbers", counter.shard));
     }
     output.line(&format!("{strong}  {}, on shard {}", summary(&counter.config), counter.shard))?;
     let line = |title: &str, text: &str| {
-        output.line(&format!("{} {text}", output.paint(Tone::Faint, &format!("{title:<10}"))))
+        output.line(&format!("{} {text}", output.paint(TextStyle::Faint, &format!("{title:<10}"))))
     };
     line("last", &count_human(counter.last))?;
     let reserved = counter.durable.saturating_sub(counter.last);

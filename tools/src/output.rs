@@ -1,11 +1,11 @@
 //! Prints the output of commands. Tables, lines and JSON go to standard output. Notes and errors go to standard
 //! error, so that a pipe carries only the requested data.
 //!
-//! Names, keys, paths and server messages are untrusted, so all text passes through [`visible`](fn@visible), [`plain`] or
+//! Names, keys, paths and server messages are untrusted, so all text passes through [`escape`](fn@visible), [`plain`] or
 //! [`for_terminal`]. Characters that could move the cursor, clear the screen or change the text direction are printed
-//! as numeric escapes. Only the colours of [`Tone`] pass through.
+//! as numeric escapes. Only the colours of [`TextStyle`] pass through.
 
-mod visible;
+mod escape;
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use terminal_size::{Height, Width, terminal_size_of};
 
 use crate::args::ColorWhen;
-pub(crate) use visible::plain;
-use visible::{for_terminal, json_text, message, visible, wrapped};
+pub(crate) use escape::plain;
+use escape::{for_terminal, json_text, message, visible, wrapped};
 
 /// The semantic style of a piece of text. The terminal determines its appearance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub(crate) enum TextStyle {
     /// A heading or an important number.
     Strong,
     /// A success.
@@ -39,7 +39,7 @@ pub(crate) enum Tone {
 
 /// The output format: text for people, or JSON for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum OutputMode {
     Text,
     Json,
 }
@@ -47,7 +47,7 @@ enum Form {
 /// The output format and terminal properties of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    form: Form,
+    form: OutputMode,
     stdout_color: bool,
     stderr_color: bool,
     stderr_terminal: bool,
@@ -73,7 +73,7 @@ impl Output {
         };
         let stderr_terminal = io::stderr().is_terminal();
         Self {
-            form: if json { Form::Json } else { Form::Text },
+            form: if json { OutputMode::Json } else { OutputMode::Text },
             stdout_color: decide(io::stdout().is_terminal()),
             stderr_color: decide(stderr_terminal),
             stderr_terminal: stderr_terminal && !dumb,
@@ -84,12 +84,12 @@ impl Output {
 
     /// Returns whether JSON output was requested.
     pub(crate) fn json(self) -> bool {
-        self.form == Form::Json
+        self.form == OutputMode::Json
     }
 
     /// Returns whether standard error is a terminal in text mode, so that a progress bar is useful.
     pub(crate) fn is_interactive(self) -> bool {
-        self.stderr_terminal && self.form == Form::Text
+        self.stderr_terminal && self.form == OutputMode::Text
     }
 
     /// Returns whether colours are enabled for standard error.
@@ -139,7 +139,7 @@ impl Output {
 
     /// Writes `text` to standard error after a highlighted `label`, such as `note:`.
     pub(crate) fn caution(self, label: &str, text: &str) {
-        self.note(&format!("{} {text}", self.paint_note(Tone::Caution, label)));
+        self.note(&format!("{} {text}", self.paint_note(TextStyle::Caution, label)));
     }
 
     /// Checks that the user can be asked to confirm `action`, unless `--yes` has already confirmed it.
@@ -198,7 +198,7 @@ impl Output {
             return Ok(());
         }
         let note = format!("not shown: {}; use --json to see all columns", hidden.join(", "));
-        self.line(&self.paint(Tone::Faint, &note))
+        self.line(&self.paint(TextStyle::Faint, &note))
     }
 
     /// Returns the indexes of the columns to show, omitting as few optional columns as possible to fit the terminal.
@@ -220,12 +220,12 @@ impl Output {
     }
 
     /// Returns `text` styled with `tone` for standard output.
-    pub(crate) fn paint(self, tone: Tone, text: &str) -> String {
+    pub(crate) fn paint(self, tone: TextStyle, text: &str) -> String {
         painted(self.stdout_color, tone, text)
     }
 
     /// Returns `text` styled with `tone` for standard error.
-    pub(crate) fn paint_note(self, tone: Tone, text: &str) -> String {
+    pub(crate) fn paint_note(self, tone: TextStyle, text: &str) -> String {
         painted(self.stderr_color, tone, text)
     }
 
@@ -234,7 +234,7 @@ impl Output {
         if failure.status() == Status::Ok {
             return;
         }
-        if self.form == Form::Json {
+        if self.form == OutputMode::Json {
             let error = json!({ "error": {
                 "status": failure.status().word(),
                 "exit_code": failure.status() as u8,
@@ -245,9 +245,9 @@ impl Output {
             return;
         }
         let text = message(failure.message());
-        self.note(&format!("{} {text}", self.paint_note(Tone::Bad, "error:")));
+        self.note(&format!("{} {text}", self.paint_note(TextStyle::Bad, "error:")));
         if let Some(hint) = failure.advice() {
-            self.note(&format!("{}  {}", self.paint_note(Tone::Code, "hint:"), message(hint)));
+            self.note(&format!("{}  {}", self.paint_note(TextStyle::Code, "hint:"), message(hint)));
         }
     }
 
@@ -258,7 +258,7 @@ impl Output {
         };
         let mut lines = table::lines(header, rows, self.width, is_numeric);
         if let Some(first) = lines.first_mut() {
-            *first = self.paint(Tone::Strong, first);
+            *first = self.paint(TextStyle::Strong, first);
         }
         lines.join("\n")
     }
@@ -279,17 +279,17 @@ fn numeric(cell: &str) -> bool {
     (cell == "-" || (!digits.is_empty() && digits.chars().all(counts))) && words.count() <= 1
 }
 
-fn painted(color: bool, tone: Tone, text: &str) -> String {
+fn painted(color: bool, tone: TextStyle, text: &str) -> String {
     if !color {
         return text.to_owned();
     }
     let code = match tone {
-        Tone::Strong => "1",
-        Tone::Good => "32",
-        Tone::Caution => "33",
-        Tone::Bad => "1;31",
-        Tone::Faint => "2",
-        Tone::Code => "36",
+        TextStyle::Strong => "1",
+        TextStyle::Good => "32",
+        TextStyle::Caution => "33",
+        TextStyle::Bad => "1;31",
+        TextStyle::Faint => "2",
+        TextStyle::Code => "36",
     };
     format!("\u{1b}[{code}m{text}\u{1b}[0m")
 }
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     const PLAIN: Output = Output {
-        form: Form::Text,
+        form: OutputMode::Text,
         stdout_color: false,
         stderr_color: false,
         stderr_terminal: false,
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn colour_is_added_only_where_asked() {
-        assert_eq!(painted(false, Tone::Bad, "x"), "x");
-        assert_eq!(painted(true, Tone::Good, "x"), "\u{1b}[32mx\u{1b}[0m");
+        assert_eq!(painted(false, TextStyle::Bad, "x"), "x");
+        assert_eq!(painted(true, TextStyle::Good, "x"), "\u{1b}[32mx\u{1b}[0m");
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::args::{PartitionCommand, PartitionListArgs, PartitionTransferArgs};
 use crate::cluster_command::{find, name_of};
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
 /// Runs one of the `partition` commands.
@@ -98,7 +98,7 @@ struct Replica<'a> {
     /// The state that the node reported, or `None` if it did not respond.
     known: Option<&'a ReplicaDescription>,
     /// Number of records by which this replica trails the longest replica.
-    behind: u64,
+    lag: u64,
 }
 
 fn replicas(partition: &PartitionDescription) -> Vec<Replica<'_>> {
@@ -110,8 +110,8 @@ fn replicas(partition: &PartitionDescription) -> Vec<Replica<'_>> {
             Some(_) if partition.leader == Some(*node) => "leader",
             Some(_) => "follower",
         };
-        let behind = end.since(known.map_or(Offset::ZERO, |replica| replica.end));
-        Replica { node: *node, role, known, behind }
+        let lag = end.since(known.map_or(Offset::ZERO, |replica| replica.end));
+        Replica { node: *node, role, known, lag }
     };
     partition.nodes.iter().map(replica).collect()
 }
@@ -140,7 +140,7 @@ fn describe(
         || "no node leads it".to_owned(),
         |node| format!("{} leads it", name_of(&cluster, node)),
     );
-    let title = output.paint(Tone::Strong, &format!("{log} partition {number}"));
+    let title = output.paint(TextStyle::Strong, &format!("{log} partition {number}"));
     let (epoch, quorum, count) = (partition.epoch, partition.quorum, partition.nodes.len());
     output.line(&format!(
         "{title}  {leader} in epoch {epoch}; {quorum} of {count} must have a record\n"
@@ -166,7 +166,7 @@ fn replica_row(cluster: &ClusterDescription, replica: &Replica<'_>) -> Vec<Strin
     };
     let offsets = [known.low, known.committed, known.synced, known.end];
     row.extend(offsets.map(|offset| offset.to_string()));
-    row.push(replica.behind.to_string());
+    row.push(replica.lag.to_string());
     row.push(match known.damaged_ranges {
         _ if !known.problem.is_empty() => known.problem.clone(),
         0 => "ok".to_owned(),
@@ -187,7 +187,7 @@ fn replica_json(replica: &Replica<'_>) -> Value {
         "committed": known.committed.get(),
         "synced": known.synced.get(),
         "end": known.end.get(),
-        "behind": replica.behind,
+        "behind": replica.lag,
         "damaged_ranges": known.damaged_ranges,
         "problem": known.problem,
         "epochs": known.epochs.iter().map(epoch).collect::<Vec<_>>(),

@@ -8,7 +8,7 @@
 
 mod conditional;
 mod input;
-mod pace;
+mod rate_limit;
 mod record;
 mod source;
 mod summary;
@@ -38,7 +38,7 @@ pub(crate) use input::Charset;
 
 use conditional::ConditionalAppend;
 use input::{Input, InputMessage, InputSharedState};
-use pace::Pace;
+use rate_limit::SendRate;
 use record::{LineFormat, ParsedLine};
 use source::InputSource;
 use summary::Summary;
@@ -83,7 +83,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         output: session.output,
         producer,
         conditional,
-        pace: args.rate.map(Pace::new),
+        pace: args.rate.map(SendRate::new),
         progress: Progress::start(session.output, "produce", total_bytes, args.quiet),
         watch: Stopwatch::start(),
         shared: InputSharedState::default(),
@@ -91,7 +91,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         sent: 0,
         keyless: 0,
         blank: 0,
-        remarks: Vec::new(),
+        warnings: Vec::new(),
         shown: 0,
     };
     set_on_interrupt(&work.shared.interrupted)?;
@@ -153,7 +153,7 @@ struct ProduceLoop<'a> {
     producer: Producer,
     /// If `--if-end` is given, the records are collected in this append and are not passed to the producer.
     conditional: Option<ConditionalAppend>,
-    pace: Option<Pace>,
+    pace: Option<SendRate>,
     progress: Progress,
     watch: Stopwatch,
     shared: InputSharedState,
@@ -164,7 +164,7 @@ struct ProduceLoop<'a> {
     keyless: u64,
     /// Number of blank lines skipped.
     blank: u64,
-    remarks: Vec<String>,
+    warnings: Vec<String>,
     /// Number of delivered records at the last progress update.
     shown: u64,
 }
@@ -210,11 +210,11 @@ impl ProduceLoop<'_> {
         let input = input.map_err(InputStopReason::Unreadable)?;
         loop {
             let was_interrupted = self.is_interrupted;
-            let piece = input.pieces.recv_timeout(FAILURE_CHECK_INTERVAL);
+            let piece = input.chunks.recv_timeout(FAILURE_CHECK_INTERVAL);
             self.check_failures_and_signals()?;
             match piece {
                 Ok(Ok(InputMessage::Opened(nature))) => {
-                    self.remarks.extend(nature.remark.map(|remark| format!("{name} {remark}")));
+                    self.warnings.extend(nature.warning.map(|remark| format!("{name} {remark}")));
                     if nature.is_text {
                         layout = layout.of_text();
                     }
@@ -222,7 +222,7 @@ impl ProduceLoop<'_> {
                 Ok(Ok(InputMessage::Bytes(buffer, count))) => {
                     lines.push(&buffer[..count]);
                     // If the channel is full, the reader already has enough buffers.
-                    input.spent.try_send(buffer).ok();
+                    input.recycled.try_send(buffer).ok();
                     while let Some(line) = lines.next_line().map_err(bad_line)? {
                         self.send_line(&layout, line)?;
                         *done += 1;
@@ -350,7 +350,7 @@ impl ProduceLoop<'_> {
                 sent: self.sent,
                 keyless: self.keyless,
                 blank: self.blank,
-                remarks: self.remarks,
+                warnings: self.warnings,
             };
             summary.print(self.output)?;
         }

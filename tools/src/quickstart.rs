@@ -25,7 +25,7 @@ use pyralog_text::exit::{Failure, Status};
 
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
@@ -95,7 +95,7 @@ fn tour(show: &TourProgress, args: &QuickstartArgs, directory: &Path) -> Result<
     show.step("ingest", &report.ingest.summary())?;
     report.under_load = server_append_latencies(&client)?;
     report.batch_bytes = batch_bytes(&client)?;
-    report.alone = stream.one_at_a_time(show, &client, |_| ())?;
+    report.single_latencies = stream.one_at_a_time(show, &client, |_| ())?;
     report.digests = stream.digests().to_vec();
 
     report.read = read_and_verify(show, &client, "read back", &stream)?;
@@ -211,9 +211,9 @@ impl TourProgress {
         if self.output.json() {
             return Ok(());
         }
-        let title = self.output.paint(Tone::Strong, "pyralog quickstart");
+        let title = self.output.paint(TextStyle::Strong, "pyralog quickstart");
         let level = pyralog_client::Durability::from(args.durability);
-        let place = self.output.paint(Tone::Faint, &directory.display().to_string());
+        let place = self.output.paint(TextStyle::Faint, &directory.display().to_string());
         self.output.line(&format!("{title}  durability {level}, data in {place}\n"))
     }
 
@@ -222,7 +222,7 @@ impl TourProgress {
         if self.output.json() {
             return Ok(());
         }
-        let mark = self.output.paint(Tone::Good, "ok");
+        let mark = self.output.paint(TextStyle::Good, "ok");
         self.output.line(&format!("  {mark}  {title:<11} {text}"))
     }
 

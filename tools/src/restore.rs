@@ -15,7 +15,7 @@ use crate::args::RestoreArgs;
 use crate::backup::files::{backup_partition_dir, name};
 use crate::backup::manifest::{CounterBackup, LogBackup, Manifest};
 use crate::backup::{tree, verified};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
@@ -56,23 +56,23 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
             "records": records,
             "bytes": restored.bytes,
             "omissions": manifest.omissions(),
-            "damaged_ranges": restored.damaged,
+            "damaged_ranges": restored.corrupt_ranges,
             "ids_ahead_ms": restored.ids_ahead_ms,
         }));
     }
     output.line(&format!(
         "{} {}, {}, {}, {} in {}",
-        output.paint(Tone::Good, "restored"),
+        output.paint(TextStyle::Good, "restored"),
         counted(manifest.logs.len() as u64, "log"),
         counted(records, "record"),
         bytes_human(restored.bytes),
         counted(manifest.counters.len() as u64, "counter"),
         seconds_human(watch.elapsed())
     ))?;
-    if restored.damaged > 0 {
+    if restored.corrupt_ranges > 0 {
         output.note(&format!(
             "the backup is missing {} of offsets; readers are notified of each gap",
-            counted(restored.damaged, "range")
+            counted(restored.corrupt_ranges, "range")
         ));
     }
     if restored.ids_ahead_ms > BACK_MS_MAX {

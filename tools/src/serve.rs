@@ -1,6 +1,6 @@
 //! `pyralog serve`: starts the server, prints its addresses, and stops it on a signal.
 
-mod connecting;
+mod connect_hints;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::args::ServeArgs;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 use crate::settings::Settings;
 
@@ -44,7 +44,7 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     let settings = session.settings()?;
     let output = session.output;
     start_logging(&settings, output)?;
-    for finding in crate::settings::check(&settings, crate::machine::facts()) {
+    for finding in crate::settings::check(&settings, crate::host::facts()) {
         tracing::warn!("{}", finding.message);
     }
 
@@ -106,9 +106,9 @@ fn explain(error: &StartError) -> Failure {
             "use --http off to run without metrics, or --http 127.0.0.1:0 to select a free \
                  port",
         ),
-        StartError::DataDir(DataDirError::OtherCluster { .. }) => Failure::failed(message)
+        StartError::DataDir(DataDirError::WrongCluster { .. }) => Failure::failed(message)
             .hint("server.cluster_id sets the expected cluster; 0 accepts the stored cluster id"),
-        StartError::DataDir(DataDirError::OtherNode { .. }) => Failure::failed(message)
+        StartError::DataDir(DataDirError::WrongNode { .. }) => Failure::failed(message)
             .hint("server.node_id sets the expected node; 0 accepts the stored node id"),
         StartError::Tls(_) => Failure::failed(message).hint(
             "correct the tls.* settings, or remove them and run `pyralog tls init` to write \
@@ -136,8 +136,8 @@ fn announce(
         return output.line(&ready.to_string());
     }
     let addresses = server.addresses();
-    let strong = |text: &str| output.paint(Tone::Strong, text);
-    let faint = |text: &str| output.paint(Tone::Faint, text);
+    let strong = |text: &str| output.paint(TextStyle::Strong, text);
+    let faint = |text: &str| output.paint(TextStyle::Faint, text);
     output.line(&format!(
         "{} {}  node {} ({})",
         strong("pyralog"),
@@ -151,7 +151,7 @@ fn announce(
     output.line(&format!("{}     {}", faint("role"), role_line(config.role, server)))?;
     output.line(&format!("{} {}", faint("promises"), durability_guarantee_line(config)))?;
     for line in server.recovery() {
-        output.line(&format!("{} {line}", output.paint(Tone::Caution, "recovery")))?;
+        output.line(&format!("{} {line}", output.paint(TextStyle::Caution, "recovery")))?;
     }
     output.line(&format!("{}     Ctrl-C or SIGTERM; repeat to stop immediately", faint("stop")))?;
     let ports: Vec<String> = addresses.shards.iter().map(ToString::to_string).collect();
@@ -167,7 +167,7 @@ fn announce(
     for line in protocol_lines(config, server) {
         output.line(&line)?;
     }
-    for line in connecting::lines(config, server) {
+    for line in connect_hints::lines(config, server) {
         output.line(&line)?;
     }
     output.line("ready")

@@ -16,7 +16,7 @@ pub(crate) struct Session {
     /// The destination and format of the command's output.
     pub(crate) output: Output,
     /// Whether `--timeout` limits the whole command, and not only each of its waits.
-    pub(crate) is_brief: bool,
+    pub(crate) has_overall_timeout: bool,
     layers: Layers,
 }
 
@@ -39,7 +39,7 @@ impl Session {
         for assignment in &global.set {
             layers.assignment(assignment);
         }
-        Ok(Self { output, is_brief: false, layers })
+        Ok(Self { output, has_overall_timeout: false, layers })
     }
 
     /// Overrides the setting `key` with the value of a flag, if the flag was given.

@@ -55,7 +55,7 @@ pub(crate) struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClientTls {
     /// Whether TLS is used even if no CA, certificate or key file is set.
-    pub(crate) is_on: bool,
+    pub(crate) is_enabled: bool,
     pub(crate) ca: Option<PathBuf>,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
@@ -95,7 +95,7 @@ impl Settings {
             servers: layers.list("client.servers").to_vec(),
             timeout: layers.duration("client.timeout"),
             tls: ClientTls {
-                is_on: layers.flag("client.tls"),
+                is_enabled: layers.flag("client.tls"),
                 ca: file(layers, "client.ca"),
                 certificate: file(layers, "client.certificate"),
                 key: file(layers, "client.key"),

@@ -57,7 +57,7 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
         ("PYRALOG__TLS__KEY", server.tls.key.as_deref()),
         ("PYRALOG__SERVER__DATA_DIR", server.data.path()),
     ];
-    command.env("PYRALOG__CLIENT__TLS", client.is_on.to_string());
+    command.env("PYRALOG__CLIENT__TLS", client.is_enabled.to_string());
     command.envs(files.into_iter().filter_map(|(variable, path)| Some((variable, path?))));
     if let Some(Credentials { user, password }) =
         Credentials::find(&servers(&settings, &args.words))?

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::args::StatusArgs;
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 /// Runs `pyralog status`.
@@ -35,13 +35,13 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
     }
     output.line(&format!(
         "{}  version {}, up {}, {}, round trip {}",
-        output.paint(Tone::Strong, &format!("node {}", stats.node)),
+        output.paint(TextStyle::Strong, &format!("node {}", stats.node)),
         stats.server_version,
         uptime(stats.uptime_ms),
         counted(stats.logs.into(), "log"),
         duration_human(round_trip)
     ))?;
-    output.line(&output.paint(Tone::Faint, &format!("cluster {}", server.cluster)))?;
+    output.line(&output.paint(TextStyle::Faint, &format!("cluster {}", server.cluster)))?;
     if let Some(health) = &health {
         print_health(output, health)?;
     }
@@ -51,7 +51,7 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
 /// Prints the server's problems and its use of the memory budget for unwritten records.
 fn print_health(output: Output, health: &NodeHealth) -> Result<(), Failure> {
     for problem in &health.problems {
-        output.line(&format!("{} {}", output.paint(Tone::Bad, "problem:"), plain(problem)))?;
+        output.line(&format!("{} {}", output.paint(TextStyle::Bad, "problem:"), plain(problem)))?;
     }
     let gauge = |name| health.gauges.iter().find(|gauge| gauge.name == name);
     let Some(budget) = gauge("unwritten_bytes_max") else { return Ok(()) };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pyralog_auth::tls::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, DAY_SECONDS, FOLDER, KEY_FILE, Subject,
+    AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, DAY_SECONDS, DIRECTORY, KEY_FILE, Subject,
     TlsConfig, date, now,
 };
 use pyralog_runtime::file::blocking;
@@ -20,7 +20,7 @@ use serde_json::json;
 
 use crate::args::{TlsCommand, TlsInitArgs, TlsIssueArgs};
 use crate::limits::AUTHORITY_DAYS;
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 /// The file name of the CA's private key, which is stored next to the CA certificate.
@@ -50,7 +50,7 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
             "create the certificates with a data directory, then set tls.certificate and \
                  tls.key",
         );
-        data.as_ref().map(|data| data.join(FOLDER)).ok_or(none)
+        data.as_ref().map(|data| data.join(DIRECTORY)).ok_or(none)
     };
     match command {
         TlsCommand::Init(args) => {
@@ -222,7 +222,7 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
     let warnings = warnings.into_iter().map(|warning| ("warning", Some(warning)));
     for (name, value) in lines.into_iter().chain(warnings) {
         let Some(value) = value else { continue };
-        let name = output.paint(Tone::Faint, &format!("{name:<11}"));
+        let name = output.paint(TextStyle::Faint, &format!("{name:<11}"));
         output.line(&format!("{name} {}", plain(&value)))?;
     }
     Ok(())

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, ErrorCode, ErrorReply, Timestamp};
-use pyralog_formats::moment::rfc3339;
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_kafka::TransactionStatus;
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{TxnAbortArgs, TxnCommand, TxnListArgs};
 use crate::connect::{connect, explain};
-use crate::output::{Tone, plain};
+use crate::output::{TextStyle, plain};
 use crate::session::Session;
 
 /// Runs one of the `txn` commands.
@@ -114,5 +114,5 @@ fn abort(session: &Session, args: &TxnAbortArgs) -> Result<(), Failure> {
     if output.json() {
         return output.document(&json!({ "aborted": open.id }));
     }
-    output.line(&format!("{} {}", output.paint(Tone::Good, "aborted"), plain(&open.id)))
+    output.line(&format!("{} {}", output.paint(TextStyle::Good, "aborted"), plain(&open.id)))
 }

@@ -15,8 +15,8 @@ mod cluster;
 mod disk;
 #[path = "crash/full.rs"]
 mod full;
-#[path = "crash/life.rs"]
-mod life;
+#[path = "crash/lifecycle.rs"]
+mod lifecycle;
 #[path = "crash/namespace.rs"]
 mod namespace;
 #[path = "crash/network.rs"]

@@ -44,7 +44,7 @@ impl core::error::Error for MalformedBody {
 
 /// The error for a body that could not be serialized.
 #[derive(Debug)]
-pub struct Unwritable {
+pub struct SerializeError {
     /// The error from rkyv. Serialization is not expected to fail for a body within the size limit.
     pub cause: rancor::Error,
 }
@@ -94,6 +94,8 @@ pub fn read<T: Body>(kind: u16, body: &[u8]) -> Result<T, MalformedBody> {
 }
 
 /// Appends the archive of `value` to `out`.
-pub(crate) fn write<T: Body>(out: &mut Vec<u8>, value: &T) -> Result<(), Unwritable> {
-    to_bytes_in::<_, rancor::Error>(value, out).map(|_| ()).map_err(|cause| Unwritable { cause })
+pub(crate) fn write<T: Body>(out: &mut Vec<u8>, value: &T) -> Result<(), SerializeError> {
+    to_bytes_in::<_, rancor::Error>(value, out)
+        .map(|_| ())
+        .map_err(|cause| SerializeError { cause })
 }

@@ -9,10 +9,10 @@
 use core::fmt;
 
 use crate::error::ErrorReply;
-use crate::flight::{Credit, RequestKey, RequestsInFlight};
 use crate::frame::{
     Correlation, Decoded, EncodeError, Frame, FrameDecoder, FrameError, FrameLimits,
 };
+use crate::in_flight::{Credit, RequestKey, RequestsInFlight};
 use crate::kind::Kind;
 use crate::limits::{
     CLIENT_TEXT_BYTES_MAX, HEADER_BYTES, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN,
@@ -216,7 +216,7 @@ pub struct ClientConnection {
     state: State,
     /// The negotiated protocol version.
     protocol: u16,
-    flight: RequestsInFlight<Kind>,
+    in_flight: RequestsInFlight<Kind>,
 }
 
 impl ClientConnection {
@@ -231,8 +231,8 @@ impl ClientConnection {
             client: truncate_client_text(client),
             client_version: truncate_client_text(client_version),
         };
-        let flight = RequestsInFlight::new(Credit { requests: 1, bytes: 0 });
-        Self { hello, state: State::New, protocol: PROTOCOL_VERSION_MIN, flight }
+        let in_flight = RequestsInFlight::new(Credit { requests: 1, bytes: 0 });
+        Self { hello, state: State::New, protocol: PROTOCOL_VERSION_MIN, in_flight }
     }
 
     /// Appends the Hello frame to `out`. It must be the first frame sent.
@@ -274,7 +274,7 @@ impl ClientConnection {
             let (len, max) = (payload_len, limits.payload_bytes_max);
             return Err(SendError::TooLarge(EncodeError::PayloadTooLarge { len, max }));
         }
-        if !self.flight.admits(u64::from(payload_len)) {
+        if !self.in_flight.admits(u64::from(payload_len)) {
             return Err(SendError::NoCredit);
         }
         self.send_checked(request, payload_len, limits, out)
@@ -283,7 +283,7 @@ impl ClientConnection {
     /// Returns whether a frame of `frame_bytes` bytes can be sent now.
     #[must_use]
     pub fn may_send(&self, frame_bytes: u64) -> bool {
-        matches!(self.state, State::Open(_)) && self.flight.admits(frame_bytes)
+        matches!(self.state, State::Open(_)) && self.in_flight.admits(frame_bytes)
     }
 
     /// Processes the frame at the start of `bytes`, if it is complete.
@@ -312,9 +312,9 @@ impl ClientConnection {
     /// Marks the connection as failed, and returns the requests in flight in slot order. Their outcome is unknown.
     pub fn abandon(&mut self) -> Vec<Correlation> {
         self.state = State::Failed;
-        let keys: Vec<RequestKey> = self.flight.keys().collect();
+        let keys: Vec<RequestKey> = self.in_flight.keys().collect();
         for &key in &keys {
-            self.flight.remove(key);
+            self.in_flight.remove(key);
         }
         keys.into_iter().map(|key| Correlation::new(key.get())).collect()
     }
@@ -331,13 +331,13 @@ impl ClientConnection {
     /// Returns the number of requests in flight.
     #[must_use]
     pub fn requests_in_flight(&self) -> u32 {
-        self.flight.requests()
+        self.in_flight.requests()
     }
 
     /// Returns the total frame size of the requests in flight, in bytes.
     #[must_use]
     pub fn bytes_in_flight(&self) -> u64 {
-        self.flight.bytes()
+        self.in_flight.bytes()
     }
 
     fn send_checked(
@@ -348,7 +348,7 @@ impl ClientConnection {
         out: &mut Vec<u8>,
     ) -> Result<Correlation, SendError> {
         let start = out.len();
-        let correlation = Correlation::new(self.flight.next_key().get());
+        let correlation = Correlation::new(self.in_flight.next_key().get());
         encode_request(out, correlation, request, payload_len).map_err(SendError::TooLarge)?;
         let head_len = out.len() - start;
         let body_len = head_len - HEADER_BYTES;
@@ -358,7 +358,7 @@ impl ClientConnection {
             return Err(SendError::TooLarge(EncodeError::BodyTooLarge { len, max }));
         }
         let frame_bytes = head_len as u64 + u64::from(payload_len);
-        let Ok(key) = self.flight.insert(frame_bytes, request.kind()) else {
+        let Ok(key) = self.in_flight.insert(frame_bytes, request.kind()) else {
             out.truncate(start);
             return Err(SendError::NoCredit);
         };
@@ -416,7 +416,7 @@ impl ClientConnection {
             return self.fail(ConnectionError::VersionNotOffered { version });
         }
         let limits = welcome.limits;
-        self.flight = RequestsInFlight::new(Credit {
+        self.in_flight = RequestsInFlight::new(Credit {
             requests: limits.credit_requests,
             bytes: limits.credit_bytes,
         });
@@ -427,7 +427,7 @@ impl ClientConnection {
     fn answered<'b>(&mut self, reply: Reply, frame: Frame<'b>, consumed: usize) -> ClientStep<'b> {
         let header = frame.head.header;
         let (correlation, received) = (header.correlation, header.kind);
-        let Some(sent) = self.flight.remove(RequestKey::new(correlation.get())) else {
+        let Some(sent) = self.in_flight.remove(RequestKey::new(correlation.get())) else {
             return self.fail(ConnectionError::UnknownCorrelation { correlation });
         };
         if sent.number() != received {

@@ -1,6 +1,6 @@
 //! The configuration of a log: its settings, their valid ranges, and the allowed changes.
 
-mod life;
+mod lifecycle;
 
 use core::fmt;
 
@@ -13,7 +13,7 @@ use crate::limits::{
     SEGMENT_BYTES_UNIT, TTL_MS_MAX,
 };
 use crate::raw::{DurabilityAsNumber, OptionalDurabilityAsNumber};
-pub use life::{Compaction, Integrity, Retention};
+pub use lifecycle::{Compaction, Integrity, Retention};
 
 /// The storage that holds the records of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ impl LogConfig {
         if self.storage == LogStorage::Memory && self.durability > Durability::Memory {
             return Err(ConfigError::DurabilityInMemory { durability: self.durability });
         }
-        life::check(self)
+        lifecycle::check(self)
     }
 
     /// Returns this configuration with `changes` applied.

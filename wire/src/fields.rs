@@ -128,7 +128,7 @@ impl Reader {
 pub struct Writer {
     bytes: Vec<u8>,
     /// Long fields that are not copied, each with its position in `bytes`.
-    apart: Vec<(usize, Bytes)>,
+    external: Vec<(usize, Bytes)>,
     version: i16,
     is_flexible: bool,
 }
@@ -137,7 +137,7 @@ impl Writer {
     /// Creates a writer that appends to `bytes`.
     #[must_use]
     pub fn new(bytes: Vec<u8>, version: i16, is_flexible: bool) -> Self {
-        Self { bytes, apart: Vec::new(), version, is_flexible }
+        Self { bytes, external: Vec::new(), version, is_flexible }
     }
 
     /// Returns the version of the message.
@@ -151,7 +151,7 @@ impl Writer {
     #[expect(clippy::len_without_is_empty, reason = "a writer starts with a header")]
     #[must_use]
     pub fn len(&self) -> usize {
-        self.bytes.len() + self.apart.iter().map(|(_, field)| field.len()).sum::<usize>()
+        self.bytes.len() + self.external.iter().map(|(_, field)| field.len()).sum::<usize>()
     }
 
     /// Returns the output as one buffer.
@@ -165,7 +165,7 @@ impl Writer {
     pub fn in_pieces(mut self, head: &[u8]) -> Vec<Bytes> {
         self.bytes[..head.len()].copy_from_slice(head);
         let (mut rest, mut at, mut pieces) = (Bytes::from(self.bytes), 0, Vec::new());
-        for (place, field) in self.apart {
+        for (place, field) in self.external {
             pieces.extend([rest.split_to(place - at), field]);
             at = place;
         }
@@ -175,7 +175,7 @@ impl Writer {
 
     fn put(&mut self, bytes: &Bytes) {
         if bytes.len() > COPY_BYTES_MAX {
-            self.apart.push((self.bytes.len(), bytes.clone()));
+            self.external.push((self.bytes.len(), bytes.clone()));
         } else {
             self.bytes.extend_from_slice(bytes);
         }

@@ -368,7 +368,7 @@ pub enum EncodeError {
         max: u32,
     },
     /// rkyv failed to serialize the body.
-    Unwritable(access::Unwritable),
+    Unwritable(access::SerializeError),
 }
 
 impl fmt::Display for EncodeError {
@@ -384,7 +384,7 @@ impl fmt::Display for EncodeError {
             Self::PayloadTooLarge { len, max } => {
                 write!(f, "the payload has {len} bytes, but the limit for this message is {max}")
             }
-            Self::Unwritable(access::Unwritable { cause }) => {
+            Self::Unwritable(access::SerializeError { cause }) => {
                 write!(f, "the message cannot be encoded: {cause}")
             }
         }
@@ -394,7 +394,7 @@ impl fmt::Display for EncodeError {
 impl core::error::Error for EncodeError {
     fn source(&self) -> Option<&(dyn core::error::Error + 'static)> {
         match self {
-            Self::Unwritable(access::Unwritable { cause }) => Some(cause),
+            Self::Unwritable(access::SerializeError { cause }) => Some(cause),
             _ => None,
         }
     }

@@ -5,7 +5,6 @@
 //! an older peer would misread a longer struct. Append and fetch messages have a fixed size and no pointers.
 
 pub mod accounts;
-mod added;
 mod check;
 pub mod cluster;
 pub mod counters;
@@ -25,6 +24,7 @@ pub mod scrub;
 pub mod spaces;
 pub mod transactions;
 pub mod usage;
+mod version2_field;
 
 pub use accounts::{
     Account, AccountChanged, AccountKind, AccountPage, ChangeAccount, ListAccounts, Login,
@@ -89,7 +89,7 @@ use crate::error::{ErrorBody, ErrorReply};
 use crate::frame::{Correlation, EncodeError, FrameSpec, Head, encode};
 use crate::kind::Kind;
 use crate::rights::Rights;
-pub(crate) use added::Version2Field;
+pub(crate) use version2_field::Version2Field;
 
 macro_rules! messages {
     ($($kind:ident => $request:ident, $response:ident;)+) => {

@@ -75,14 +75,14 @@ pub struct ServerExchange {
     binding: String,
     nonce: String,
     /// The messages exchanged so far, in the form in which they are signed.
-    said: String,
+    transcript: String,
 }
 
 /// The client side of a SCRAM exchange.
 #[derive(Debug)]
 pub struct ClientExchange {
     nonce: String,
-    said: String,
+    transcript: String,
 }
 
 impl Hash {
@@ -190,7 +190,7 @@ impl ServerExchange {
             return None;
         }
         let binding = format!("c={}", STANDARD.encode(&message[..message.len() - bare.len()]));
-        Some(Self { hash, name: name.to_owned(), binding, nonce, said: bare.to_owned() })
+        Some(Self { hash, name: name.to_owned(), binding, nonce, transcript: bare.to_owned() })
     }
 
     /// Returns the account name that the client claims.
@@ -204,7 +204,7 @@ impl ServerExchange {
         self.nonce += &STANDARD.encode(random);
         let (salt, iterations) = (STANDARD.encode(verifier.salt), verifier.iterations);
         let challenge = format!("r={},s={salt},i={iterations}", self.nonce);
-        self.said = format!("{},{challenge}", self.said);
+        self.transcript = format!("{},{challenge}", self.transcript);
         challenge.into_bytes()
     }
 
@@ -217,7 +217,7 @@ impl ServerExchange {
         if fields.next()? != self.binding || !fields.next()?.ends_with(&self.nonce) {
             return None;
         }
-        let said = format!("{},{signed}", self.said);
+        let said = format!("{},{signed}", self.transcript);
         let sign = |key| hmac::sign(&self.hash.key(key), said.as_bytes());
         let [stored, server] = verifier.keys(self.hash);
         let proof = STANDARD.decode(proof).ok().filter(|proof| proof.len() == stored.len())?;
@@ -235,9 +235,9 @@ impl ClientExchange {
     }
 
     fn with_nonce(name: &str, nonce: String) -> (Self, Vec<u8>) {
-        let said = format!("n={name},r={nonce}");
-        let first = format!("n,,{said}").into_bytes();
-        (Self { nonce, said }, first)
+        let transcript = format!("n={name},r={nonce}");
+        let first = format!("n,,{transcript}").into_bytes();
+        (Self { nonce, transcript }, first)
     }
 
     /// Returns the response to the server's challenge, and the final message expected from the server. Returns `None`
@@ -262,7 +262,7 @@ impl ClientExchange {
             Salted::new(Hash::Sha256, password.as_bytes(), &salt, iterations)
         });
         let signed = format!("c=biws,r={nonce}");
-        let said = format!("{},{challenge},{signed}", self.said);
+        let said = format!("{},{challenge},{signed}", self.transcript);
         let [stored, server] = salted.keys::<32>();
         let sign = |key| hmac::sign(&Hash::Sha256.key(key), said.as_bytes());
         let proof = xor(salted.client_key().as_ref(), sign(&stored).as_ref());

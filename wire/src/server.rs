@@ -22,8 +22,8 @@ pub use config::ServerConfig;
 use config::negotiate_version;
 
 use crate::error::{ErrorCode, ErrorDetail, ErrorReply};
-use crate::flight::{Credit, RequestKey, RequestsInFlight};
 use crate::frame::{Correlation, Decoded, Frame, FrameDecoder, FrameLimits, Head};
+use crate::in_flight::{Credit, RequestKey, RequestsInFlight};
 use crate::kind::Kind;
 use crate::limits::{
     BODY_BYTES_MAX, HEADER_BYTES, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, SMALL_REPLY_BYTES_MAX,
@@ -153,7 +153,7 @@ pub struct ServerConnection {
     state: State,
     /// The negotiated protocol version. Frames may use this version or an older one.
     protocol: u16,
-    flight: RequestsInFlight<InFlight>,
+    in_flight: RequestsInFlight<InFlight>,
     /// The bytes that were encoded and not yet reported as flushed.
     outbox_bytes: u64,
     /// The total outbox bytes reserved for requests in flight.
@@ -180,7 +180,7 @@ impl ServerConnection {
             config,
             state: State::Connected,
             protocol: PROTOCOL_VERSION_MIN,
-            flight: RequestsInFlight::new(credit),
+            in_flight: RequestsInFlight::new(credit),
             outbox_bytes: 0,
             reserved_bytes: 0,
             skip_bytes: 0,
@@ -301,7 +301,7 @@ impl ServerConnection {
         payload_bytes: u32,
     ) -> Result<bool, NotInFlight> {
         let (outbox, total) = (self.outbox_bytes, self.reserved_bytes);
-        let request = self.flight.get_mut(token.0).ok_or(NotInFlight)?;
+        let request = self.in_flight.get_mut(token.0).ok_or(NotInFlight)?;
         let others = total - request.reserved;
         let wanted = u64::from(SMALL_REPLY_BYTES_MAX) + u64::from(payload_bytes);
         let fits = outbox + others + wanted <= self.config.outbox_bytes_max;
@@ -347,7 +347,7 @@ impl ServerConnection {
     /// client has closed its side and the receive buffer holds no complete frame.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        let answers_due = self.flight.requests() > 0 && self.state != State::Failed;
+        let answers_due = self.in_flight.requests() > 0 && self.state != State::Failed;
         !answers_due && self.outbox_bytes == 0
     }
 
@@ -365,13 +365,13 @@ impl ServerConnection {
     /// Returns the number of requests in flight.
     #[must_use]
     pub fn requests_in_flight(&self) -> u32 {
-        self.flight.requests()
+        self.in_flight.requests()
     }
 
     /// Returns the total frame size of the requests in flight, in bytes.
     #[must_use]
     pub fn bytes_in_flight(&self) -> u64 {
-        self.flight.bytes()
+        self.in_flight.bytes()
     }
 
     /// Returns the number of bytes that were encoded and not yet reported as flushed, including payloads.
@@ -510,7 +510,7 @@ impl ServerConnection {
         let header = frame.head.header;
         let (kind, correlation) = (request.kind(), header.correlation);
         let in_flight = InFlight { kind, correlation, reserved: need.reply_bytes };
-        match self.flight.insert(need.frame_bytes, in_flight) {
+        match self.in_flight.insert(need.frame_bytes, in_flight) {
             Ok(key) => {
                 self.reserved_bytes += need.reply_bytes;
                 let (token, payload_len) = (RequestToken(key), header.payload_len);
@@ -525,12 +525,12 @@ impl ServerConnection {
 
     fn admits(&self, need: RequiredCapacity) -> bool {
         let outbox = self.outbox_bytes + self.reserved_bytes + need.reply_bytes;
-        self.flight.admits(need.frame_bytes) && outbox <= self.config.outbox_bytes_max
+        self.in_flight.admits(need.frame_bytes) && outbox <= self.config.outbox_bytes_max
     }
 
     /// Removes a request in flight, and releases its credit and its outbox reservation.
     fn release(&mut self, token: RequestToken) -> Result<InFlight, NotInFlight> {
-        let request = self.flight.remove(token.0).ok_or(NotInFlight)?;
+        let request = self.in_flight.remove(token.0).ok_or(NotInFlight)?;
         self.reserved_bytes -= request.reserved;
         if self.state == State::Failed {
             return Err(NotInFlight);

@@ -34,6 +34,7 @@ mod builder;
 mod cipher;
 mod codec;
 mod columns;
+mod compactor;
 mod directory;
 mod error;
 mod header;
@@ -46,7 +47,6 @@ mod restamp;
 mod rows;
 pub(crate) mod single_record;
 mod stream;
-mod thinner;
 mod transaction;
 
 pub use arrow_buffer::{Buffer, MutableBuffer};
@@ -55,17 +55,17 @@ pub use arrow_rows::ArrowRows;
 pub use builder::{ArrowBody, BuilderConfig, PushError, Record, RowsBuilder};
 pub use cipher::{ENCRYPTION_BYTES, Salt, SecretKey};
 pub use codec::Decoder;
+pub use compactor::BatchCompactor;
 pub use error::{BatchError, ColumnFault};
 pub use header::{
-    Batch, BatchHeader, Owner, Session, record_count, seal, seal_behind_gap, total_len,
+    Batch, BatchHeader, Owner, Session, record_count, seal, seal_after_gap, total_len,
     verify_header,
 };
 pub use kinds::{BodyKind, Codec, Flags};
-pub use mirror_builder::{Placer, nothing_in};
+pub use mirror_builder::{MirrorBatchBuilder, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};
 pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_body, split_first};
-pub use thinner::Thinner;
 pub use transaction::{Outcome, marker, reflag};
 
 /// The magic at the start of a batch, `PYB1`, as a little-endian number.

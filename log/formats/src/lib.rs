@@ -13,11 +13,11 @@ pub mod layout;
 pub mod limits;
 pub mod mark;
 pub mod merkle;
-#[cfg(feature = "time")]
-pub mod moment;
 pub mod partitioner;
 pub mod pharaoh;
 pub mod proof;
 pub mod quantity;
 pub mod scarab;
 pub mod segment;
+#[cfg(feature = "time")]
+pub mod time_spec;

@@ -168,7 +168,7 @@ pub struct Mark {
 
 /// The reason that 64 bytes are not a valid commit mark for this file and position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotOurs {
+pub enum InvalidMark {
     /// The magic is missing. The bytes are zeros, part of another item, or a mark with a corrupt magic.
     Magic,
     /// The checksum does not match.
@@ -223,20 +223,24 @@ impl Mark {
     ///
     /// # Errors
     /// Returns the reason that the bytes are not a valid mark for this file and position.
-    pub fn decode(bytes: &[u8], position: FilePosition, key: StampKey) -> Result<Self, NotOurs> {
-        let bytes: &[u8; MARK_BYTES] = bytes.first_chunk().ok_or(NotOurs::Magic)?;
+    pub fn decode(
+        bytes: &[u8],
+        position: FilePosition,
+        key: StampKey,
+    ) -> Result<Self, InvalidMark> {
+        let bytes: &[u8; MARK_BYTES] = bytes.first_chunk().ok_or(InvalidMark::Magic)?;
         if u32_at(bytes, 0) != MARK_MAGIC {
-            return Err(NotOurs::Magic);
+            return Err(InvalidMark::Magic);
         }
         if u32_at(bytes, CRC) != crc32c::crc32c(&bytes[STAMP..]) {
-            return Err(NotOurs::Checksum);
+            return Err(InvalidMark::Checksum);
         }
         if u64_at(bytes, POSITION) != position.get() {
-            return Err(NotOurs::Position);
+            return Err(InvalidMark::Position);
         }
         let incarnation = Incarnation::new(u32_at(bytes, INCARNATION));
         if u64_at(bytes, STAMP) != key.stamp(position, incarnation) {
-            return Err(NotOurs::Stamp);
+            return Err(InvalidMark::Stamp);
         }
         let mark = Self {
             position,
@@ -245,11 +249,11 @@ impl Mark {
             base_offset: Offset::new(u64_at(bytes, BASE_OFFSET)),
             synced_offset: Offset::new(u64_at(bytes, SYNCED_OFFSET)),
             incarnation,
-            flags: MarkFlags::from_bits(u32_at(bytes, FLAGS)).ok_or(NotOurs::Fields)?,
+            flags: MarkFlags::from_bits(u32_at(bytes, FLAGS)).ok_or(InvalidMark::Fields)?,
             time: Timestamp::new(i64_at(bytes, TIME)),
         };
         let sound = mark.synced_offset <= mark.base_offset && mark.group_len.is_multiple_of(64);
-        if sound { Ok(mark) } else { Err(NotOurs::Fields) }
+        if sound { Ok(mark) } else { Err(InvalidMark::Fields) }
     }
 
     /// Returns the position of the next mark.
@@ -331,12 +335,12 @@ mod tests {
         let bytes = mark().encode(key(5));
         assert_eq!(Mark::decode(&bytes, FilePosition::new(4160), key(5)), Ok(mark()));
         let elsewhere = Mark::decode(&bytes, FilePosition::new(4224), key(5));
-        assert_eq!(elsewhere, Err(NotOurs::Position));
+        assert_eq!(elsewhere, Err(InvalidMark::Position));
         let earlier_life = Mark::decode(&bytes, FilePosition::new(4160), key(6));
-        assert_eq!(earlier_life, Err(NotOurs::Stamp));
+        assert_eq!(earlier_life, Err(InvalidMark::Stamp));
         let other_partition = StampKey::new(5, LogId::new(7), PartitionId::new(2));
         let found = Mark::decode(&bytes, FilePosition::new(4160), other_partition);
-        assert_eq!(found, Err(NotOurs::Stamp));
+        assert_eq!(found, Err(InvalidMark::Stamp));
     }
 
     #[test]
@@ -358,7 +362,7 @@ mod tests {
         put(&mut bytes, POSITION, next.get().to_le_bytes());
         let crc = crc32c::crc32c(&bytes[STAMP..]);
         put(&mut bytes, CRC, crc.to_le_bytes());
-        assert_eq!(Mark::decode(&bytes, next, key(5)), Err(NotOurs::Stamp));
+        assert_eq!(Mark::decode(&bytes, next, key(5)), Err(InvalidMark::Stamp));
     }
 
     #[test]

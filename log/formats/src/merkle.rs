@@ -26,22 +26,22 @@
 //! This module contains only plain values. The `partition_file::tree` module of `pyralog-log` stores the nodes.
 
 mod consistency;
-mod descent;
 mod frontier;
 mod hash;
 mod inclusion;
+mod leaf_search;
 mod numbering;
 mod proof_error;
-mod regrowth;
+mod rebuild;
 
 pub use consistency::{ConsistencyProof, consistency_ranges};
-pub use descent::{Descent, Located};
 pub use frontier::Frontier;
 pub use hash::{HASH_BYTES, Hash, NODE_BYTES, Node, Root, bag, batch_hash, join, leaf};
-pub use inclusion::{InclusionProof, Place, Step};
+pub use inclusion::{InclusionProof, LeafPosition, Step};
+pub use leaf_search::{LeafSearch, LocatedBatch};
 pub use numbering::{NodeId, cover, nodes_before};
 pub use proof_error::ProofError;
-pub use regrowth::{GrownLeaf, Regrowth};
+pub use rebuild::{RebuiltLeaf, TreeRebuilder};
 
 /// Size in bytes of one step of an inclusion proof, or of one node of a consistency proof.
 const STEP_BYTES: usize = NODE_BYTES;

@@ -23,7 +23,7 @@ pub mod slice;
 pub mod trust;
 
 pub use checkpoint::{CHECKPOINT_BYTES, Checkpoint, CheckpointError, SignedCheckpoint, Stated};
-pub use equivocation::{Equivocation, Misdeed, NoEvidence};
+pub use equivocation::{Equivocation, InvalidEvidence, Misbehavior};
 pub use key::{KeyError, NodeKey, PublicKey};
 pub use notary::{Committed, Receipt, ReceiptError};
 pub use record::{ProvenRecord, RecordProof, RecordProofError};

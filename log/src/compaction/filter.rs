@@ -12,7 +12,7 @@ use super::map::{KeyHash, OffsetMap};
 use crate::batch::{BatchHeader, RecordView, Rows};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
-use crate::transactions::{BatchAudience, Transactions};
+use crate::transactions::{BatchVisibility, Transactions};
 
 /// The record filter for one compaction pass over the start of the log.
 pub(crate) struct CompactionFilter<'a> {
@@ -23,12 +23,12 @@ pub(crate) struct CompactionFilter<'a> {
     expires: Timestamp,
     /// The base offsets of the batches in the deduplication windows of producer sessions. Compaction must keep at least
     /// one record of each of these batches.
-    remembered: &'a HashSet<Offset>,
+    session_batches: &'a HashSet<Offset>,
     transactions: &'a Transactions,
     lingering: LingeringKeys,
     keep: Vec<bool>,
     /// The counts for this pass so far.
-    pub(crate) tally: CompactionPassCounts,
+    pub(crate) counts: CompactionPassCounts,
 }
 
 /// The counts for one compaction pass.
@@ -80,16 +80,16 @@ impl<'a> CompactionFilter<'a> {
         map: &'a OffsetMap,
         end: Offset,
         expires: Timestamp,
-        remembered: &'a HashSet<Offset>,
+        session_batches: &'a HashSet<Offset>,
         transactions: &'a Transactions,
     ) -> Self {
-        let (lingering, tally) = (LingeringKeys::default(), CompactionPassCounts::default());
+        let (lingering, counts) = (LingeringKeys::default(), CompactionPassCounts::default());
         let keep = Vec::new();
-        Self { map, end, expires, remembered, transactions, lingering, keep, tally }
+        Self { map, end, expires, session_batches, transactions, lingering, keep, counts }
     }
 
     /// Returns the audience of a batch's records: clients, the log itself, or nobody.
-    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchAudience {
+    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchVisibility {
         self.transactions.readers(header)
     }
 
@@ -102,7 +102,7 @@ impl<'a> CompactionFilter<'a> {
         last: Offset,
     ) -> RetainedRows<'_> {
         let readers = self.readers(header);
-        if readers == BatchAudience::Log {
+        if readers == BatchVisibility::Control {
             self.keep_whole_batch(header, rows);
             return RetainedRows::Whole;
         }
@@ -111,9 +111,9 @@ impl<'a> CompactionFilter<'a> {
             self.note_tombstone(header);
             return RetainedRows::Whole;
         }
-        let is_read = readers == BatchAudience::Clients;
+        let is_read = readers == BatchVisibility::Visible;
         self.keep.clear();
-        let before = self.tally;
+        let before = self.counts;
         let mut kept = 0;
         for row in rows.iter() {
             let stays = is_read && self.should_keep_record(header, &row);
@@ -122,11 +122,12 @@ impl<'a> CompactionFilter<'a> {
         }
         let index = rows.len() - 1;
         let has_last = header.next_offset().get() == last.get() + 1;
-        let must = has_last || kept == 0 && self.remembered.contains(&header.owner.base_offset);
+        let must =
+            has_last || kept == 0 && self.session_batches.contains(&header.owner.base_offset);
         if must && !self.keep[index] {
             self.keep[index] = true;
             kept += 1;
-            self.tally = before;
+            self.counts = before;
             if is_read {
                 self.count_again(header, rows);
             }
@@ -154,7 +155,7 @@ impl<'a> CompactionFilter<'a> {
         let hash = self.map.hash(key);
         let newest = self.map.newest(hash);
         if newest > Some(row.offset) {
-            self.tally.superseded += 1;
+            self.counts.superseded += 1;
             return false;
         }
         let goes = row.value.is_none()
@@ -162,7 +163,7 @@ impl<'a> CompactionFilter<'a> {
             && header.owner.append_time < self.expires
             && !self.lingering.has(hash);
         if goes {
-            self.tally.tombstones += 1;
+            self.counts.tombstones += 1;
         } else if row.value.is_none() {
             self.note_tombstone(header);
         }
@@ -176,8 +177,8 @@ impl<'a> CompactionFilter<'a> {
             let hash = self.map.hash(key);
             let is_superseded = row.offset < self.end && self.map.newest(hash) > Some(row.offset);
             match (self.keep[index], is_superseded) {
-                (false, true) => self.tally.superseded += 1,
-                (false, false) => self.tally.tombstones += 1,
+                (false, true) => self.counts.superseded += 1,
+                (false, false) => self.counts.tombstones += 1,
                 (true, _) => self.note_kept(header, &row, hash),
             }
         }
@@ -195,7 +196,7 @@ impl<'a> CompactionFilter<'a> {
 
     fn note_tombstone(&mut self, header: &BatchHeader) {
         let time = header.owner.append_time;
-        let oldest = self.tally.oldest_tombstone.unwrap_or(time);
-        self.tally.oldest_tombstone = Some(oldest.min(time));
+        let oldest = self.counts.oldest_tombstone.unwrap_or(time);
+        self.counts.oldest_tombstone = Some(oldest.min(time));
     }
 }

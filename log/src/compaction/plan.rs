@@ -19,7 +19,7 @@ pub(crate) struct CompactionProgress {
     /// The time at which the last run ended.
     pub(crate) ran: Timestamp,
     /// The number of records that the last run kept.
-    pub(crate) left: RetainedRecords,
+    pub(crate) kept_records: RetainedRecords,
 }
 
 /// The number of records that a compaction run kept in the offset range that it processed.

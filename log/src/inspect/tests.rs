@@ -42,7 +42,7 @@ fn a_sound_segment_is_surveyed_whole() {
     let (survey, seen) = survey(&segment.file, None);
     assert_eq!((survey.batches, survey.records, seen.len()), (10, 10, 10));
     assert_eq!((survey.end, survey.end_position), (segment.offset, segment.position));
-    assert_eq!((survey.damages, survey.cut), (vec![], None));
+    assert_eq!((survey.corrupt_ranges, survey.truncation), (vec![], None));
     assert_eq!((survey.state, survey.row), (SegmentHeaderState::Ours, SegmentFileAction::Scan));
 }
 
@@ -55,11 +55,14 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_position() {
     let flipped = usize::try_from(start.get()).unwrap() + 64 + 128 + 5;
     file[flipped] ^= 1;
     let (survey, seen) = survey(&file, Some(segment.offset));
-    let [damage] = &survey.damages[..] else { panic!("{:?}", survey.damages) };
+    let [damage] = &survey.corrupt_ranges[..] else { panic!("{:?}", survey.corrupt_ranges) };
     assert_eq!(damage.offsets, Offset::new(1004)..Offset::new(1005));
     let positions = damage.positions.start.get()..damage.positions.end.get();
     assert!(positions.contains(&(flipped as u64)), "{positions:?}");
-    assert_eq!(seen.iter().filter(|seen| matches!(seen, SegmentScanItem::Damage(_))).count(), 1);
+    assert_eq!(
+        seen.iter().filter(|seen| matches!(seen, SegmentScanItem::Corruption(_))).count(),
+        1
+    );
     assert_eq!((survey.batches, survey.end), (9, segment.offset));
 }
 
@@ -70,8 +73,8 @@ fn a_torn_end_of_the_newest_segment_is_a_cut_and_no_damage() {
     let mut file = segment.file.clone();
     file[usize::try_from(start.get()).unwrap() + 64..].fill(0);
     let (survey, _) = survey(&file, None);
-    assert_eq!((survey.damages, survey.batches), (vec![], 8));
-    assert_eq!(survey.cut.unwrap().position, start);
+    assert_eq!((survey.corrupt_ranges, survey.batches), (vec![], 8));
+    assert_eq!(survey.truncation.unwrap().position, start);
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn a_closed_segment_without_a_header_is_damaged_from_end_to_end() {
         (survey.state, survey.row),
         (SegmentHeaderState::Damaged, SegmentFileAction::Quarantine)
     );
-    assert_eq!(survey.damages[0].offsets, BASE..segment.offset);
+    assert_eq!(survey.corrupt_ranges[0].offsets, BASE..segment.offset);
     assert_eq!(seen, vec![]);
 }
 
@@ -95,7 +98,7 @@ fn what_lies_in_the_store_is_not_missed() {
     let segment = segment(5);
     let after = Offset::new(2000);
     let (missed, _) = survey(&segment.file, Some(after));
-    assert_eq!(missed.damages[0].offsets, segment.offset..after);
+    assert_eq!(missed.corrupt_ranges[0].offsets, segment.offset..after);
     let mut manifest = Manifest::new(LogId::new(7), PartitionId::new(1));
     manifest.remote.push(RemoteSegment {
         base: segment.offset,
@@ -115,7 +118,7 @@ fn what_lies_in_the_store_is_not_missed() {
         let place = |at: u64| usize::try_from(at).unwrap().min(segment.file.len());
         scan.supply(&segment.file[place(need.start)..place(need.end)], &mut |_| {});
     }
-    assert_eq!(scan.survey().damages, vec![]);
+    assert_eq!(scan.survey().corrupt_ranges, vec![]);
 }
 
 #[test]

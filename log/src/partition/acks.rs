@@ -10,17 +10,17 @@ impl PartitionStateMachine {
         let here = self.reached(level);
         match acks {
             Acks::Leader => here,
-            Acks::Quorum => here.min(self.final_until),
-            Acks::All => here.min(self.final_until).min(self.everywhere_until),
+            Acks::Quorum => here.min(self.leader_commit),
+            Acks::All => here.min(self.leader_commit).min(self.in_sync_offset),
         }
     }
 
     /// Stores the offset below which, according to the leader, all in-sync replicas have every record. `offset` may be
     /// lower than in an earlier call. Returns whether append results are ready for delivery.
     pub(crate) fn set_fully_replicated_offset(&mut self, offset: Offset) -> bool {
-        self.everywhere_until = offset;
+        self.in_sync_offset = offset;
         self.acknowledge_ready_appends();
-        !self.answers.is_empty()
+        !self.completions.is_empty()
     }
 
     /// Returns the durability level that the other replicas must reach before the commit point advances. This is the
@@ -34,7 +34,7 @@ impl PartitionStateMachine {
                 }
             }
         }
-        let repeats = self.repeats.iter().filter(|repeat| repeat.acks > Acks::Leader);
+        let repeats = self.dependent_appends.iter().filter(|repeat| repeat.acks > Acks::Leader);
         repeats.map(|repeat| repeat.level).fold(wanted, Durability::max)
     }
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::batch::{
     Batch, BatchError, BatchHeader, Flags, HEADER_BYTES, Item, Items, MARK_BYTES, MARK_MAGIC,
-    Owner, Session, seal_behind_gap,
+    Owner, Session, seal_after_gap,
 };
 use crate::durability::{Acks, Durability};
 use crate::ids::Offset;
@@ -31,7 +31,7 @@ struct AppendSummary {
     /// The number of offsets that the append skips. Sealed batches specify their own offsets, and may leave gaps.
     skipped: u64,
     /// The number of batches that are already in the log.
-    repeats: u64,
+    duplicates: u64,
     /// The position of the original batches, if the append is a duplicate.
     original: Option<Appended>,
 }
@@ -42,7 +42,7 @@ pub struct PartitionAppendRequest<'a> {
     /// One or more batches, as a producer sends them.
     pub batches: &'a [u8],
     /// Whether checksum verification can be skipped, because the caller has just built the batches.
-    pub is_sound: bool,
+    pub is_verified: bool,
     /// The durability level that the batches must reach before the append is acknowledged.
     pub level: Durability,
     /// The replicas that must reach that level.
@@ -83,7 +83,7 @@ impl PartitionStateMachine {
         match self.try_append(wanted, ids, now) {
             Ok(answer) => answer,
             Err(error) => {
-                self.stats.refused += 1;
+                self.stats.rejected += 1;
                 ImmediateAppendResult::Refused(error)
             }
         }
@@ -101,7 +101,7 @@ impl PartitionStateMachine {
         let acks = Acks::Quorum;
         let wanted = PartitionAppendRequest {
             batches,
-            is_sound: false,
+            is_verified: false,
             level,
             acks,
             expected_end: None,
@@ -116,7 +116,7 @@ impl PartitionStateMachine {
         ids: &mut dyn RecordIds,
         now: ClockReadings,
     ) -> Result<ImmediateAppendResult, AppendError> {
-        let PartitionAppendRequest { batches, is_sound, level, acks, expected_end, ticket } =
+        let PartitionAppendRequest { batches, is_verified, level, acks, expected_end, ticket } =
             wanted;
         if !self.role.accepts_appends() {
             return Err(AppendError::NotLeader);
@@ -138,7 +138,7 @@ impl PartitionStateMachine {
         let is_busy = match &original {
             Some(original) => {
                 self.acknowledged(acks, level) < original.next_offset
-                    && self.repeats.len() >= REPEATS_WAITING_MAX
+                    && self.dependent_appends.len() >= REPEATS_WAITING_MAX
             }
             None => !ids.ready(records),
         };
@@ -146,7 +146,7 @@ impl PartitionStateMachine {
         if is_busy {
             return Err(AppendError::Busy);
         }
-        if !is_sound {
+        if !is_verified {
             verify(&first, rest)?;
         }
         if let Some(appended) = original {
@@ -172,7 +172,7 @@ impl PartitionStateMachine {
         self.record_group_durability(batches.len(), level);
         self.evict_over_budget();
         self.settle_transactions();
-        let needs_others = acks > Acks::Leader && self.role != Role::Alone;
+        let needs_others = acks > Acks::Leader && self.role != Role::Standalone;
         if level == Durability::Memory && !needs_others {
             return Ok(ImmediateAppendResult::Done(appended));
         }
@@ -190,12 +190,12 @@ impl PartitionStateMachine {
     ) -> Result<(), AppendError> {
         match self.phase {
             PartitionPhase::Open => {}
-            PartitionPhase::Starved(_, retry_at)
-                if self.flight.is_none() && now.monotonic >= retry_at =>
+            PartitionPhase::DiskFull(_, retry_at)
+                if self.in_flight.is_none() && now.monotonic >= retry_at =>
             {
                 self.phase = PartitionPhase::Open; // This append is the next attempt.
             }
-            PartitionPhase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
+            PartitionPhase::DiskFull(fault, _) => return Err(AppendError::NoSpace(fault)),
             PartitionPhase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
             PartitionPhase::Closing | PartitionPhase::Closed => return Err(AppendError::Closed),
         }
@@ -245,7 +245,7 @@ impl PartitionStateMachine {
             let (what, first) = ("offsets", self.end.get());
             return Err(BatchError::Overflow { what, first, count: u32::MAX }.into());
         }
-        let is_mixed = survey.repeats > 0 && survey.repeats < survey.batches;
+        let is_mixed = survey.duplicates > 0 && survey.duplicates < survey.batches;
         if is_mixed { Err(AppendError::PartlyDuplicate) } else { Ok(survey) }
     }
 
@@ -270,8 +270,8 @@ impl PartitionStateMachine {
         if header.flags.contains(Flags::TRANSACTIONAL) {
             self.reject_late_requests(session, header, verdict)?;
         }
-        if let SequenceVerdict::Repeat { base_offset, append_time } = verdict? {
-            survey.repeats += 1;
+        if let SequenceVerdict::Duplicate { base_offset, append_time } = verdict? {
+            survey.duplicates += 1;
             let next = base_offset.checked_add(u64::from(header.record_count));
             let next_offset = next.expect("the original was appended");
             let base_offset = survey.original.map_or(base_offset, |first| first.base_offset);
@@ -301,14 +301,14 @@ impl PartitionStateMachine {
                 return if is_open { Err(AppendError::UnknownSession) } else { Ok(()) };
             }
             Ok(SequenceVerdict::New) => !self.transactions.is_contested(session.id),
-            Ok(SequenceVerdict::Repeat { base_offset, .. })
+            Ok(SequenceVerdict::Duplicate { base_offset, .. })
                 if self.sessions.has_same_content(session, header) =>
             {
                 self.transactions.is_in_open(session.id, base_offset)
             }
             // Two different batches have these sequence numbers, so one of them was delayed. Another delayed batch may
             // follow with exactly the next expected number, so the open transaction must accept no more records.
-            Ok(SequenceVerdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
+            Ok(SequenceVerdict::Duplicate { .. }) | Err(SessionError::TooOld { .. }) => {
                 self.transactions.contest(session.id);
                 false
             }
@@ -327,7 +327,7 @@ impl PartitionStateMachine {
     ) -> Result<(), AppendError> {
         // Proofs must cover every offset, so a log with proofs cannot have gaps.
         if self.settings.unhashed_bytes > 0 {
-            return Err(AppendError::Proven);
+            return Err(AppendError::ProofsEnabled);
         }
         if header.session.is_some() {
             return Err(BatchError::NotZero { position: SESSION }.into());
@@ -336,7 +336,7 @@ impl PartitionStateMachine {
         let next_offset = header.next_offset();
         survey.records += u64::from(header.offset_count());
         if next_offset <= self.end {
-            survey.repeats += 1;
+            survey.duplicates += 1;
             let base_offset = survey.original.map_or(base_offset, |first| first.base_offset);
             let append_time = self.append_time;
             survey.original =
@@ -346,7 +346,7 @@ impl PartitionStateMachine {
         let before = survey.records - u64::from(header.offset_count()) + survey.skipped;
         let expected = Offset::new(self.end.get().saturating_add(before));
         if !(from..=base_offset).contains(&expected) {
-            return Err(AppendError::OutOfTurn { expected });
+            return Err(AppendError::OffsetMismatch { expected });
         }
         survey.skipped += base_offset.since(expected);
         Ok(())
@@ -360,7 +360,7 @@ impl PartitionStateMachine {
         }
         // Proofs cover every record, so a log with proofs cannot hide aborted records.
         if self.settings.unhashed_bytes > 0 {
-            return Err(AppendError::Proven);
+            return Err(AppendError::ProofsEnabled);
         }
         if header.outcome().is_some() && self.transactions.is_outdated(header) {
             return Err(AppendError::SessionFenced {
@@ -388,7 +388,7 @@ impl PartitionStateMachine {
     fn handle_dependent(&mut self, repeat: DependentAppend) -> ImmediateAppendResult {
         let DependentAppend { acks, level, waiting: WaitingAppend { appended, .. } } = repeat;
         self.stats.duplicates += u64::from(appended.duplicate);
-        self.stats.refused += u64::from(!appended.duplicate);
+        self.stats.rejected += u64::from(!appended.duplicate);
         if self.acknowledged(acks, level) >= appended.next_offset {
             // The original append may have requested a level above `memory`, and may not be written yet. Acknowledging
             // the duplicate also acknowledges the original's records, so mark their write group as acknowledged.
@@ -397,9 +397,9 @@ impl PartitionStateMachine {
                 .result()
                 .map_or_else(ImmediateAppendResult::Refused, ImmediateAppendResult::Done);
         }
-        self.repeats.push(repeat);
+        self.dependent_appends.push(repeat);
         if level == Durability::Synced {
-            self.sync_wanted = self.sync_wanted.max(appended.next_offset);
+            self.sync_requested = self.sync_requested.max(appended.next_offset);
         }
         ImmediateAppendResult::Pending
     }
@@ -429,8 +429,8 @@ impl PartitionStateMachine {
         let group = WriteGroup::for_file(place, self.end, capacity);
         self.queue.push_for_file(group, level).ok_or(AppendError::Busy)?;
         if rolls {
-            self.upcoming.push_back(SegmentWriteHead::new(self.end));
-            self.roll_wanted = false;
+            self.queued_segments.push_back(SegmentWriteHead::new(self.end));
+            self.roll_requested = false;
         }
         Ok(())
     }
@@ -450,7 +450,7 @@ impl PartitionStateMachine {
     /// Returns the position of the next write group, and whether it starts a new segment because `bytes` do not fit in
     /// the current segment.
     fn next_group_position(&self, bytes: usize) -> (GroupPosition, bool) {
-        let head = self.upcoming.back().unwrap_or(&self.head);
+        let head = self.queued_segments.back().unwrap_or(&self.head);
         let place = match self.queue.back() {
             Some(group) => {
                 GroupPosition { segment: group.place.segment, position: group.next_position() }
@@ -467,7 +467,7 @@ impl PartitionStateMachine {
 
     /// Copies the batches into the last write group and seals them there.
     fn copy_and_seal_batches(&mut self, batches: &[u8], ids: &mut dyn RecordIds, now: Monotonic) {
-        let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
+        let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let (epoch, append_time) = (self.settings.epoch, self.append_time);
         let first = head.times.map_or(append_time, |times| times.first);
@@ -480,7 +480,7 @@ impl PartitionStateMachine {
             let base_offset = if header.is_sealed() { header.owner.base_offset } else { end };
             header.owner = Owner { base_offset, epoch, append_time, scarab_base };
             header.gap_before = base_offset.since(end);
-            seal_behind_gap(rest, header.owner, header.gap_before);
+            seal_after_gap(rest, header.owner, header.gap_before);
             crc = crc32c::crc32c_append(crc, &rest[..HEADER_BYTES]);
             if let Some(session) = &header.session {
                 match header.outcome() {

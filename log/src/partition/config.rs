@@ -64,7 +64,7 @@ pub struct PartitionConfig {
     /// proofs.
     pub key: Option<SecretKey>,
     /// The segment age and retention settings. They do not apply to an in-memory partition.
-    pub life: SegmentLifecycle,
+    pub lifecycle: SegmentLifecycle,
     /// The settings for moving segments to the object store, if the partition has one.
     pub tiering: Tiering,
     /// Whether the partition is, or will become, one of several replicas. If true, the partition stays idle until it
@@ -85,8 +85,8 @@ pub struct PartitionConfigChanges {
     /// The maximum buffer size in bytes and the time to live of an in-memory partition. `None` for a partition with
     /// files.
     pub memory: Option<(u64, Option<Duration>)>,
-    /// The new [`PartitionConfig::life`].
-    pub life: SegmentLifecycle,
+    /// The new [`PartitionConfig::lifecycle`].
+    pub lifecycle: SegmentLifecycle,
     /// The new [`PartitionConfig::tiering`].
     pub tiering: Tiering,
 }
@@ -109,14 +109,14 @@ impl PartitionConfig {
             tail_bytes: 8 << 20,
             key_index: false,
             key_index_keys_max: KEY_INDEX_KEYS_DEFAULT,
-            extent: RecoveryExtent::Unvouched,
+            extent: RecoveryExtent::AfterCheckpoint,
             proofs: None,
             key: None,
-            life: SegmentLifecycle {
+            lifecycle: SegmentLifecycle {
                 segment_age: None,
                 retention: RetentionLimits { age: None, bytes: None },
             },
-            tiering: Tiering { is_on: false, local_age: Duration::ZERO, local_bytes: 0 },
+            tiering: Tiering { is_enabled: false, local_age: Duration::ZERO, local_bytes: 0 },
             is_replica: false,
             storage,
         }
@@ -173,7 +173,7 @@ pub enum OpenError {
         found: Durability,
     },
     /// The directory belongs to another partition.
-    Foreign {
+    WrongPartition {
         /// The directory.
         dir: PathBuf,
     },
@@ -216,7 +216,7 @@ impl fmt::Display for OpenError {
                     "a memory-only log supports only `memory` durability, not `{found}`"
                 )
             }
-            Self::Foreign { dir } => {
+            Self::WrongPartition { dir } => {
                 write!(formatter, "{} holds segments of another partition", dir.display())
             }
             Self::Manifest { path, error } => write!(

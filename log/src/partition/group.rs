@@ -35,7 +35,7 @@ pub(crate) struct GroupPosition {
 pub(crate) struct WriteGroup {
     buffer: BufferMut,
     /// The number of bytes in the buffer before the commit mark.
-    lead: usize,
+    prefix_bytes: usize,
     /// The number of bytes in the buffer before the body.
     head: usize,
     pub(crate) place: GroupPosition,
@@ -50,7 +50,7 @@ pub(crate) struct WriteGroup {
     /// Whether a client has been told that records of this group are in the log.
     pub(crate) acknowledged: bool,
     /// The total size in bytes of those appends in the group whose acknowledgement waits for the disk.
-    pub(crate) awaited: usize,
+    pub(crate) awaited_bytes: usize,
     /// The total size in bytes of the batches that were queued before this group.
     pub(crate) bytes_before: u64,
 }
@@ -82,14 +82,14 @@ impl WriteGroup {
 
     fn new(
         buffer: BufferMut,
-        lead: usize,
+        prefix_bytes: usize,
         head: usize,
         place: GroupPosition,
         base: Offset,
     ) -> Self {
         Self {
             buffer,
-            lead,
+            prefix_bytes,
             head,
             place,
             base,
@@ -98,7 +98,7 @@ impl WriteGroup {
             level: Durability::Memory,
             batches_crc: 0,
             acknowledged: false,
-            awaited: 0,
+            awaited_bytes: 0,
             bytes_before: 0,
         }
     }
@@ -159,13 +159,13 @@ impl WriteGroup {
     pub(crate) fn finish(mut self, carry: &[u8], mark: &[u8; MARK_BYTES]) -> FinishedWriteGroup {
         assert_eq!(
             carry.len(),
-            self.lead,
+            self.prefix_bytes,
             "the carried-over bytes must be the partial block before the write group"
         );
         let body = self.head..self.buffer.len();
         let bytes = self.buffer.as_mut_slice();
-        bytes[..self.lead].copy_from_slice(carry);
-        bytes[self.lead..self.head].copy_from_slice(mark);
+        bytes[..self.prefix_bytes].copy_from_slice(carry);
+        bytes[self.prefix_bytes..self.head].copy_from_slice(mark);
         self.buffer.pad_to(BLOCK_BYTES);
         FinishedWriteGroup { buffer: self.buffer.freeze(), body }
     }

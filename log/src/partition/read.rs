@@ -94,8 +94,8 @@ impl PartitionStateMachine {
                 is_ahead,
             }));
         }
-        match self.damaged_at(from) {
-            Some(offsets) => Err(ReadError::Damaged { offsets }),
+        match self.corruption_at(from) {
+            Some(offsets) => Err(ReadError::Corrupt { offsets }),
             None => Ok(ReadLocation::InFile(self.plan(from, until.min(self.written)))),
         }
     }
@@ -132,14 +132,14 @@ impl PartitionStateMachine {
     }
 
     /// Returns the corrupt offset range that contains `offset`, if any.
-    fn damaged_at(&self, offset: Offset) -> Option<Range<Offset>> {
-        let damage = self.damages.iter().find(|damage| damage.offsets.contains(&offset));
+    fn corruption_at(&self, offset: Offset) -> Option<Range<Offset>> {
+        let damage = self.corrupt_ranges.iter().find(|damage| damage.offsets.contains(&offset));
         damage.map(|damage| damage.offsets.clone())
     }
 
     /// Returns `limit`, or the start of the first corrupt range after `from` if that is lower.
     fn limit_before_corruption(&self, from: Offset, limit: Offset) -> Offset {
-        let starts = self.damages.iter().map(|damage| damage.offsets.start);
+        let starts = self.corrupt_ranges.iter().map(|damage| damage.offsets.start);
         starts.filter(|start| *start > from).fold(limit, Offset::min)
     }
 
@@ -148,7 +148,7 @@ impl PartitionStateMachine {
     /// # Errors
     /// Returns the corrupt offset range if the plan starts inside it.
     pub(crate) fn limit_plan_to_intact(&self, plan: &FilePlan) -> Result<FilePlan, Range<Offset>> {
-        match self.damaged_at(plan.from) {
+        match self.corruption_at(plan.from) {
             Some(offsets) => Err(offsets),
             None => Ok(FilePlan {
                 limit: self.limit_before_corruption(plan.from, plan.limit),
@@ -175,7 +175,7 @@ impl PartitionStateMachine {
         let limit = self.visible().min(self.written).min(aborted);
         let is_there =
             self.watermarks().low <= from && from < limit && self.phase != PartitionPhase::Closed;
-        (is_there && self.damaged_at(from).is_none()).then(|| self.plan(from, limit))
+        (is_there && self.corruption_at(from).is_none()).then(|| self.plan(from, limit))
     }
 
     /// Returns whether the plan's segment still exists unchanged. It may have been deleted or replaced since the plan
@@ -188,7 +188,7 @@ impl PartitionStateMachine {
 
     /// Returns the base offset of the segment that contains, or will contain, the record at `offset`.
     pub(crate) fn segment_of(&self, offset: Offset) -> Offset {
-        let upcoming = self.upcoming.iter().rev().map(|head| head.segment);
+        let upcoming = self.queued_segments.iter().rev().map(|head| head.segment);
         let open = upcoming.chain([self.head.segment]);
         let after = self.closed.partition_point(|closed| closed.base <= offset);
         let closed = after.checked_sub(1).map(|at| self.closed[at].base);
@@ -242,16 +242,16 @@ impl PartitionStateMachine {
     /// Adds a corrupt range that a reader found. The entry is not persisted, because recovery will find the corruption
     /// again. The new entry replaces the earlier entries whose offsets it covers. An earlier entry that has a byte
     /// range is kept, because readers use that range to skip the corruption.
-    pub(crate) fn note_damage(&mut self, damage: CorruptRange) {
+    pub(crate) fn record_corruption(&mut self, damage: CorruptRange) {
         let covers = |known: &CorruptRange| {
             known.segment == damage.segment
                 && known.positions.is_empty()
                 && damage.offsets.start <= known.offsets.start
                 && known.offsets.end <= damage.offsets.end
         };
-        self.damages.retain(|known| *known == damage || !covers(known));
-        if !self.damages.contains(&damage) && self.damages.len() < DAMAGES_MAX {
-            self.damages.push(damage);
+        self.corrupt_ranges.retain(|known| *known == damage || !covers(known));
+        if !self.corrupt_ranges.contains(&damage) && self.corrupt_ranges.len() < DAMAGES_MAX {
+            self.corrupt_ranges.push(damage);
         }
     }
 
@@ -275,7 +275,7 @@ impl PartitionStateMachine {
     /// Removes and returns the corruption entries of a segment. It is called when the segment's file has been deleted
     /// and its records are read from elsewhere.
     pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<CorruptRange> {
-        self.damages.extract_if(.., |damage| damage.segment == segment).collect()
+        self.corrupt_ranges.extract_if(.., |damage| damage.segment == segment).collect()
     }
 
     /// Shrinks the tail to its minimum size, to relieve memory pressure.

@@ -20,7 +20,7 @@ pub enum ReadError {
         high: Offset,
     },
     /// The records are corrupt on disk. A reader can resume at the end of the range.
-    Damaged {
+    Corrupt {
         /// The offsets of the corrupt records.
         offsets: Range<Offset>,
     },
@@ -42,7 +42,7 @@ impl ReadError {
     #[must_use]
     pub fn is_local_disk_error(&self) -> bool {
         match self {
-            Self::Damaged { .. } => true,
+            Self::Corrupt { .. } => true,
             Self::Io(error) => matches!(error.kind(), IoErrorKind::Device | IoErrorKind::NotFound),
             _ => false,
         }
@@ -58,7 +58,7 @@ impl fmt::Display for ReadError {
                     "offset out of range: the readable offsets are {low} to {high} (exclusive)"
                 )
             }
-            Self::Damaged { offsets } => write!(
+            Self::Corrupt { offsets } => write!(
                 formatter,
                 "the records at offsets {} to {} (exclusive) are corrupt on disk",
                 offsets.start, offsets.end

@@ -13,7 +13,7 @@ use super::{
     AppendError, AppendTimes, ClockReadings, ClosedSegment, OpenError, PartitionPhase,
     PartitionStateMachine, TruncateError,
 };
-use crate::batch::{Batch, HEADER_BYTES, Items, seal_behind_gap};
+use crate::batch::{Batch, HEADER_BYTES, Items, seal_after_gap};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::layout::FormatError;
@@ -24,7 +24,7 @@ use crate::sessions::Sessions;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// The partition has no other replica. It accepts appends and commits them by itself.
-    Alone,
+    Standalone,
     /// The replica accepts client appends.
     Leader,
     /// The replica waits to follow a leader or to become one, and accepts no records.
@@ -36,7 +36,7 @@ pub(crate) enum Role {
 impl Role {
     /// Returns whether clients may append.
     pub(crate) const fn accepts_appends(self) -> bool {
-        matches!(self, Self::Alone | Self::Leader)
+        matches!(self, Self::Standalone | Self::Leader)
     }
 }
 
@@ -96,12 +96,12 @@ pub enum ReplicaError {
         current: Epoch,
     },
     /// The batches do not start at the end of the log.
-    OutOfTurn {
+    OffsetMismatch {
         /// The next expected offset.
         expected: Offset,
     },
     /// The leader is missing records that this replica has committed, so it must not lead.
-    Final {
+    LeaderMissingCommitted {
         /// The offset up to which the leader's log matches this replica's.
         agreed: Offset,
         /// The offset below which records are committed on this replica.
@@ -133,10 +133,10 @@ impl fmt::Display for ReplicaError {
                     "the request is for epoch {asked}, but the replica is at epoch {current}"
                 )
             }
-            Self::OutOfTurn { expected } => {
+            Self::OffsetMismatch { expected } => {
                 write!(formatter, "the batches do not begin at the log's end offset {expected}")
             }
-            Self::Final { agreed, committed } => write!(
+            Self::LeaderMissingCommitted { agreed, committed } => write!(
                 formatter,
                 "the leader's log matches this replica's only up to offset {agreed}, but records \
                  up to {committed} are committed: choose another leader"
@@ -192,7 +192,7 @@ impl PartitionStateMachine {
     /// Clears the corruption entries of a rewritten segment. `sound` is the segment's offset range, which is intact
     /// again.
     pub(crate) fn forget_damages(&mut self, sound: &Range<Offset>) {
-        self.damages.retain_mut(|damage| {
+        self.corrupt_ranges.retain_mut(|damage| {
             if damage.segment != sound.start {
                 return true;
             }
@@ -204,18 +204,18 @@ impl PartitionStateMachine {
     }
 
     /// Requests a roll of the active segment if it has corrupt records, because only a closed segment can be rewritten.
-    pub(crate) fn roll_if_damaged(&mut self) -> bool {
+    pub(crate) fn roll_if_corrupt(&mut self) -> bool {
         let head = &self.head;
-        let is_damaged = self.damages.iter().any(|damage| damage.segment == head.segment);
+        let is_damaged = self.corrupt_ranges.iter().any(|damage| damage.segment == head.segment);
         let due = is_damaged && head.times.is_some() && self.phase == PartitionPhase::Open;
-        self.roll_wanted |= due && self.upcoming.is_empty();
+        self.roll_requested |= due && self.queued_segments.is_empty();
         due
     }
 
     /// Restores the state of a partition that was a replica before it was opened. It stays idle until it learns of a
     /// leader.
     pub(crate) fn restore_replica_state(&mut self, epoch: Epoch, committed: Offset) {
-        self.final_until = committed;
+        self.leader_commit = committed;
         self.enter(Role::Idle, epoch);
     }
 
@@ -224,10 +224,10 @@ impl PartitionStateMachine {
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
         // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point to
         // that end, or the records that later arrive at those offsets would wrongly count as committed.
-        let known = if self.role == Role::Alone { self.committed() } else { self.end };
-        self.final_until = self.final_until.min(known);
+        let known = if self.role == Role::Standalone { self.committed() } else { self.end };
+        self.leader_commit = self.leader_commit.min(known);
         if role != Role::Leader {
-            self.fail_appends_above(self.final_until, AppendError::NotLeader);
+            self.fail_appends_above(self.leader_commit, AppendError::NotLeader);
         }
         (self.role, self.settings.epoch) = (role, epoch);
         self.joined.clear();
@@ -266,8 +266,8 @@ impl PartitionStateMachine {
     /// Fails if this replica is not a leader or follower in `epoch`.
     pub(crate) fn commit(&mut self, epoch: Epoch, offset: Offset) -> Result<(), ReplicaError> {
         self.check_epoch(epoch, &[Role::Leader, Role::Follower])?;
-        self.final_until = self.final_until.max(offset);
-        while self.joined.front().is_some_and(|append| append.end <= self.final_until) {
+        self.leader_commit = self.leader_commit.max(offset);
+        while self.joined.front().is_some_and(|append| append.end <= self.leader_commit) {
             self.joined.pop_front();
         }
         self.acknowledge_ready_appends();
@@ -298,7 +298,7 @@ impl PartitionStateMachine {
         self.check_epoch(epoch, &[Role::Follower])?;
         let level = level.max(self.settings.durability);
         self.admit(batches.len(), level, now)?;
-        let out_of_turn = ReplicaError::OutOfTurn { expected: self.end };
+        let out_of_turn = ReplicaError::OffsetMismatch { expected: self.end };
         let (mut offsets, mut bytes) = (None, 0);
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
@@ -333,7 +333,7 @@ impl PartitionStateMachine {
 
     /// Copies a sealed batch into the last pending write group.
     fn push_sealed(&mut self, batch: &Batch<'_>, now: ClockReadings) {
-        let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
+        let head = self.queued_segments.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let mut header = *batch.header();
         self.append_time = self.append_time.max(header.owner.append_time);
@@ -344,7 +344,7 @@ impl PartitionStateMachine {
         let gap_before = header.owner.base_offset.since(self.end);
         if header.gap_before != gap_before {
             header.gap_before = gap_before;
-            seal_behind_gap(stored, header.owner, gap_before);
+            seal_after_gap(stored, header.owner, gap_before);
         }
         let batches_crc = crc32c::crc32c_append(batches_crc, &stored[..HEADER_BYTES]);
         head.index.observe(&header, position);

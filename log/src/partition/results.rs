@@ -119,7 +119,7 @@ pub enum AppendError {
     /// Some batches of the append are duplicates and some are new. Send them one at a time.
     PartlyDuplicate,
     /// A batch has offsets that do not continue from the end of the log. Nothing was appended.
-    OutOfTurn {
+    OffsetMismatch {
         /// The next expected offset.
         expected: Offset,
     },
@@ -135,7 +135,7 @@ pub enum AppendError {
     },
     /// The log has proofs, so it accepts neither transactions nor offset gaps. Proofs cover every record, so aborted
     /// records could not be hidden.
-    Proven,
+    ProofsEnabled,
     /// The partition has reached its limit of tracked offset ranges for aborted transactions.
     TooManyTransactions,
     /// Another replica leads the partition. Either nothing was appended, or the records were appended here and may or
@@ -178,7 +178,7 @@ impl fmt::Display for AppendError {
             Self::PartlyDuplicate => {
                 formatter.write_str("some batches are duplicates and some are new: send them one at a time")
             }
-            Self::OutOfTurn { expected } => {
+            Self::OffsetMismatch { expected } => {
                 write!(formatter, "the batches do not begin at offset {expected}, where the log ends")
             }
             Self::ConditionFailed { end } => {
@@ -187,7 +187,7 @@ impl fmt::Display for AppendError {
             Self::Unsupported { requested } => {
                 write!(formatter, "a memory-only log does not support `{requested}` durability")
             }
-            Self::Proven => formatter.write_str("a log with proofs does not accept transactions or mirrored records: use another \
+            Self::ProofsEnabled => formatter.write_str("a log with proofs does not accept transactions or mirrored records: use another \
                  log"),
             Self::TooManyTransactions => formatter.write_str(
                 "the log has too many aborted transactions: shorten its retention, or enable compaction",
@@ -341,7 +341,7 @@ pub struct PartitionStats {
     /// Appends recognized as duplicates.
     pub duplicates: u64,
     /// Appends rejected.
-    pub refused: u64,
+    pub rejected: u64,
     /// Batches accepted.
     pub batches: u64,
     /// Records accepted.
@@ -381,7 +381,7 @@ pub struct PartitionStats {
     /// The number of producer sessions tracked.
     pub sessions: u64,
     /// Records known to be corrupt.
-    pub damaged_records: u64,
+    pub corrupt_records: u64,
     /// Whether a write or sync failed, so that nothing more is acknowledged.
     pub poisoned: bool,
     /// Whether the last attempt to write ran out of disk space.

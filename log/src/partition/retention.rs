@@ -8,37 +8,37 @@ impl PartitionStateMachine {
     /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset if a roll
     /// is due.
     pub(crate) fn roll_if_older(&mut self, now: Timestamp) -> Option<Offset> {
-        let due = match (self.settings.life.roll_age(), self.head.times) {
+        let due = match (self.settings.lifecycle.roll_age(), self.head.times) {
             (Some(age), Some(times)) => age_of(times.first, now) > age,
             _ => false,
         };
         let due = due && !self.is_memory() && self.phase == PartitionPhase::Open;
-        self.roll_wanted |= due && self.upcoming.is_empty();
+        self.roll_requested |= due && self.queued_segments.is_empty();
         due.then_some(self.head.segment)
     }
 
     /// Returns whether the next write group starts a new segment because a roll was requested.
     pub(super) fn rolls_now(&self) -> bool {
-        self.roll_wanted && self.upcoming.is_empty() && self.head.segment < self.end
+        self.roll_requested && self.queued_segments.is_empty() && self.head.segment < self.end
     }
 
     /// Returns the base offset of the next segment, if a roll was requested. Called when no write group is pending.
     pub(super) fn idle_roll(&mut self) -> Option<Offset> {
         let is_closing = self.phase == PartitionPhase::Closing;
         if self.rolls_now() && !is_closing {
-            self.upcoming.push_back(SegmentWriteHead::new(self.end));
+            self.queued_segments.push_back(SegmentWriteHead::new(self.end));
         }
-        self.roll_wanted = false;
+        self.roll_requested = false;
         if is_closing {
-            self.upcoming.clear(); // Cancel the roll, so that the final commit mark is written to the active segment.
+            self.queued_segments.clear(); // Cancel the roll, so that the final commit mark is written to the active segment.
         }
-        self.upcoming.front().map(|head| head.segment)
+        self.queued_segments.front().map(|head| head.segment)
     }
 
     /// Returns whether `segment` is still the active segment and is due to be closed. The caller names a specific
     /// segment because, under load, there may always be a roll pending for some segment.
     pub(crate) fn is_rolling(&self, segment: Offset) -> bool {
-        self.head.segment == segment && (self.roll_wanted || !self.upcoming.is_empty())
+        self.head.segment == segment && (self.roll_requested || !self.queued_segments.is_empty())
     }
 
     /// Returns the offset below which records may be deleted. The active segment must be kept, and so must records that
@@ -56,7 +56,7 @@ impl PartitionStateMachine {
             append_max: closed.append_max,
         });
         let head = self.head.position.get();
-        self.settings.life.retention.required_low_watermark(closed, head, until, now)
+        self.settings.lifecycle.retention.required_low_watermark(closed, head, until, now)
     }
 
     /// Returns whether a closed segment is entirely below the low watermark. This happens if the low watermark was
@@ -88,7 +88,7 @@ impl PartitionStateMachine {
         let gone = self.closed.partition_point(|closed| closed.end <= self.low);
         let gone: Vec<ClosedSegment> = self.closed.drain(..gone).collect();
         let first = self.closed.first().map_or(self.head.segment, |closed| closed.base);
-        self.damages.retain(|damage| first <= damage.segment || first < damage.offsets.end);
+        self.corrupt_ranges.retain(|damage| first <= damage.segment || first < damage.offsets.end);
         self.stats.removed_records += self.low.since(before);
         self.stats.removed_segments += gone.len() as u64;
         self.stats.removed_bytes +=

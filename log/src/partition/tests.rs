@@ -3,8 +3,8 @@
 
 mod conditional;
 mod disk;
+mod simulation;
 mod unwritten;
-mod world;
 
 use quickcheck::QuickCheck;
 
@@ -16,7 +16,7 @@ use crate::limits::{
 };
 use crate::testing::unsealed;
 use pyralog_runtime::IoErrorKind;
-use world::{Outcome, PartitionSimulation};
+use simulation::{Outcome, PartitionSimulation};
 
 const FULL: StorageFault = StorageFault { kind: IoErrorKind::NoSpace, operation: "write" };
 const BROKEN: StorageFault = StorageFault { kind: IoErrorKind::Device, operation: "write" };
@@ -260,7 +260,7 @@ fn a_record_in_memory_ages_by_the_clock_that_nobody_sets() {
             tail_bytes: 0,
             unhashed_bytes: 0,
             memory: Some((1 << 20, Some(ttl))),
-            life: crate::retention::SegmentLifecycle::default(),
+            lifecycle: crate::retention::SegmentLifecycle::default(),
             tiering: crate::partition::Tiering::default(),
         };
         let key = crate::testing::segment_header(1, Offset::ZERO).key();
@@ -390,7 +390,7 @@ fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
     let acks = crate::durability::Acks::Quorum;
     let wanted = PartitionAppendRequest {
         batches: &both,
-        is_sound: false,
+        is_verified: false,
         level,
         acks,
         expected_end: None,

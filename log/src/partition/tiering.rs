@@ -10,7 +10,7 @@ use crate::ids::Offset;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tiering {
     /// Whether closed segments are uploaded to the object store.
-    pub is_on: bool,
+    pub is_enabled: bool,
     /// The time for which the local copy of an uploaded segment is kept after its last append. Zero means no limit.
     pub local_age: Duration,
     /// The maximum total size of the local segments, in bytes. Only uploaded segments are deleted to meet it. Zero

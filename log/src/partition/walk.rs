@@ -48,15 +48,15 @@ pub(crate) struct WalkContext {
 #[derive(Clone, Debug)]
 pub(crate) enum WalkOutcome {
     /// The caller must read at least this many contiguous bytes at the walk's position, and then continue the walk.
-    Need(usize),
+    NeedBytes(usize),
     /// The batches for the reader, their offsets, and the position at which the next read starts.
     Found { slices: Vec<Slice>, offsets: Range<Offset>, end: FilePosition },
     /// No matching record exists below the limit.
-    Nothing,
+    NotFound,
     /// The data is corrupt or misplaced. The first field is the position and offset of the first missing record. The
     /// second field is the end of the corruption, which is known only if the corruption is limited to one batch with a
     /// valid header.
-    Damaged(IndexScanStart, Option<IndexScanStart>),
+    Corrupt(IndexScanStart, Option<IndexScanStart>),
 }
 
 /// A walk through one segment. Invariant: the record at `expected` belongs at `position`.
@@ -124,7 +124,7 @@ impl SegmentWalk {
     /// spans two pieces.
     pub(crate) fn walk_pieces(&mut self, pieces: &[Slice]) -> WalkOutcome {
         let mut found: Option<(Vec<Slice>, Range<Offset>, FilePosition)> = None;
-        let mut stopped = WalkOutcome::Need(0);
+        let mut stopped = WalkOutcome::NeedBytes(0);
         for (index, piece) in pieces.iter().enumerate() {
             if index > 0 {
                 self.needed = None; // Forget the last request for more bytes: it hit the end of the previous piece, not the end of the file.
@@ -160,10 +160,10 @@ impl SegmentWalk {
         let stopped = loop {
             self.position = start.plus(at as u64);
             if self.expected >= self.limit {
-                break WalkOutcome::Nothing;
+                break WalkOutcome::NotFound;
             }
             if self.skips_hole() {
-                break WalkOutcome::Need(0);
+                break WalkOutcome::NeedBytes(0);
             }
             let rest = bytes.get(at..).unwrap_or_default();
             if rest.len() < HEADER_BYTES && !is_mark(rest) {
@@ -181,14 +181,14 @@ impl SegmentWalk {
             };
             let (next, len) = (header.next_offset(), header.total_len());
             if next > self.limit {
-                break WalkOutcome::Nothing;
+                break WalkOutcome::NotFound;
             }
             if self.matches_target(&header) {
                 let end = at + len;
                 let first = found.as_ref().map_or(at, |(bytes, _)| bytes.start);
                 let is_first = found.is_none() && self.taken == 0;
                 if !is_first && self.taken + (end - first) > self.bytes_max() {
-                    break WalkOutcome::Nothing;
+                    break WalkOutcome::NotFound;
                 }
                 if end > bytes.len() {
                     break self.need(len);
@@ -213,11 +213,11 @@ impl SegmentWalk {
     fn need(&mut self, len: usize) -> WalkOutcome {
         let needed = Some((self.position, len));
         let is_again = std::mem::replace(&mut self.needed, needed) == needed;
-        if is_again { self.damaged(None) } else { WalkOutcome::Need(len) }
+        if is_again { self.damaged(None) } else { WalkOutcome::NeedBytes(len) }
     }
 
     const fn damaged(&self, end: Option<IndexScanStart>) -> WalkOutcome {
-        WalkOutcome::Damaged(self.current_start(), end)
+        WalkOutcome::Corrupt(self.current_start(), end)
     }
 
     /// Skips the known corrupt range at the current position. Returns whether there was one.

@@ -67,7 +67,7 @@ pub(super) struct GroupInFlight {
     acknowledged: bool,
     write: Write,
     /// Whether the write failed because the disk was full, and must be retried.
-    again: bool,
+    needs_retry: bool,
 }
 
 impl PartitionStateMachine {
@@ -77,7 +77,7 @@ impl PartitionStateMachine {
     pub(crate) fn poll(&mut self, now: ClockReadings) -> Option<WriterOperation> {
         match self.phase {
             PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
-            PartitionPhase::Starved(_, retry_at) if now.monotonic < retry_at => return None,
+            PartitionPhase::DiskFull(_, retry_at) if now.monotonic < retry_at => return None,
             _ if self.is_memory() => {
                 self.expire(now);
                 if self.phase == PartitionPhase::Closing {
@@ -87,8 +87,8 @@ impl PartitionStateMachine {
             }
             _ => {}
         }
-        if let Some(flight) = &mut self.flight {
-            let again = std::mem::take(&mut flight.again);
+        if let Some(flight) = &mut self.in_flight {
+            let again = std::mem::take(&mut flight.needs_retry);
             return again.then(|| WriterOperation::Write(flight.write.clone()));
         }
         let sync_due = self.sync_due(now);
@@ -140,13 +140,13 @@ impl PartitionStateMachine {
     /// Returns the time after which [`Self::poll`] may have work even if no event occurs.
     pub(crate) fn wakes_in(&self, now: ClockReadings) -> Option<Duration> {
         let until = |at: Monotonic| at.since(now.monotonic);
-        let pending = self.flight.is_some() || !self.queue.is_empty();
+        let pending = self.in_flight.is_some() || !self.queue.is_empty();
         let not_before = match self.phase {
             PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
-            PartitionPhase::Starved(_, retry_at) if pending => return Some(until(retry_at)),
-            PartitionPhase::Starved(_, retry_at) => until(retry_at),
+            PartitionPhase::DiskFull(_, retry_at) if pending => return Some(until(retry_at)),
+            PartitionPhase::DiskFull(_, retry_at) => until(retry_at),
             _ if self.is_memory() => return self.expires_in(now),
-            _ if self.flight.is_some() => return None,
+            _ if self.in_flight.is_some() => return None,
             _ => Duration::ZERO,
         };
         let unsynced = self.unsynced_since.filter(|_| self.syncing.is_none());
@@ -160,7 +160,7 @@ impl PartitionStateMachine {
     fn sync_due(&self, now: ClockReadings) -> bool {
         let old = |since| now.monotonic.since(since) >= UNSYNCED_AGE_MAX;
         let aged = self.unsynced_since.is_some_and(old);
-        let wanted = self.synced < self.sync_wanted && self.sync_wanted <= self.written;
+        let wanted = self.synced < self.sync_requested && self.sync_requested <= self.written;
         self.synced < self.written && (aged || wanted || self.unsynced_bytes >= UNSYNCED_BYTES_MAX)
     }
 
@@ -179,15 +179,16 @@ impl PartitionStateMachine {
     /// Requests that all records below `offset` reach the durability `level`.
     pub(crate) fn request_durability(&mut self, offset: Offset, level: Durability) {
         if level == Durability::Synced {
-            self.sync_wanted = self.sync_wanted.max(offset.min(self.end));
+            self.sync_requested = self.sync_requested.max(offset.min(self.end));
         }
     }
 
     /// Applies new settings to the open partition. Visible records stay visible at any new durability level. Records
     /// that meet the new level become visible immediately.
     pub(crate) fn change(&mut self, changes: PartitionConfigChanges) {
-        let PartitionConfigChanges { durability, segment_bytes, memory, life, tiering } = changes;
-        self.settings.life = life;
+        let PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering } =
+            changes;
+        self.settings.lifecycle = lifecycle;
         if let (Some(current), Some(memory)) = (&mut self.settings.memory, memory) {
             *current = memory;
         }
@@ -198,7 +199,7 @@ impl PartitionStateMachine {
         if durability == Durability::Memory {
             // Readers can now see these records, which counts as acknowledging them.
             let groups = self.queue.iter_mut().map(|group| &mut group.acknowledged);
-            let flight = self.flight.iter_mut().map(|flight| &mut flight.acknowledged);
+            let flight = self.in_flight.iter_mut().map(|flight| &mut flight.acknowledged);
             groups.chain(flight).for_each(|acknowledged| *acknowledged = true);
         }
     }
@@ -209,7 +210,7 @@ impl PartitionStateMachine {
         for group in self.queue.iter_mut().filter(|group| group.base < end) {
             group.acknowledged = true;
         }
-        if let Some(flight) = self.flight.as_mut().filter(|flight| flight.base < end) {
+        if let Some(flight) = self.in_flight.as_mut().filter(|flight| flight.base < end) {
             flight.acknowledged = true;
         }
     }
@@ -218,10 +219,10 @@ impl PartitionStateMachine {
     pub(crate) fn close(&mut self) {
         match self.phase {
             PartitionPhase::Open => self.phase = PartitionPhase::Closing,
-            PartitionPhase::Starved(..) => {
+            PartitionPhase::DiskFull(..) => {
                 self.phase = PartitionPhase::Closing;
-                if let Some(flight) = &mut self.flight {
-                    flight.again = true;
+                if let Some(flight) = &mut self.in_flight {
+                    flight.needs_retry = true;
                 }
             }
             PartitionPhase::Poisoned(_) => self.phase = PartitionPhase::Closed,
@@ -269,7 +270,7 @@ impl PartitionStateMachine {
         flags: MarkFlags,
         level: Durability,
     ) -> WriterOperation {
-        assert!(self.flight.is_none(), "only one write group may be in flight");
+        assert!(self.in_flight.is_none(), "only one write group may be in flight");
         assert_eq!(
             group.place.position, self.head.position,
             "write groups must be contiguous in the file"
@@ -297,8 +298,8 @@ impl PartitionStateMachine {
         let (end_position, acknowledged) = (group.next_position(), group.acknowledged);
         let write = self.finish(group, &mark, mode);
         let synced_in_mark = self.synced;
-        let again = false;
-        self.flight = Some(GroupInFlight {
+        let needs_retry = false;
+        self.in_flight = Some(GroupInFlight {
             base,
             end,
             place,
@@ -307,7 +308,7 @@ impl PartitionStateMachine {
             flags,
             acknowledged,
             write: write.clone(),
-            again,
+            needs_retry,
         });
         (self.head.position, self.head.opens) = (end_position, false);
         WriterOperation::Write(write)
@@ -322,7 +323,8 @@ impl PartitionStateMachine {
         if copied {
             self.tail.copy(span, group.body());
         }
-        let FinishedWriteGroup { buffer, body } = group.finish(&self.carry, &mark.encode(self.key));
+        let FinishedWriteGroup { buffer, body } =
+            group.finish(&self.partial_block, &mark.encode(self.key));
         if !copied && span.base < span.end {
             self.tail.share(span, buffer.slice(body), capacity);
         }
@@ -333,14 +335,14 @@ impl PartitionStateMachine {
     /// Handles the completion of the write in flight.
     #[inline(never)] // `perf/instructions` finds this function by its name.
     pub(crate) fn written(&mut self, now: ClockReadings) {
-        let flight = self.flight.take().expect("a write was in flight");
+        let flight = self.in_flight.take().expect("a write was in flight");
         assert_eq!(flight.base, self.written, "write groups must be written in order");
         let len = flight.write.buffer.len();
         let in_block = flight.end_position.in_block();
         let from_start = flight.end_position.since(flight.write.position);
         let end = usize::try_from(from_start).expect("the length of a write fits in usize");
-        self.carry.clear();
-        self.carry.extend_from_slice(&flight.write.buffer[end - in_block..end]);
+        self.partial_block.clear();
+        self.partial_block.extend_from_slice(&flight.write.buffer[end - in_block..end]);
         self.written = flight.end;
         self.marked = self.marked.max(flight.synced_in_mark);
         self.clean = flight.flags.contains(MarkFlags::CLEAN);
@@ -368,7 +370,7 @@ impl PartitionStateMachine {
             }
         }
         self.stats.syncs += u64::from(flight.write.mode == WriteMode::PlainThenSync);
-        if matches!(self.phase, PartitionPhase::Starved(..)) {
+        if matches!(self.phase, PartitionPhase::DiskFull(..)) {
             self.phase = PartitionPhase::Open;
         }
         self.acknowledge_ready_appends();
@@ -388,9 +390,12 @@ impl PartitionStateMachine {
     /// Switches to the newly created segment, which has `generation`. Returns the previous segment and its index, which
     /// the caller writes to a file.
     pub(crate) fn rolled(&mut self, generation: u64, key: StampKey) -> (ClosedSegment, Index) {
-        let head = self.upcoming.pop_front().expect("a roll was requested");
+        let head = self.queued_segments.pop_front().expect("a roll was requested");
         assert_eq!(self.synced, self.written, "the previous segment must be synced before a roll");
-        assert!(self.flight.is_none() && self.syncing.is_none(), "no write or sync is in flight");
+        assert!(
+            self.in_flight.is_none() && self.syncing.is_none(),
+            "no write or sync is in flight"
+        );
         let before = std::mem::replace(&mut self.head, head);
         let closed = ClosedSegment {
             base: before.segment,
@@ -402,7 +407,7 @@ impl PartitionStateMachine {
         };
         (self.generation, self.key) = (generation, key);
         self.synced_position = self.head.position;
-        self.carry.clear();
+        self.partial_block.clear();
         self.closed.push(closed);
         (closed, before.index)
     }
@@ -416,11 +421,11 @@ impl PartitionStateMachine {
         now: ClockReadings,
     ) -> Range<Offset> {
         let none = self.written..self.written;
-        let mark_alone = self.flight.as_ref().is_some_and(|flight| flight.base == flight.end);
+        let mark_alone = self.in_flight.as_ref().is_some_and(|flight| flight.base == flight.end);
         let owed = self.acknowledged_unwritten();
-        if self.phase == PartitionPhase::Open && self.flight.is_none() && self.queue.is_empty() {
+        if self.phase == PartitionPhase::Open && self.in_flight.is_none() && self.queue.is_empty() {
             // No append waits for this roll, so cancel it. The task that requested the roll will request it again.
-            self.upcoming.clear();
+            self.queued_segments.clear();
             return none;
         }
         if self.phase == PartitionPhase::Closing {
@@ -430,32 +435,32 @@ impl PartitionStateMachine {
             }
             return owed;
         }
-        self.phase = PartitionPhase::Starved(fault, now.monotonic + NO_SPACE_RETRY_AFTER);
+        self.phase = PartitionPhase::DiskFull(fault, now.monotonic + NO_SPACE_RETRY_AFTER);
         if owed.is_empty() {
             self.roll_back_unwritten(fault);
-        } else if let Some(flight) = &mut self.flight {
-            flight.again = true;
+        } else if let Some(flight) = &mut self.in_flight {
+            flight.needs_retry = true;
         }
         none
     }
 
     /// Lets the next append retry immediately, because disk space was freed.
     pub(crate) fn retry_after_space_freed(&mut self) {
-        if matches!(self.phase, PartitionPhase::Starved(..)) {
+        if matches!(self.phase, PartitionPhase::DiskFull(..)) {
             self.phase = PartitionPhase::Open;
         }
     }
 
     /// Returns the unwritten records that may have been acknowledged to a producer or seen by a reader.
     fn acknowledged_unwritten(&self) -> Range<Offset> {
-        let is_owed = self.flight.iter().any(|flight| flight.acknowledged)
+        let is_owed = self.in_flight.iter().any(|flight| flight.acknowledged)
             || self.queue.iter().any(|group| group.acknowledged);
         self.written..if is_owed { self.end } else { self.written }
     }
 
     /// Rolls back all unwritten records and fails their appends with `NoSpace`.
     fn roll_back_unwritten(&mut self, fault: StorageFault) {
-        if let Some(flight) = self.flight.take() {
+        if let Some(flight) = self.in_flight.take() {
             assert_eq!(
                 flight.place.segment, self.head.segment,
                 "the write in flight targets the active segment"
@@ -464,8 +469,8 @@ impl PartitionStateMachine {
             self.head.opens = flight.flags.contains(MarkFlags::OPENING);
         }
         self.queue.clear();
-        self.upcoming.clear();
-        self.roll_wanted = false;
+        self.queued_segments.clear();
+        self.roll_requested = false;
         self.end = self.written;
         self.joined.retain(|append| append.end <= self.written);
         self.seen = self.seen.min(self.end);
@@ -473,7 +478,7 @@ impl PartitionStateMachine {
         self.tail.roll_back(self.end);
         self.sessions.roll_back(self.end);
         self.transactions.roll_back(self.end);
-        self.sync_wanted = self.sync_wanted.min(self.end);
+        self.sync_requested = self.sync_requested.min(self.end);
         self.fail_appends_above(self.end, AppendError::NoSpace(fault));
     }
 
@@ -493,7 +498,7 @@ impl PartitionStateMachine {
         let closing = self.phase == PartitionPhase::Closing;
         self.phase = if closing { PartitionPhase::Closed } else { PartitionPhase::Poisoned(fault) };
         self.clean = false;
-        self.flight = None;
+        self.in_flight = None;
         self.syncing = None;
         self.fail_appends_above(Offset::ZERO, AppendError::Poisoned(fault));
         owed
@@ -503,7 +508,7 @@ impl PartitionStateMachine {
     pub(super) fn acknowledge_ready_appends(&mut self) {
         self.settle_transactions();
         let reached = Acks::ALL.map(|acks| Durability::ALL.map(|it| self.acknowledged(acks, it)));
-        let answers = &mut self.answers;
+        let answers = &mut self.completions;
         for (waiting, reached) in self.waiting.iter_mut().flatten().zip(reached.as_flattened()) {
             while let Some(done) =
                 waiting.pop_front_if(|waiting| waiting.appended.next_offset <= *reached)
@@ -511,7 +516,7 @@ impl PartitionStateMachine {
                 answers.push((done.ticket, Ok(done.appended)));
             }
         }
-        self.repeats.retain(|repeat| {
+        self.dependent_appends.retain(|repeat| {
             let DependentAppend { acks, level, waiting } = repeat;
             let reached = reached[usize::from(acks.code())][usize::from(level.code())];
             let done = waiting.appended.next_offset <= reached;
@@ -524,7 +529,7 @@ impl PartitionStateMachine {
 
     /// Fails every waiting append that ends above `offset` with `error`.
     pub(super) fn fail_appends_above(&mut self, offset: Offset, error: AppendError) {
-        let answers = &mut self.answers;
+        let answers = &mut self.completions;
         let mut keep = |waiting: &WaitingAppend| {
             let keeps = waiting.appended.next_offset <= offset;
             if !keeps {
@@ -534,6 +539,6 @@ impl PartitionStateMachine {
             keeps
         };
         self.waiting.iter_mut().flatten().for_each(|waiting| waiting.retain(&mut keep));
-        self.repeats.retain(|repeat| keep(&repeat.waiting));
+        self.dependent_appends.retain(|repeat| keep(&repeat.waiting));
     }
 }

@@ -25,9 +25,9 @@ use crate::tail::{self, GroupReadRequest};
 pub(super) struct WriteGroupQueue {
     groups: VecDeque<WriteGroup>,
     /// The memory reservation for all queued groups that will be written to a file.
-    held: BudgetReservation,
+    reservation: BudgetReservation,
     /// The size in bytes of the queued appends that wait for the disk.
-    awaited: usize,
+    awaited_bytes: usize,
     /// The total size in bytes of all batches that were ever queued.
     bytes: u64,
 }
@@ -35,21 +35,26 @@ pub(super) struct WriteGroupQueue {
 impl WriteGroupQueue {
     /// Creates an empty queue that uses `budget` for records acknowledged at `memory` durability.
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { groups: VecDeque::new(), held: budget.empty_reservation(), awaited: 0, bytes: 0 }
+        Self {
+            groups: VecDeque::new(),
+            reservation: budget.empty_reservation(),
+            awaited_bytes: 0,
+            bytes: 0,
+        }
     }
 
     /// Returns whether an append of `len` bytes at `level` must wait until a group is written. `limit` is the file
     /// position by which the segment's groups must end.
     pub(super) fn is_full(&self, len: usize, level: Durability, limit: FilePosition) -> bool {
         if level > Durability::Memory {
-            return self.awaited > 0 && self.awaited + len > GATHERED_BYTES_MAX;
+            return self.awaited_bytes > 0 && self.awaited_bytes + len > GATHERED_BYTES_MAX;
         }
         let fits = self.groups.back().is_some_and(|group| {
             len <= group.remaining() && group.next_position().plus(len as u64) <= limit
         });
         // A new group starts with a partial block and a commit mark, and is padded to whole blocks.
         let buffer = (len + 2 * BLOCK_BYTES).max(GATHER_LARGE_BYTES) as u64;
-        !fits && !self.held.may_share(buffer, UNWRITTEN_BYTES_MIN)
+        !fits && !self.reservation.may_share(buffer, UNWRITTEN_BYTES_MIN)
     }
 
     /// Queues a write group that will be written to a file. `level` is the durability of its first append. Returns
@@ -57,8 +62,8 @@ impl WriteGroupQueue {
     pub(super) fn push_for_file(&mut self, group: WriteGroup, level: Durability) -> Option<()> {
         let bytes = group.capacity() as u64;
         if level > Durability::Memory {
-            self.held.resize(self.held.bytes() + bytes);
-        } else if !self.held.try_share(bytes, UNWRITTEN_BYTES_MIN) {
+            self.reservation.resize(self.reservation.bytes() + bytes);
+        } else if !self.reservation.try_share(bytes, UNWRITTEN_BYTES_MIN) {
             return None;
         }
         self.push(group);
@@ -80,8 +85,8 @@ impl WriteGroupQueue {
         }
         let before = group.capacity();
         let has_room = group.reserve(bytes, capacity_max);
-        if self.held.bytes() > 0 {
-            self.held.resize(self.held.bytes() + (group.capacity() - before) as u64);
+        if self.reservation.bytes() > 0 {
+            self.reservation.resize(self.reservation.bytes() + (group.capacity() - before) as u64);
         }
         has_room
     }
@@ -95,8 +100,8 @@ impl WriteGroupQueue {
         self.bytes += len as u64;
         let group = self.groups.back_mut()?;
         if level > Durability::Memory {
-            self.awaited += len;
-            group.awaited += len;
+            self.awaited_bytes += len;
+            group.awaited_bytes += len;
         }
         Some(group)
     }
@@ -104,23 +109,23 @@ impl WriteGroupQueue {
     /// Removes and returns the oldest group, which is about to be written.
     pub(super) fn pop_front(&mut self) -> Option<WriteGroup> {
         let group = self.groups.pop_front()?;
-        self.awaited -= group.awaited;
-        self.held.resize(self.held.bytes().saturating_sub(group.capacity() as u64));
+        self.awaited_bytes -= group.awaited_bytes;
+        self.reservation.resize(self.reservation.bytes().saturating_sub(group.capacity() as u64));
         Some(group)
     }
 
     /// Removes and returns all write groups, for a caller that will keep them in memory permanently. Their memory
     /// remains charged to the budget.
     pub(super) fn take_all_keeping_reservation(&mut self) -> VecDeque<WriteGroup> {
-        self.awaited = 0;
+        self.awaited_bytes = 0;
         std::mem::take(&mut self.groups)
     }
 
     /// Drops all groups.
     pub(super) fn clear(&mut self) {
         self.groups.clear();
-        self.awaited = 0;
-        self.held.resize(0);
+        self.awaited_bytes = 0;
+        self.reservation.resize(0);
     }
 
     /// Returns the size in bytes of the queued batches, from the start of the group that contains `offset`.

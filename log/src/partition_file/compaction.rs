@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use pyralog_runtime::{IoError, file, rng, time, yield_if_needed};
 
 use super::{Partition, PartitionFiles, PartitionShell};
-use crate::batch::{Batch, Decoder, Items, Rows, SecretKey, Thinner, seal_behind_gap};
+use crate::batch::{Batch, BatchCompactor, Decoder, Items, Rows, SecretKey, seal_after_gap};
 use crate::compaction::filter::{CompactionFilter, CompactionPassCounts, RetainedRows};
 use crate::compaction::map::OffsetMap;
 use crate::compaction::plan::{
@@ -27,12 +27,12 @@ use crate::compaction::{self, CompactionPolicy, CompactionStats, PROGRESS_NAME};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::walk::ReadTarget;
 use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult, ReadError};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::segment_file;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
-use crate::transactions::{BatchAudience, is_transactional_data, release};
+use crate::transactions::{BatchVisibility, is_transactional_data, release};
 
 /// The reason why a compaction run ended early. Swaps that the run has already completed remain in effect.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ pub(super) struct CompactionState {
     progress: Option<CompactionProgress>,
     stats: CompactionStats,
     /// The number of stop requests that compaction has received.
-    stops: u64,
+    stop_requests: u64,
 }
 
 /// One compaction run. It may be dropped at any `await`, except during a swap.
@@ -113,15 +113,15 @@ struct CompactionRun<'a> {
     shell: &'a PartitionShell,
     files: &'a PartitionFiles,
     policy: &'a CompactionPolicy,
-    pace: &'a BackgroundRateLimiter,
-    /// The value of [`CompactionState::stops`] when the run started.
-    stops: u64,
+    limiter: &'a BackgroundRateLimiter,
+    /// The value of [`CompactionState::stop_requests`] when the run started.
+    stop_requests: u64,
     decoder: Decoder,
-    thinner: Thinner,
+    thinner: BatchCompactor,
     /// A buffer for the batch that is being written to the new segment.
     batch: Vec<u8>,
     /// The number of records that this pass has kept, either in place or rewritten.
-    left_records: u64,
+    kept_records: u64,
 }
 
 /// The number of readable records in a partition.
@@ -137,7 +137,7 @@ pub struct RecordCount {
 /// The outcome of processing a segment or a group of adjacent segments.
 enum CompactionStepOutcome {
     /// Processing completed.
-    Through,
+    Completed,
     /// The run must end: the segments were deleted, compaction was stopped, or the partition is closing.
     Stopped,
 }
@@ -153,25 +153,25 @@ impl Partition {
     pub fn compact<'a>(
         &'a self,
         policy: &'a CompactionPolicy,
-        pace: &'a BackgroundRateLimiter,
+        limiter: &'a BackgroundRateLimiter,
     ) -> crate::Boxed<'a, Result<(), CompactError>> {
         Box::pin(async move {
             let shell = &*self.shell;
             let Some(files) = &shell.files else { return Ok(()) };
             let Some(pass) = shell.background.enter() else { return Ok(()) };
-            let stops = shell.compaction.borrow().stops;
+            let stop_requests = shell.compaction.borrow().stop_requests;
             let _turn = files.compacting.take().await;
-            let (decoder, thinner) = (shell.decoder(), Thinner::default());
+            let (decoder, thinner) = (shell.decoder(), BatchCompactor::default());
             let mut run = CompactionRun {
                 shell,
                 files,
                 policy,
-                pace,
-                stops,
+                limiter,
+                stop_requests,
                 decoder,
                 thinner,
                 batch: Vec::new(),
-                left_records: 0,
+                kept_records: 0,
             };
             let outcome = run.all_passes().await;
             drop(pass);
@@ -186,21 +186,27 @@ impl Partition {
             None => CompactionProgress::default(),
         };
         let marks = self.watermarks();
-        let CompactionProgress { clean, left, .. } = progress;
+        let CompactionProgress { clean, kept_records, .. } = progress;
         let offsets = marks.high.since(marks.low);
         if clean <= marks.low {
             return RecordCount { records: offsets, is_exact: true };
         }
-        if left.from != marks.low || left.until < clean || marks.high < left.until {
+        if kept_records.from != marks.low
+            || kept_records.until < clean
+            || marks.high < kept_records.until
+        {
             return RecordCount { records: offsets, is_exact: false };
         }
-        RecordCount { records: left.records + marks.high.since(left.until), is_exact: true }
+        RecordCount {
+            records: kept_records.records + marks.high.since(kept_records.until),
+            is_exact: true,
+        }
     }
 
     /// Stops the current compaction run before its next read, because compaction was disabled or reconfigured. A swap
     /// in progress is completed, and earlier swaps remain in effect.
     pub fn stop_compaction(&self) {
-        self.shell.compaction.borrow_mut().stops += 1;
+        self.shell.compaction.borrow_mut().stop_requests += 1;
     }
 
     /// Returns the compaction statistics.
@@ -268,7 +274,7 @@ impl CompactionRun<'_> {
         let mut sift = CompactionFilter::new(&map, end, plan.expires, &remembered, &transactions);
         let known = plan.segments.partition_point(|closed| closed.base < end);
         let low = self.shell.machine.borrow().watermarks().low;
-        self.left_records = 0;
+        self.kept_records = 0;
         let segment_bytes = self.shell.machine.borrow().settings().segment_bytes;
         for group in groups(&plan.segments[..known], segment_bytes) {
             let group = &plan.segments[group];
@@ -278,7 +284,7 @@ impl CompactionRun<'_> {
                 return Ok(None);
             }
         }
-        let CompactionPassCounts { superseded, tombstones, oldest_tombstone } = sift.tally;
+        let CompactionPassCounts { superseded, tombstones, oldest_tombstone } = sift.counts;
         let mut memory = self.shell.compaction.borrow_mut();
         memory.stats.passes += 1;
         memory.stats.removed_records += superseded;
@@ -289,9 +295,14 @@ impl CompactionRun<'_> {
         // If the low watermark is inside a segment, the count of kept records includes deleted records below the
         // watermark, so the count cannot be used.
         let is_whole = plan.segments.first().is_some_and(|closed| closed.base == low);
-        let left = RetainedRecords { from: low, until, records: self.left_records };
-        let left = if is_whole { left } else { RetainedRecords::default() };
-        Ok(Some(CompactionProgress { clean: end.max(before.clean), oldest_tombstone, ran, left }))
+        let kept_records = RetainedRecords { from: low, until, records: self.kept_records };
+        let kept_records = if is_whole { kept_records } else { RetainedRecords::default() };
+        Ok(Some(CompactionProgress {
+            clean: end.max(before.clean),
+            oldest_tombstone,
+            ran,
+            kept_records,
+        }))
     }
 
     /// Builds a map from the keys of the dirty range to their newest offsets, for as many keys as fit in memory.
@@ -315,7 +326,7 @@ impl CompactionRun<'_> {
             let ended = self
                 .each_batch(closed, from, |batch, rows| {
                     let header = batch.header();
-                    let is_read = transactions.readers(header) == BatchAudience::Clients;
+                    let is_read = transactions.readers(header) == BatchVisibility::Visible;
                     let Some(rows) = rows.filter(|_| is_read) else {
                         return Ok(ControlFlow::Continue(()));
                     };
@@ -336,8 +347,8 @@ impl CompactionRun<'_> {
                 .await?;
             match ended {
                 CompactionStepOutcome::Stopped => return Ok(None),
-                CompactionStepOutcome::Through if end < plan.dirty.end => break,
-                CompactionStepOutcome::Through => {}
+                CompactionStepOutcome::Completed if end < plan.dirty.end => break,
+                CompactionStepOutcome::Completed => {}
             }
         }
         Ok(Some((map, end)))
@@ -361,19 +372,19 @@ impl CompactionRun<'_> {
                 let batch = batch.map_err(SegmentWriteError::from)?;
                 let rows = self.decoder.rows(&batch).ok();
                 if show(&batch, rows.as_ref())?.is_break() {
-                    return Ok(CompactionStepOutcome::Through);
+                    return Ok(CompactionStepOutcome::Completed);
                 }
                 yield_if_needed().await;
             }
             next = read.next_offset;
         }
-        Ok(CompactionStepOutcome::Through)
+        Ok(CompactionStepOutcome::Completed)
     }
 
     /// Returns whether the run must end.
     fn is_stopped(&self) -> bool {
         let is_open = self.shell.machine.borrow().phase() == PartitionPhase::Open;
-        !is_open || self.shell.compaction.borrow().stops != self.stops
+        !is_open || self.shell.compaction.borrow().stop_requests != self.stop_requests
     }
 
     /// Reads the batches at offset `from` of a segment. Returns `None` if the segment no longer exists or the run must
@@ -388,7 +399,7 @@ impl CompactionRun<'_> {
         }
         let (segment, limit) = (closed.base, closed.end);
         let plan = FilePlan { segment, closed: Some(*closed), from, limit };
-        self.pace.take(READ_BYTES_MAX as u64).await;
+        self.limiter.take(READ_BYTES_MAX as u64).await;
         if self.is_stopped() {
             return Ok(None);
         }
@@ -408,7 +419,7 @@ impl CompactionRun<'_> {
         group: &[ClosedSegment],
         sift: &mut CompactionFilter<'_>,
     ) -> Result<CompactionStepOutcome, CompactError> {
-        let before = sift.tally;
+        let before = sift.counts;
         if let [alone] = group {
             let last = last_offset_of(group);
             let (mut is_touched, mut records) = (false, 0);
@@ -424,10 +435,10 @@ impl CompactionRun<'_> {
                 })
                 .await?;
             if matches!(ended, CompactionStepOutcome::Stopped) || !is_touched {
-                self.left_records += records;
+                self.kept_records += records;
                 return Ok(ended);
             }
-            sift.tally = before;
+            sift.counts = before;
         }
         let rewritten = self.rewrite(group, sift).await;
         let is_named = self.files.manifest.get().swap.is_some();
@@ -450,7 +461,11 @@ impl CompactionRun<'_> {
             return Ok(CompactionStepOutcome::Stopped);
         };
         let is_swapped = self.shell.swap(self.files, group, written).await?;
-        Ok(if is_swapped { CompactionStepOutcome::Through } else { CompactionStepOutcome::Stopped })
+        Ok(if is_swapped {
+            CompactionStepOutcome::Completed
+        } else {
+            CompactionStepOutcome::Stopped
+        })
     }
 
     /// Fails if the rewrite could use up the disk space that appends need. Appends have priority, because no client
@@ -501,7 +516,7 @@ impl CompactionRun<'_> {
         last: Offset,
         writer: &mut SegmentWriter,
     ) -> Result<(), CompactError> {
-        let Self { shell, decoder, thinner, batch: out, left_records, .. } = self;
+        let Self { shell, decoder, thinner, batch: out, kept_records, .. } = self;
         let header = batch.header();
         let mut records = header.record_count as usize;
         let gap = header.owner.base_offset.since(writer.end());
@@ -521,7 +536,7 @@ impl CompactionRun<'_> {
                 }
             },
         };
-        *left_records += records as u64;
+        *kept_records += records as u64;
         if !is_thin {
             if let Some(rows) = &rows {
                 sift.keep_whole_batch(header, rows);
@@ -530,8 +545,8 @@ impl CompactionRun<'_> {
             out.extend_from_slice(batch.bytes());
         }
         release(out, header, sift.readers(header)).map_err(SegmentWriteError::from)?;
-        seal_behind_gap(out, header.owner, gap);
-        self.pace.take(self.batch.len() as u64).await;
+        seal_after_gap(out, header.owner, gap);
+        self.limiter.take(self.batch.len() as u64).await;
         writer.push(&self.batch).await?;
         Ok(())
     }

@@ -36,7 +36,7 @@ use crate::partition::{ClosedSegment, PartitionPhase, PartitionReadResult, ReadE
 use build::KeyFile;
 
 /// The number of rows to process before yielding to other tasks.
-const ROWS_AT_ONCE: usize = 1024;
+const ROWS_PER_YIELD: usize = 1024;
 
 /// The maximum number of tables in memory: one for the active segment, and one for the previous segment until its index
 /// file exists.
@@ -81,7 +81,7 @@ pub(super) struct PartitionKeyIndex {
     /// The range of base offsets of the closed segments that the indexing task has checked.
     checked: Cell<(Offset, Offset)>,
     /// The checked segments whose index file later turned out to be unusable.
-    again: RefCell<BTreeSet<Offset>>,
+    to_rebuild: RefCell<BTreeSet<Offset>>,
     /// The segments for which no index file can be built.
     without: RefCell<BTreeSet<Offset>>,
     /// Whether a task is currently indexing new records on behalf of all lookups.
@@ -134,7 +134,7 @@ impl PartitionKeyIndex {
             tables: RefCell::new(VecDeque::from([table])),
             files: RefCell::default(),
             checked: Cell::new((segment, segment)),
-            again: RefCell::default(),
+            to_rebuild: RefCell::default(),
             without: RefCell::default(),
             reading: Cell::new(false),
             read: Event::new(),
@@ -185,7 +185,7 @@ impl PartitionKeyIndex {
     /// Drops the index state of a segment that was deleted or replaced.
     pub(super) fn forget(&self, segment: Offset) {
         self.files.borrow_mut().retain(|(base, _)| *base != segment);
-        self.again.borrow_mut().remove(&segment);
+        self.to_rebuild.borrow_mut().remove(&segment);
         self.without.borrow_mut().remove(&segment);
     }
 
@@ -196,7 +196,7 @@ impl PartitionKeyIndex {
         let is_hopeless = self.without.borrow().contains(&segment);
         let is_due = (first..end).contains(&segment) && !is_hopeless;
         if is_due {
-            self.again.borrow_mut().insert(segment);
+            self.to_rebuild.borrow_mut().insert(segment);
         }
         is_due
     }
@@ -206,7 +206,7 @@ impl PartitionKeyIndex {
         let (first, end) = self.checked.get();
         let end = if segment < end { end } else { segment.next().unwrap_or(segment) };
         self.checked.set((first.min(segment), end));
-        self.again.borrow_mut().remove(&segment);
+        self.to_rebuild.borrow_mut().remove(&segment);
     }
 }
 
@@ -250,7 +250,7 @@ impl Partition {
     /// counted in the statistics. The future may be dropped at any time.
     ///
     /// # Errors
-    /// Returns [`ReadError::NoKeyIndex`] if the index is disabled, and [`ReadError::Damaged`] if unreadable records may
+    /// Returns [`ReadError::NoKeyIndex`] if the index is disabled, and [`ReadError::Corrupt`] if unreadable records may
     /// include a later record of the key. Also fails in the same cases as [`Partition::read`].
     pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<LatestKeyRecord>, ReadError> {
         let keys = self.keys()?;
@@ -281,7 +281,7 @@ impl Partition {
         let mut below = keys.end();
         while let Some(segment) = self.segment_before(keys, below) {
             if segment.offsets.end < below {
-                return Err(ReadError::Damaged { offsets: segment.offsets.end..below });
+                return Err(ReadError::Corrupt { offsets: segment.offsets.end..below });
             }
             if let Some(latest) = self.search_segment(keys, &segment, key).await? {
                 return Ok(Some(latest));
@@ -289,7 +289,7 @@ impl Partition {
             below = segment.offsets.start;
         }
         let low = self.watermarks().low;
-        if low < below { Err(ReadError::Damaged { offsets: low..below }) } else { Ok(None) }
+        if low < below { Err(ReadError::Corrupt { offsets: low..below }) } else { Ok(None) }
     }
 
     fn keys(&self) -> Result<Rc<PartitionKeyIndex>, ReadError> {
@@ -336,7 +336,7 @@ impl Partition {
                 match (found, table.unread()) {
                     (KeyTableLookup::At(offset), Some(unread)) if unread.end <= offset => found,
                     (KeyTableLookup::At(_) | KeyTableLookup::Absent, Some(unread)) => {
-                        return Err(ReadError::Damaged { offsets: unread.clone() });
+                        return Err(ReadError::Corrupt { offsets: unread.clone() });
                     }
                     _ => found,
                 }
@@ -392,14 +392,14 @@ impl Partition {
             };
             next = match self.walk(next, visit).await {
                 Ok(end) => end,
-                Err(ReadError::Damaged { offsets }) => unread.insert(offsets).end,
+                Err(ReadError::Corrupt { offsets }) => unread.insert(offsets).end,
                 Err(ReadError::OutOfRange { low, .. }) if next < low => low,
                 Err(error) => return Err(error),
             };
         }
         match unread {
             Some(offsets) if found.is_none_or(|found| found < offsets.end) => {
-                Err(ReadError::Damaged { offsets })
+                Err(ReadError::Corrupt { offsets })
             }
             _ => Ok(found),
         }
@@ -430,7 +430,7 @@ impl Partition {
         };
         match self.walk(next, visit).await {
             Ok(_) => Ok(()),
-            Err(ReadError::Damaged { offsets }) => {
+            Err(ReadError::Corrupt { offsets }) => {
                 keys.open_table().borrow_mut().skip(offsets.clone());
                 keys.switch_to_segment(shell.machine.borrow().segment_of(offsets.end));
                 Ok(())
@@ -460,8 +460,8 @@ impl Partition {
             if !batch.header().flags.contains(Flags::CONTROL)
                 && let Ok(rows) = decoder.rows(&batch)
             {
-                for start in (0..rows.len()).step_by(ROWS_AT_ONCE) {
-                    for row in start..rows.len().min(start + ROWS_AT_ONCE) {
+                for start in (0..rows.len()).step_by(ROWS_PER_YIELD) {
+                    for row in start..rows.len().min(start + ROWS_PER_YIELD) {
                         if let Some(record) = rows.get(row)
                             && let Some(key) = record.key
                         {

@@ -4,7 +4,7 @@ use std::cell::{Ref, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use pyralog_runtime::channel::{Turns, oneshot};
+use pyralog_runtime::channel::{FairLock, oneshot};
 use pyralog_runtime::{IoError, spawn_durable};
 
 use crate::manifest::{MANIFEST_NAME, Manifest};
@@ -15,14 +15,14 @@ use crate::manifest_file;
 pub(crate) struct ManifestStore {
     path: PathBuf,
     manifest: Rc<RefCell<Manifest>>,
-    turns: Turns,
+    lock: FairLock,
 }
 
 impl ManifestStore {
     /// Wraps the current `manifest` of the partition in `dir`.
     pub(super) fn new(dir: &std::path::Path, manifest: Manifest) -> Self {
         let path = dir.join(MANIFEST_NAME);
-        Self { path, manifest: Rc::new(RefCell::new(manifest)), turns: Turns::default() }
+        Self { path, manifest: Rc::new(RefCell::new(manifest)), lock: FairLock::default() }
     }
 
     /// Returns the current manifest. Do not hold the reference across an `await`.
@@ -45,7 +45,7 @@ impl ManifestStore {
         &self,
         change: impl FnOnce(&mut Manifest) -> T,
     ) -> Result<T, IoError> {
-        let turn = self.turns.take().await;
+        let turn = self.lock.take().await;
         let before = self.manifest.borrow().clone();
         let mut next = before.clone();
         let made = change(&mut next);
@@ -73,6 +73,6 @@ impl ManifestStore {
 
     /// Waits until all manifest writes in progress have finished.
     pub(super) async fn wait_for_manifest_writes(&self) {
-        drop(self.turns.take().await);
+        drop(self.lock.take().await);
     }
 }

@@ -5,11 +5,11 @@
 //! 1. The state machine locates the records. If they are in memory, the read is complete.
 //! 2. The segment's bytes are loaded from the disk or the object store. Loading continues until the batch headers show
 //!    that the requested records are included.
-//! 3. If the reader is sequential, its next read starts now, to keep the disk busy ([`ahead`]).
+//! 3. If the reader is sequential, its next read starts now, to keep the disk busy ([`read_ahead`]).
 //! 4. Checksums are verified, and the reader gets slices of the loaded bytes.
 
-mod ahead;
 mod open;
+mod read_ahead;
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -32,9 +32,9 @@ use crate::partition::{
 };
 use crate::recovery::CorruptRange;
 use crate::segment::{FilePosition, segment_name};
-pub use ahead::ReadAhead;
-use ahead::SequentialFetch;
 pub(super) use open::{OpenSegment, Readers};
+pub use read_ahead::ReadAhead;
+use read_ahead::SequentialFetch;
 
 /// The minimum size of a file read, in bytes. It equals one index interval.
 const READ_BYTES_MIN: usize = 64 << 10;
@@ -262,14 +262,14 @@ impl PartitionShell {
                     }
                     (slices, offsets)
                 }
-                WalkOutcome::Nothing if matches!(target, ReadTarget::Time(_)) => {
+                WalkOutcome::NotFound if matches!(target, ReadTarget::Time(_)) => {
                     (Vec::new(), plan.limit..plan.limit)
                 }
                 // The bad block came from read-ahead. Read it again, because the corrupt file may since have been
                 // replaced by its copy in the object store.
                 _ if is_ahead => continue,
                 _ if loaded.segment.handle.should_retry_read(&mut is_again) => continue,
-                WalkOutcome::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
+                WalkOutcome::Corrupt(at, end) => return Err(self.damaged(&loaded, at, end)),
                 _ => return Err(self.damaged(&loaded, loaded.walk.current_start(), None)),
             };
             let Range { start: first_offset, end: next_offset } = offsets;
@@ -307,13 +307,13 @@ impl PartitionShell {
             let pieces = segment.handle.read(walk.current_start().position, least, most).await?;
             let before = walk.clone();
             let end = match walk.walk_pieces(&pieces) {
-                WalkOutcome::Need(needed) => {
+                WalkOutcome::NeedBytes(needed) => {
                     least = needed;
                     yield_if_needed().await;
                     continue;
                 }
                 WalkOutcome::Found { offsets, .. } => Some(offsets.end),
-                WalkOutcome::Nothing | WalkOutcome::Damaged(..) => None,
+                WalkOutcome::NotFound | WalkOutcome::Corrupt(..) => None,
             };
             return Ok(LoadedBlock { plan, segment, pieces, walk: before, end });
         }
@@ -377,8 +377,8 @@ impl PartitionShell {
         let damage = CorruptRange { segment: plan.segment, positions, offsets: offsets.clone() };
         let object = segment.handle.key();
         tracing::error!(log = %self.log, partition = %self.partition, %damage, object, "found corrupt records");
-        machine.note_damage(damage);
-        ReadError::Damaged { offsets }
+        machine.record_corruption(damage);
+        ReadError::Corrupt { offsets }
     }
 }
 
@@ -392,7 +392,7 @@ fn index_of<'a>(
 }
 
 fn damaged(offsets: Range<Offset>) -> ReadError {
-    ReadError::Damaged { offsets }
+    ReadError::Corrupt { offsets }
 }
 
 /// Handles the error that a closed segment's file could not be reopened after being idle, because another file now has

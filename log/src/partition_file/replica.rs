@@ -9,7 +9,7 @@
 use std::rc::Rc;
 
 use pyralog_runtime::IoError;
-use pyralog_runtime::channel::{Pass, Turn};
+use pyralog_runtime::channel::{FairLockGuard, GateGuard};
 
 use super::background::checkpoint_now;
 use super::{Partition, PartitionFiles, now};
@@ -34,8 +34,8 @@ struct RoleChangeGuard<'a> {
     files: &'a PartitionFiles,
     /// An upper bound on the sealed epochs. No epoch after this one is sealed.
     sealed: Epoch,
-    pass: Pass,
-    _turn: Turn,
+    pass: GateGuard,
+    _turn: FairLockGuard,
 }
 
 impl Partition {
@@ -243,7 +243,7 @@ impl Partition {
             let committed = shell.machine.borrow().locally_committable_end();
             let committed = committed.max(self.proven_until().unwrap_or_default());
             if at < committed {
-                let refused = ReplicaError::Final { agreed: at, committed };
+                let refused = ReplicaError::LeaderMissingCommitted { agreed: at, committed };
                 tracing::error!(partition = ?self, %epoch, "the replica cannot follow its leader: {refused}");
                 return Err(refused);
             }
@@ -255,7 +255,7 @@ impl Partition {
             let cut = (begins_anew || at < end).then_some(PendingTruncation { at, incarnation });
             let adopt = |replica: &mut ReplicaState, low: &mut Offset| {
                 replica.epochs.clone_from(&leader.epochs);
-                replica.cut = cut;
+                replica.truncation = cut;
                 if begins_anew {
                     (*low, replica.local) = (leader.low.max(*low), at);
                 }
@@ -347,7 +347,7 @@ impl Partition {
         sealed: Option<Epoch>,
     ) -> Result<RoleChangeGuard<'_>, ReplicaError> {
         let files = self.shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
-        let turn = files.entering.take().await;
+        let turn = files.role_change.take().await;
         let pass = self.shell.background.enter().ok_or(AppendError::Closed)?;
         let current = files.manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
         match sealed.filter(|sealed| current <= *sealed) {
@@ -367,7 +367,7 @@ impl Partition {
         let committed = self.committed();
         let update = files.manifest.update(|manifest| {
             let replica = manifest.replica.get_or_insert_default();
-            (replica.sealed, replica.cut) = (sealed, None);
+            (replica.sealed, replica.truncation) = (sealed, None);
             replica.committed = replica.committed.max(committed);
             change(replica, &mut manifest.low);
         });
@@ -395,11 +395,11 @@ impl Partition {
 
     /// Returns the configuration that the partition was opened with, including all later changes.
     fn present_config(&self) -> PartitionConfig {
-        let PartitionSettings { durability, segment_bytes, life, tiering, .. } =
+        let PartitionSettings { durability, segment_bytes, lifecycle, tiering, .. } =
             *self.shell.machine.borrow().settings();
         let key_index = self.shell.keys.borrow().is_some();
         let config = self.config().clone();
-        PartitionConfig { durability, segment_bytes, key_index, life, tiering, ..config }
+        PartitionConfig { durability, segment_bytes, key_index, lifecycle, tiering, ..config }
     }
 
     /// Stores the commit point in the manifest, so that the replica has it immediately after a clean restart. After a
@@ -409,14 +409,14 @@ impl Partition {
         let (Some(files), Some(_pass)) = (&self.shell.files, self.shell.background.enter()) else {
             return;
         };
-        if role == Role::Alone {
+        if role == Role::Standalone {
             return;
         }
         let lacks_records = !self.has_all_acknowledged_records();
         let updated = files.manifest.update(|manifest| {
             if let Some(replica) = &mut manifest.replica {
                 replica.committed = replica.committed.max(committed);
-                replica.lacks_records = lacks_records;
+                replica.is_missing_records = lacks_records;
             }
         });
         if let Err(error) = updated.await {
@@ -451,6 +451,6 @@ pub(super) fn complete_from(
     let replica = files.and_then(|files| files.manifest.get().replica.clone());
     let had_others = replica.as_ref().is_some_and(|replica| !replica.epochs.is_empty());
     let may_lack = had_others && !report.clean && config.durability < Durability::Synced
-        || replica.is_some_and(|replica| replica.lacks_records);
+        || replica.is_some_and(|replica| replica.is_missing_records);
     if may_lack { Offset::MAX } else { Offset::ZERO }
 }

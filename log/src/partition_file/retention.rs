@@ -77,7 +77,7 @@ impl Partition {
         let Some(segment) = due else { return };
         shell.work.notify_all();
         loop {
-            let stepped = shell.stepped.listen();
+            let stepped = shell.writer_progress.listen();
             let is_over = {
                 let machine = shell.machine.borrow();
                 machine.phase() != PartitionPhase::Open || !machine.is_rolling(segment)
@@ -121,7 +121,7 @@ impl Partition {
         Box::pin(async move {
             let shell = &self.shell;
             let Some(files) = &shell.files else { return Ok(0) };
-            let decides = shell.machine.borrow().role() == Role::Alone;
+            let decides = shell.machine.borrow().role() == Role::Standalone;
             let low = self.watermarks().low;
             let cut = self.overdue(now).filter(|_| decides).unwrap_or(low);
             if cut == low && !shell.machine.borrow().has_segment_below_low() {
@@ -153,7 +153,7 @@ impl Partition {
         }
         drop(turn);
         drop(pass);
-        shell.stepped.notify_all();
+        shell.writer_progress.notify_all();
         Ok(())
     }
 }

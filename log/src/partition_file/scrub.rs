@@ -1,6 +1,6 @@
 //! Scrubbing: rereads the local closed segments to find corruption before a reader does.
 
-mod comparing;
+mod checksums;
 mod healing;
 
 use pyralog_runtime::buffer::Slice;
@@ -9,17 +9,17 @@ use pyralog_runtime::yield_if_needed;
 
 use super::tree::roots::{leaf_of, read_root};
 use super::{Partition, PartitionFiles, PartitionShell};
-use crate::checkpoint::{DAMAGED_NAME, encode_damages};
+use crate::checkpoint::{CORRUPT_RANGES_NAME, encode_damages};
 use crate::ids::Offset;
 use crate::index::Index;
 use crate::merkle::{SegmentFold, SegmentRoot};
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::{ClosedSegment, PartitionPhase, ReadError};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::recovery::CorruptRange;
 use crate::recovery::scan::{Scan, ScanEvent};
 use crate::recovery_file::Window;
 use crate::segment::{FilePosition, segment_name};
-pub use comparing::Checksums;
+pub use checksums::Checksums;
 pub use healing::ReplicaReadFn;
 
 /// The result of one scrubbing pass over the closed segments of a partition.
@@ -30,7 +30,7 @@ pub struct ScrubReport {
     /// The number of bytes that were read.
     pub bytes: u64,
     /// All corruption that the pass found, in file order, including corruption that was already known.
-    pub damaged: Vec<CorruptRange>,
+    pub corrupt_ranges: Vec<CorruptRange>,
     /// The number of corrupt records that were not known before this pass.
     pub new_records: u64,
 }
@@ -38,9 +38,9 @@ pub struct ScrubReport {
 /// The result of scrubbing one segment.
 struct SegmentScrubResult {
     bytes: u64,
-    damages: Vec<CorruptRange>,
+    corrupt_ranges: Vec<CorruptRange>,
     /// Whether the segment passes its checksums but does not match its Merkle root.
-    differs: bool,
+    root_mismatch: bool,
 }
 
 impl Partition {
@@ -73,15 +73,16 @@ impl Partition {
                 }
                 match segment {
                     Ok(Some(mut segment)) => {
-                        if segment.differs {
-                            segment.damages = self.find_altered(files, &closed, pace).await?;
+                        if segment.root_mismatch {
+                            segment.corrupt_ranges =
+                                self.find_altered(files, &closed, pace).await?;
                         }
                         scrubbed.segments += 1;
                         scrubbed.bytes += segment.bytes;
                         let known = shell.machine.borrow().damages().len();
-                        for damage in segment.damages {
+                        for damage in segment.corrupt_ranges {
                             scrubbed.new_records += shell.record_found_corruption(&damage);
-                            scrubbed.damaged.push(damage);
+                            scrubbed.corrupt_ranges.push(damage);
                         }
                         if shell.machine.borrow().damages().len() > known {
                             shell.persist_corrupt_ranges(files).await;
@@ -93,7 +94,7 @@ impl Partition {
                     Ok(None) => {}
                     Err(ReadError::Closed) => return Err(ReadError::Closed),
                     Err(error) => {
-                        scrubbed.damaged.push(shell.unreadable(&closed, &error));
+                        scrubbed.corrupt_ranges.push(shell.unreadable(&closed, &error));
                         let hurt = error.is_local_disk_error().then_some(closed.base);
                         if shell.can_repair_from_store(files, hurt) {
                             self.shell.repair_from_store(hurt).await;
@@ -162,7 +163,7 @@ impl PartitionShell {
     fn check_serving(&self) -> Result<(), ReadError> {
         match self.machine.borrow().phase() {
             PartitionPhase::Closing | PartitionPhase::Closed => Err(ReadError::Closed),
-            PartitionPhase::Open | PartitionPhase::Poisoned(_) | PartitionPhase::Starved(..) => {
+            PartitionPhase::Open | PartitionPhase::Poisoned(_) | PartitionPhase::DiskFull(..) => {
                 Ok(())
             }
         }
@@ -190,13 +191,13 @@ impl PartitionShell {
             None => None,
         };
         let mut fold = root.as_ref().map(|root| SegmentFold::new(root.batches.start));
-        let (index, damages) = self.scan_closed(closed, fold.as_mut(), fetch).await?;
+        let (index, corrupt_ranges) = self.scan_closed(closed, fold.as_mut(), fetch).await?;
         let is_other = |(root, fold): (SegmentRoot, SegmentFold)| {
             (fold.node(), fold.next()) != (root.node, root.batches.end)
         };
-        let is_whole = damages.is_empty() && index.end_offset() == closed.end;
-        let differs = is_whole && root.zip(fold).is_some_and(is_other);
-        Ok(Some(SegmentScrubResult { bytes: window.read_bytes, damages, differs }))
+        let is_whole = corrupt_ranges.is_empty() && index.end_offset() == closed.end;
+        let root_mismatch = is_whole && root.zip(fold).is_some_and(is_other);
+        Ok(Some(SegmentScrubResult { bytes: window.read_bytes, corrupt_ranges, root_mismatch }))
     }
 
     /// Scans a whole closed segment through `fetch`, and returns its index and its corrupt ranges. The hashes of its
@@ -224,8 +225,8 @@ impl PartitionShell {
                             fold.push(leaf);
                         }
                     }
-                    ScanEvent::Damaged(damage) => damages.push(damage),
-                    ScanEvent::Cut(_) => {}
+                    ScanEvent::Corrupt(damage) => damages.push(damage),
+                    ScanEvent::Truncated(_) => {}
                 }
             }
             yield_if_needed().await;
@@ -246,7 +247,7 @@ impl PartitionShell {
             return 0;
         }
         tracing::error!(log = %self.log, partition = %self.partition, %damage, "scrubbing found corrupt records");
-        machine.note_damage(damage.clone());
+        machine.record_corruption(damage.clone());
         damage.offsets.end.since(damage.offsets.start)
     }
 
@@ -254,7 +255,9 @@ impl PartitionShell {
     pub(super) async fn persist_corrupt_ranges(&self, files: &PartitionFiles) {
         let turn = files.removing.take().await;
         let bytes = encode_damages(self.machine.borrow().damages());
-        if let Err(error) = file::write_small_atomic(files.dir.join(DAMAGED_NAME), bytes).await {
+        if let Err(error) =
+            file::write_small_atomic(files.dir.join(CORRUPT_RANGES_NAME), bytes).await
+        {
             tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot save the list of corrupt records; they will be found again after a restart");
         }
         drop(turn);

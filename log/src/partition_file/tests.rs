@@ -1,15 +1,14 @@
 //! Tests of a partition with real files on a real core, and with simulated files.
 
-mod altered;
 mod compaction;
+mod config_changes;
 mod crash;
-mod cut_short;
+mod explicit_offsets;
 mod full_disk;
 mod harness;
-mod healed;
+mod interrupted;
 mod keys;
-mod lent;
-mod placed;
+mod lent_buffers;
 mod replaced;
 mod replica;
 mod replica_roles;
@@ -19,9 +18,10 @@ mod retention;
 mod retention_model;
 mod scrub;
 mod simulated;
-mod tiered_life;
+mod tier_repair;
+mod tiered_lifecycle;
 mod tiering;
-mod tiering_deaths;
+mod tiering_crashes;
 mod tiering_races;
 mod tiering_replicas;
 mod transactions;
@@ -167,7 +167,10 @@ fn a_killed_partition_is_scanned_and_whole() {
         let copy = bench.crashed(true).await;
         let (second, report) = copy.open().await;
         assert!(!report.clean && report.scanned_bytes > 0);
-        assert_eq!((report.end.get(), report.cut, report.damaged), (30, None, vec![]));
+        assert_eq!(
+            (report.end.get(), report.truncation, report.corrupt_ranges),
+            (30, None, vec![])
+        );
         assert!(copy.read_all(&second).await == sent);
         second.close().await;
         partition.close().await;
@@ -262,7 +265,11 @@ fn a_deleted_partition_leaves_its_files_to_the_next_and_none_of_its_records() {
         assert_eq!(again.base_offset.get(), 0);
         let copy = bench.crashed(true).await;
         let (second, report) = copy.open().await;
-        assert_eq!((report.end.get(), report.damaged), (1, vec![]), "the former life is nothing");
+        assert_eq!(
+            (report.end.get(), report.corrupt_ranges),
+            (1, vec![]),
+            "the former life is nothing"
+        );
         assert!(copy.read_all(&second).await == sent[..1]);
         second.close().await;
         partition.close().await;
@@ -342,7 +349,7 @@ fn an_impossible_configuration_is_refused() {
         let (partition, _) = bench.open().await;
         partition.close().await;
         let other = bench.with(|config| config.log = LogId::new(8));
-        assert!(matches!(other.try_open().await, Err(OpenError::Foreign { .. })));
+        assert!(matches!(other.try_open().await, Err(OpenError::WrongPartition { .. })));
         assert_eq!(bench.config().epoch, Epoch::ZERO);
     });
 }
@@ -364,7 +371,7 @@ fn an_idle_partition_marks_its_last_group_and_then_rests() {
         // torn write.
         let copy = bench.crashed(true).await;
         let (second, report) = copy.open().await;
-        assert_eq!((report.end.get(), report.cut), (1, None));
+        assert_eq!((report.end.get(), report.truncation), (1, None));
         second.close().await;
         partition.close().await;
     });

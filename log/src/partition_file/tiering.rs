@@ -31,8 +31,8 @@ use super::{Partition, PartitionFiles, PartitionShell};
 use crate::ids::{Epoch, Offset, Timestamp};
 use crate::limits::{ORPHAN_AGE_MIN, REMOTE_SEGMENTS_MAX, SWEEP_INTERVAL};
 use crate::manifest::{Manifest, RemoteSegment};
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::{ClosedSegment, PartitionPhase, ReadError};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::{Operation, RemoteError};
 use crate::segment::segment_name;
 use crate::segment_file;
@@ -42,7 +42,7 @@ pub(super) use replicas::opening_of;
 
 /// A partition's usage of the object store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TierUse {
+pub struct TierUsage {
     /// The number of segments in the object store.
     pub segments: u64,
     /// The total size in bytes.
@@ -56,7 +56,7 @@ pub struct TierUse {
     /// The size of the segments that have not been uploaded yet, in bytes. This is the upload lag.
     pub waiting_bytes: u64,
     /// The number of waiting segments that cannot be uploaded because they have corrupt records.
-    pub held_back: u64,
+    pub corrupt_segments: u64,
 }
 
 /// The reason why a tiering step failed. The next round retries the step.
@@ -70,7 +70,7 @@ pub enum TierError {
     /// A segment could not be read.
     Read(ReadError),
     /// The object in the store is missing or differs from the uploaded one.
-    Unsound {
+    ObjectMismatch {
         /// The object key.
         key: String,
         /// The uploaded length, in bytes.
@@ -86,14 +86,14 @@ impl fmt::Display for TierError {
             Self::Remote(error) => error.fmt(formatter),
             Self::Io(error) => error.fmt(formatter),
             Self::Read(error) => error.fmt(formatter),
-            Self::Unsound { key, sent, found: Some(found) } => {
+            Self::ObjectMismatch { key, sent, found: Some(found) } => {
                 write!(
                     formatter,
                     "{sent} bytes were uploaded as {key}, but the object has {found} bytes; it is \
                      not used"
                 )
             }
-            Self::Unsound { key, sent, found: None } => {
+            Self::ObjectMismatch { key, sent, found: None } => {
                 write!(
                     formatter,
                     "{sent} bytes were uploaded as {key}, but the object does not exist: tier.url \
@@ -110,7 +110,7 @@ impl std::error::Error for TierError {
             Self::Remote(error) => Some(error),
             Self::Io(error) => Some(error),
             Self::Read(error) => Some(error),
-            Self::Unsound { .. } => None,
+            Self::ObjectMismatch { .. } => None,
         }
     }
 }
@@ -138,13 +138,13 @@ impl From<ReadError> for TierError {
 pub(super) struct TieringState {
     /// The objects that were removed from the manifest and must still be deleted. If a crash loses this list, the sweep
     /// finds them.
-    gone: RefCell<Vec<RemoteSegment>>,
+    pending_deletes: RefCell<Vec<RemoteSegment>>,
     /// The epoch of the last sweep and the time when the next one is due. A sweep is also due when this replica becomes
     /// the leader of a new epoch.
     swept: Cell<Option<(Epoch, Monotonic)>>,
     /// Whether the object store is known to have no orphaned objects of this partition. This is false after a restart,
     /// even if tiering is now off. An earlier run of the process may have had tiering on, and left objects to delete.
-    is_tidy: Cell<bool>,
+    has_no_orphans: Cell<bool>,
     /// The start time of the last upload. An upload may complete in the store long after this node has abandoned it.
     sent: Cell<Option<Monotonic>>,
     /// The latest object list that the replicas agreed on.
@@ -154,7 +154,7 @@ pub(super) struct TieringState {
     /// An uploaded object that the replicas have not agreed on yet.
     uploaded: Cell<Option<RemoteSegment>>,
     /// Whether this node has verified that it can access the objects that other replicas uploaded.
-    is_found: Cell<bool>,
+    is_access_verified: Cell<bool>,
 }
 
 impl Partition {
@@ -185,7 +185,7 @@ impl Partition {
             let round = async {
                 if shell.has_replicas() {
                     self.adopt_agreed().await?;
-                    if !shell.knows_objects(files) {
+                    if !shell.has_object_list(files) {
                         return Ok(false);
                     }
                     shell.verify_store_access(files, tier).await?;
@@ -195,7 +195,7 @@ impl Partition {
             let done = shell.unless_closing(round).await;
             let Some(done) = done else { return Ok(false) };
             let store_failed =
-                matches!(done, Err(TierError::Remote(_) | TierError::Unsound { .. }));
+                matches!(done, Err(TierError::Remote(_) | TierError::ObjectMismatch { .. }));
             tier.note_work(store_failed);
             done
         })
@@ -203,10 +203,10 @@ impl Partition {
 
     /// Returns the partition's usage of the object store.
     #[must_use]
-    pub fn tier_use(&self) -> TierUse {
-        let Some(files) = &self.shell.files else { return TierUse::default() };
+    pub fn tier_use(&self) -> TierUsage {
+        let Some(files) = &self.shell.files else { return TierUsage::default() };
         let (manifest, machine) = (files.manifest.get(), self.shell.machine.borrow());
-        let mut found = TierUse::default();
+        let mut found = TierUsage::default();
         for remote in &manifest.remote {
             found.segments += 1;
             found.bytes += remote.bytes;
@@ -215,12 +215,12 @@ impl Partition {
             found.remote_only += 1;
             found.remote_only_bytes += closed.end_position.get();
         }
-        if machine.settings().tiering.is_on {
+        if machine.settings().tiering.is_enabled {
             for closed in machine.closed().iter().filter(|closed| !is_stored(&manifest, closed)) {
                 found.waiting += 1;
                 found.waiting_bytes += closed.end_position.get();
                 let is_hurt = machine.damages().iter().any(|damage| damage.segment == closed.base);
-                found.held_back += u64::from(is_hurt);
+                found.corrupt_segments += u64::from(is_hurt);
             }
         }
         found
@@ -250,7 +250,7 @@ impl PartitionShell {
     /// Returns whether tiering may run. It also runs on a full disk, because deleting the files of uploaded segments
     /// frees space.
     fn may_tier(&self) -> bool {
-        matches!(self.machine.borrow().phase(), PartitionPhase::Open | PartitionPhase::Starved(..))
+        matches!(self.machine.borrow().phase(), PartitionPhase::Open | PartitionPhase::DiskFull(..))
     }
 
     /// Returns the result of `work`, or `None` if the partition closes first. In that case `work` is dropped, because
@@ -278,7 +278,7 @@ impl PartitionShell {
         tier: &Tier,
         pace: &BackgroundRateLimiter,
     ) -> Result<bool, TierError> {
-        let is_on = self.machine.borrow().settings().tiering.is_on;
+        let is_on = self.machine.borrow().settings().tiering.is_enabled;
         // Followers neither upload nor delete objects.
         let changes_objects = self.machine.borrow().role().accepts_appends();
         let uploads = is_on && changes_objects;
@@ -290,7 +290,7 @@ impl PartitionShell {
         }
         let uploaded = match self.next_upload(files).filter(|_| uploads) {
             Some(closed) => {
-                files.tiering.is_tidy.set(false);
+                files.tiering.has_no_orphans.set(false);
                 files.tiering.sent.set(Some(time::now()));
                 self.upload(files, tier, pace, &closed).await
             }
@@ -457,8 +457,8 @@ impl PartitionShell {
         if found == Some(sent) {
             return Ok(());
         }
-        tier.count(|stats| stats.unsound += 1);
-        Err(TierError::Unsound { key: key.to_owned(), sent, found })
+        tier.count(|stats| stats.corrupt_reads += 1);
+        Err(TierError::ObjectMismatch { key: key.to_owned(), sent, found })
     }
 
     /// Deletes the objects of segments that were removed from the manifest.
@@ -469,12 +469,12 @@ impl PartitionShell {
     ) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
         loop {
-            let next = files.tiering.gone.borrow().last().copied();
+            let next = files.tiering.pending_deletes.borrow().last().copied();
             let Some(remote) = next else { return Ok(()) };
             let name = ObjectName::of(&remote);
             tier.delete(&name.segment(&prefix)).await?;
             tier.delete(&name.index(&prefix)).await?;
-            files.tiering.gone.borrow_mut().retain(|gone| *gone != remote);
+            files.tiering.pending_deletes.borrow_mut().retain(|gone| *gone != remote);
         }
     }
 
@@ -484,9 +484,9 @@ impl PartitionShell {
         let epoch = self.object_epoch();
         let swept = files.tiering.swept.get();
         let due = swept.is_none_or(|(swept, next)| swept != epoch || time::now() >= next);
-        let is_used = self.machine.borrow().settings().tiering.is_on
+        let is_used = self.machine.borrow().settings().tiering.is_enabled
             || !files.manifest.get().remote.is_empty();
-        if !due || !is_used && files.tiering.is_tidy.get() {
+        if !due || !is_used && files.tiering.has_no_orphans.get() {
             return Ok(());
         }
         let prefix = tier.prefix(self.log, self.partition);
@@ -528,7 +528,7 @@ impl PartitionShell {
         }
         let sent = files.tiering.sent.get();
         let may_come = sent.is_some_and(|sent| time::now().since(sent) < ORPHAN_AGE_MIN);
-        files.tiering.is_tidy.set(is_tidy && !may_come);
+        files.tiering.has_no_orphans.set(is_tidy && !may_come);
         Ok(())
     }
 }
@@ -551,8 +551,8 @@ impl PartitionFiles {
     pub(super) fn queue_object_deletion(&self, gone: Vec<RemoteSegment>) {
         let has_replicas = self.manifest.get().replica.is_some();
         if self.tier.is_some() && !gone.is_empty() && !has_replicas {
-            self.tiering.is_tidy.set(false);
-            self.tiering.gone.borrow_mut().extend(gone);
+            self.tiering.has_no_orphans.set(false);
+            self.tiering.pending_deletes.borrow_mut().extend(gone);
         }
     }
 }

@@ -56,13 +56,13 @@ const SYNC_WAIT: Duration = Duration::from_millis(20);
 const _: () = assert!(SYNC_WAIT.as_millis() < UNSYNCED_AGE_MAX.as_millis());
 
 /// The backoff after a failed file system call.
-const FAILED_WAIT: Duration = Duration::from_secs(5);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The Merkle tree of a partition. Invariant: `published` and all of its nodes are on stable storage. The frontier
 /// extends the published tree, unless the nodes are being rebuilt.
 pub(super) struct Tree {
     proofs: Proofs,
-    grown: RefCell<TreeProgress>,
+    progress: RefCell<TreeProgress>,
     file: RefCell<Option<Rc<NodeFile>>>,
     /// Notified when the hashing task has work.
     due: Event,
@@ -71,12 +71,12 @@ pub(super) struct Tree {
     /// The number of bytes read for hashing, from memory and from files.
     read: Cell<(u64, u64)>,
     /// The offset below which all local closed segments have a root file.
-    rooted: Cell<Offset>,
+    roots_until: Cell<Offset>,
     /// Whether a new checkpoint was requested, even if the tree has not grown.
-    is_asked: Cell<bool>,
+    checkpoint_requested: Cell<bool>,
     /// The newest checkpoint that is visible to clients. In a replicated partition, a majority of the replicas stores
     /// it.
-    told: Cell<Option<PublishedCheckpoint>>,
+    visible: Cell<Option<PublishedCheckpoint>>,
     replicas: replicas::TreeReplicationState,
 }
 
@@ -138,14 +138,14 @@ impl Tree {
         let due = Event::new();
         Self {
             proofs,
-            grown: RefCell::default(),
+            progress: RefCell::default(),
             file: RefCell::default(),
             due,
             wake_at: Cell::new(0),
             read: Cell::default(),
-            rooted: Cell::new(Offset::ZERO),
-            is_asked: Cell::new(false),
-            told: Cell::new(None),
+            roots_until: Cell::new(Offset::ZERO),
+            checkpoint_requested: Cell::new(false),
+            visible: Cell::new(None),
             replicas: replicas::TreeReplicationState::default(),
         }
     }
@@ -166,7 +166,7 @@ impl Tree {
     /// Returns the end offset of the published tree. Returns zero while the nodes are being rebuilt, because the
     /// rebuild needs the records.
     fn published_end(&self) -> Offset {
-        let told = self.told.get().filter(|_| self.grown.borrow().rebuild.is_none());
+        let told = self.visible.get().filter(|_| self.progress.borrow().rebuild.is_none());
         told.map_or(Offset::ZERO, |told| told.checkpoint.end_offset)
     }
 
@@ -183,7 +183,7 @@ impl Tree {
 
     /// Returns whether the tree has leaves that no checkpoint covers.
     fn has_unpublished_leaves(&self) -> bool {
-        let grown = self.grown.borrow();
+        let grown = self.progress.borrow();
         let published = grown.published.as_ref().map_or(0, |state| state.frontier.size());
         grown.frontier.size() > published
     }
@@ -194,7 +194,7 @@ impl Partition {
     #[must_use]
     pub fn tree_status(&self) -> Option<TreeStatus> {
         let tree = self.shell.tree.as_ref()?;
-        let grown = tree.grown.borrow();
+        let grown = tree.progress.borrow();
         let hashed = Offset::new(grown.frontier.records());
         let settled = self.shell.machine.borrow().settled();
         let (memory_bytes, file_bytes) = tree.read.get();
@@ -205,7 +205,7 @@ impl Partition {
             memory_bytes,
             file_bytes,
             is_open: grown.is_decided() && tree.may_publish(&self.shell),
-            published: tree.told.get(),
+            published: tree.visible.get(),
             was_rebuilt: grown.was_rebuilt,
             fault: grown.fault,
         })
@@ -220,13 +220,13 @@ impl Partition {
             let since = time::unix_us().saturating_sub(published.checkpoint.time.get());
             since > i64::try_from(age.as_micros()).unwrap_or(i64::MAX)
         };
-        let Some(old) = tree.told.get().filter(is_old) else { return };
-        tree.is_asked.set(true);
+        let Some(old) = tree.visible.get().filter(is_old) else { return };
+        tree.checkpoint_requested.set(true);
         tree.wake();
         loop {
             let changed = self.shell.changed.listen();
-            let is_failed = tree.grown.borrow().fault.is_some();
-            if tree.told.get() != Some(old) || is_failed || is_partition_closing(&self.shell) {
+            let is_failed = tree.progress.borrow().fault.is_some();
+            if tree.visible.get() != Some(old) || is_failed || is_partition_closing(&self.shell) {
                 return;
             }
             changed.await;
@@ -248,10 +248,10 @@ impl Partition {
             let changed = self.shell.changed.listen();
             // A follower may delete records that it has not hashed, because it can copy their nodes from its leader.
             let follows = self.shell.machine.borrow().role() == Role::Follower;
-            if tree.published_end() >= offset || follows && tree.grown.borrow().fault.is_none() {
+            if tree.published_end() >= offset || follows && tree.progress.borrow().fault.is_none() {
                 return Ok(());
             }
-            let fault = tree.grown.borrow().fault;
+            let fault = tree.progress.borrow().fault;
             match fault {
                 Some(fault) => return Err(TruncateError::Unproven(fault)),
                 None if is_partition_closing(&self.shell) => {
@@ -278,10 +278,10 @@ async fn run(partition: &Partition, tree: &Tree) {
     let Some(files) = &shell.files else { return };
     while let Err(fault) = open_and_grow(partition, tree, files).await {
         replicas::log_tree_fault(partition, &fault);
-        tree.grown.borrow_mut().fault = Some(fault);
+        tree.progress.borrow_mut().fault = Some(fault);
         // Hashing has stopped, so the tail no longer needs to keep unhashed records.
         shell.machine.borrow_mut().note_hashed(Offset::new(u64::MAX));
-        tree.grown.borrow_mut().pending = Vec::new();
+        tree.progress.borrow_mut().pending = Vec::new();
         shell.changed.notify_all();
         if !matches!(fault, TreeFault::Io(_)) || !wait_for_io_backoff(shell, tree).await {
             return;
@@ -291,7 +291,7 @@ async fn run(partition: &Partition, tree: &Tree) {
 
 /// Waits for the backoff after an I/O error. Returns `false` if the partition closes.
 async fn wait_for_io_backoff(shell: &PartitionShell, tree: &Tree) -> bool {
-    let until = time::now().after(FAILED_WAIT);
+    let until = time::now().after(FAILURE_BACKOFF);
     loop {
         let due = tree.due.listen();
         let now = time::now();
@@ -311,10 +311,10 @@ async fn open_and_grow(
     // Publish the stored checkpoint even if the tree cannot grow. Clients may already have seen that checkpoint, and
     // would treat its absence as a rollback.
     if partition.shell.machine.borrow().role() != Role::Leader {
-        tree.told.set(tree.grown.borrow().published.as_ref().map(|state| state.published));
+        tree.visible.set(tree.progress.borrow().published.as_ref().map(|state| state.published));
     }
     let end = opened?;
-    tree.grown.borrow_mut().is_open = true;
+    tree.progress.borrow_mut().is_open = true;
     partition.shell.changed.notify_all();
     grow(partition, tree, files, end).await
 }
@@ -332,7 +332,7 @@ async fn grow(
         let due = tree.due.listen();
         tree.wake_at.set(u64::MAX);
         while !is_partition_closing(shell) && hash_some(partition, tree).await? {
-            let hashed = Offset::new(tree.grown.borrow().frontier.records());
+            let hashed = Offset::new(tree.progress.borrow().frontier.records());
             shell.machine.borrow_mut().note_hashed(hashed);
             complete_rebuild(shell, tree, &mut end).await.map_err(failed)?;
             let has_room = make_room(tree, &mut end).await?;
@@ -344,13 +344,13 @@ async fn grow(
         let over = is_partition_closing(shell);
         let next = published_at.map(|at| at.after(tree.proofs.interval));
         let now = time::now();
-        let is_rebuilding = tree.grown.borrow().rebuild.is_some();
+        let is_rebuilding = tree.progress.borrow().rebuild.is_some();
         let is_due = tree.has_unpublished_leaves() && (over || next.is_none_or(|next| next <= now));
-        let is_due = is_due || tree.is_asked.get();
+        let is_due = is_due || tree.checkpoint_requested.get();
         if !is_rebuilding
             && let Some(state) = next_checkpoint(shell, tree, &mut end, is_due).await?
         {
-            tree.is_asked.set(false);
+            tree.checkpoint_requested.set(false);
             publish(shell, tree, &mut end, state).await?;
             partition.write_roots(tree, files).await;
             published_at = Some(now);
@@ -385,7 +385,7 @@ fn is_partition_closing(shell: &PartitionShell) -> bool {
 /// Returns whether some appended records still have to be hashed once they are synced.
 fn is_behind(shell: &PartitionShell, tree: &Tree) -> bool {
     let end = shell.machine.borrow().locally_committable_end();
-    end.get() > tree.grown.borrow().frontier.records()
+    end.get() > tree.progress.borrow().frontier.records()
 }
 
 /// Returns the minimum number of waiting bytes that justifies another hashing job. It is zero if the core does the
@@ -396,17 +396,17 @@ fn hashing_job_bytes_min() -> u64 {
 
 /// Returns the number of visible bytes that have not been hashed, or `u64::MAX` if the tail no longer has them.
 fn waiting_bytes(shell: &PartitionShell, tree: &Tree) -> u64 {
-    let hashed = Offset::new(tree.grown.borrow().frontier.records());
+    let hashed = Offset::new(tree.progress.borrow().frontier.records());
     shell.machine.borrow().readable_bytes(hashed)
 }
 
 /// Writes the nodes that exist only in memory.
 async fn write_nodes(tree: &Tree, end: &mut NodeAppendPosition) -> Result<(), IoError> {
     let file = tree.file.borrow().clone();
-    let pending = tree.grown.borrow().pending.clone();
+    let pending = tree.progress.borrow().pending.clone();
     if let Some(file) = file {
         file.append(end, &pending).await?;
-        tree.grown.borrow_mut().pending.drain(..pending.len());
+        tree.progress.borrow_mut().pending.drain(..pending.len());
     }
     Ok(())
 }
@@ -414,7 +414,7 @@ async fn write_nodes(tree: &Tree, end: &mut NodeAppendPosition) -> Result<(), Io
 /// Writes the pending nodes to the file if their number has reached the limit. Returns whether there is room for more
 /// nodes.
 async fn make_room(tree: &Tree, end: &mut NodeAppendPosition) -> Result<bool, TreeFault> {
-    if tree.grown.borrow().pending.len() < MERKLE_PENDING_NODES_MAX {
+    if tree.progress.borrow().pending.len() < MERKLE_PENDING_NODES_MAX {
         return Ok(true);
     }
     match write_nodes(tree, end).await {
@@ -431,14 +431,14 @@ async fn complete_rebuild(
     tree: &Tree,
     end: &mut NodeAppendPosition,
 ) -> Result<(), IoError> {
-    let is_proven = tree.grown.borrow().rebuild == Some(Rebuild::Proven);
+    let is_proven = tree.progress.borrow().rebuild == Some(Rebuild::Proven);
     if is_proven {
         write_nodes(tree, end).await?;
         let file = tree.file.borrow().clone();
         if let Some(file) = file {
             file.sync().await?;
         }
-        tree.grown.borrow_mut().rebuild = None;
+        tree.progress.borrow_mut().rebuild = None;
         shell.changed.notify_all();
         tracing::warn!("the nodes of a Merkle tree were rebuilt and match the published root");
     }
@@ -456,7 +456,7 @@ async fn publish(
     match persist(files, tree, end, &state).await {
         Ok(()) => {
             let published = state.published;
-            tree.grown.borrow_mut().published = Some(state);
+            tree.progress.borrow_mut().published = Some(state);
             tree.on_checkpoint_stored(shell, &published);
             shell.changed.notify_all();
             Ok(())
@@ -477,7 +477,7 @@ fn failed(error: IoError) -> TreeFault {
 /// Builds the tree state for all records hashed so far. The new checkpoint's timestamp is always later than that of the
 /// previous checkpoint.
 fn next_state(shell: &PartitionShell, tree: &Tree) -> TreeState {
-    let grown = tree.grown.borrow();
+    let grown = tree.progress.borrow();
     let before = grown.published.as_ref().map(|state| state.published.checkpoint);
     let before = before
         .into_iter()

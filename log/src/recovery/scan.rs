@@ -45,7 +45,7 @@ pub(crate) struct ScanInput {
     /// Whether this is the last segment of the partition.
     pub(crate) last: bool,
     /// The offset below which every record was on stable storage, according to the next segment or the checkpoint.
-    pub(crate) promised: Offset,
+    pub(crate) durable_offset: Offset,
     /// The position at which the scan starts, which is a commit mark or the end of the stream.
     pub(crate) start: FilePosition,
     /// The offset of the first record at or after `start`.
@@ -71,9 +71,9 @@ pub(crate) enum ScanEvent {
     /// A batch that is part of the log.
     Batch { header: BatchHeader, position: FilePosition },
     /// Records that were known to be on stable storage but cannot be read.
-    Damaged(CorruptRange),
+    Corrupt(CorruptRange),
     /// The log was truncated before incomplete writes.
-    Cut(TailTruncation),
+    Truncated(TailTruncation),
 }
 
 /// The point before which the whole stream is known to have been on stable storage. It is at a commit mark or at the
@@ -99,7 +99,7 @@ pub(crate) struct ScanEnd {
     pub(crate) incarnation: Incarnation,
     /// The end of the data that is known to be durable. It is at or before `position`. The data from here to `position`
     /// is readable, but may not be durable.
-    pub(crate) vouched: DurablePoint,
+    pub(crate) durable: DurablePoint,
     /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
     /// A replacement commit mark for the last write group, if the log was truncated inside that group. The new mark
@@ -141,9 +141,9 @@ enum State {
 /// The result of verifying the batches of a write group.
 enum GroupCheckResult {
     /// All batches are intact.
-    Whole(KeptGroupPart),
+    Intact(KeptGroupPart),
     /// The headers are intact, but at least one body is corrupt.
-    Rotten(KeptGroupPart),
+    CorruptBody(KeptGroupPart),
     /// The data does not match the group's commit mark.
     Torn,
 }
@@ -166,15 +166,15 @@ pub(crate) struct Scan {
     offset: Offset,
     incarnation: Incarnation,
     /// The offset below which every record was on stable storage, according to all evidence so far.
-    promised: Offset,
+    durable_offset: Offset,
     /// The highest base offset of any commit mark found after the position where the scan stopped.
-    spoken: Offset,
+    highest_mark_offset: Offset,
     /// The position of the last valid commit mark, once a search has covered the whole file.
     last_mark: Option<FilePosition>,
     /// The accepted commit marks that may not be durable yet. All data before the first entry is known to be
     /// durable, which is not the case for any later entry. The queue holds about one entry for each write group between
     /// two syncs.
-    doubted: VecDeque<DurablePoint>,
+    unconfirmed_marks: VecDeque<DurablePoint>,
     shortened: Option<Mark>,
     state: State,
 }
@@ -187,10 +187,10 @@ impl Scan {
             position: subject.start,
             offset: subject.start_offset,
             incarnation: subject.incarnation,
-            promised: subject.promised,
-            spoken: Offset::ZERO,
+            durable_offset: subject.durable_offset,
+            highest_mark_offset: Offset::ZERO,
             last_mark: None,
-            doubted: VecDeque::new(),
+            unconfirmed_marks: VecDeque::new(),
             shortened: None,
             state: State::Mark,
         }
@@ -231,7 +231,7 @@ impl Scan {
                 self.state = State::Group(mark, GroupReadMode::Strict);
             }
             Some(_) => self.stop(ScanStop::Torn, None, events),
-            None => self.stop(ScanStop::Nothing, None, events),
+            None => self.stop(ScanStop::NoMark, None, events),
         }
     }
 
@@ -241,7 +241,7 @@ impl Scan {
         let in_turn =
             mark.incarnation == self.incarnation || mark.flags.contains(MarkFlags::OPENING);
         // If another segment follows, records at or above its base offset belong to that segment and not to this one.
-        let inside = self.subject.last || mark.group_len == 0 || self.offset < self.promised;
+        let inside = self.subject.last || mark.group_len == 0 || self.offset < self.durable_offset;
         (in_turn && inside && mark.base_offset == self.offset).then_some(mark)
     }
 
@@ -270,13 +270,13 @@ impl Scan {
     ) {
         let before = events.len();
         match self.check_group(mark, bytes, events) {
-            GroupCheckResult::Whole(kept) => self.keep_group(mark, &kept),
-            GroupCheckResult::Rotten(kept) if reading == GroupReadMode::Salvage => {
+            GroupCheckResult::Intact(kept) => self.keep_group(mark, &kept),
+            GroupCheckResult::CorruptBody(kept) if reading == GroupReadMode::Salvage => {
                 self.keep_group(mark, &kept);
             }
-            GroupCheckResult::Rotten(_) => {
+            GroupCheckResult::CorruptBody(_) => {
                 events.truncate(before);
-                self.stop(ScanStop::Rotten, Some(*mark), events);
+                self.stop(ScanStop::CorruptBody, Some(*mark), events);
             }
             GroupCheckResult::Torn => {
                 events.truncate(before);
@@ -307,7 +307,10 @@ impl Scan {
             if !chained || verify_header(batch.header_bytes()).is_err() {
                 return GroupCheckResult::Torn;
             }
-            if !self.subject.last && header.next_offset() > self.promised && shortened.is_none() {
+            if !self.subject.last
+                && header.next_offset() > self.durable_offset
+                && shortened.is_none()
+            {
                 let group_len = u32::try_from(bytes.len() - rest.len()).unwrap_or(mark.group_len);
                 let mark = Mark { group_len, batches_crc: crc, ..*mark };
                 shortened = Some(KeptGroupPart { end: offset, mark });
@@ -327,8 +330,8 @@ impl Scan {
         let kept = shortened.unwrap_or(KeptGroupPart { end: offset, mark: *mark });
         match (crc == mark.batches_crc, rotten) {
             (false, _) => GroupCheckResult::Torn,
-            (true, false) => GroupCheckResult::Whole(kept),
-            (true, true) => GroupCheckResult::Rotten(kept),
+            (true, false) => GroupCheckResult::Intact(kept),
+            (true, true) => GroupCheckResult::CorruptBody(kept),
         }
     }
 
@@ -344,12 +347,12 @@ impl Scan {
         self.position = mark.next_position();
         self.offset = end;
         self.incarnation = mark.incarnation;
-        self.promised = self.promised.max(mark.synced_offset);
+        self.durable_offset = self.durable_offset.max(mark.synced_offset);
         let Mark { position, base_offset: offset, incarnation, .. } = *mark;
-        self.doubted.push_back(DurablePoint { position, offset, incarnation });
+        self.unconfirmed_marks.push_back(DurablePoint { position, offset, incarnation });
         self.drop_durable_marks();
-        if mark.group_len > 0 && offset < self.promised {
-            self.doubted.clear(); // The group was a single write, so if part of it was synced, all of it was.
+        if mark.group_len > 0 && offset < self.durable_offset {
+            self.unconfirmed_marks.clear(); // The group was a single write, so if part of it was synced, all of it was.
         }
         self.state = State::Mark;
     }
@@ -358,20 +361,20 @@ impl Scan {
     /// synced. A mark without records needs no separate proof that it is durable: an incarnation syncs each such mark,
     /// and writes no further mark after a failure.
     fn drop_durable_marks(&mut self) {
-        while self.doubted.get(1).is_some_and(|mark| mark.offset <= self.promised) {
-            self.doubted.pop_front();
+        while self.unconfirmed_marks.get(1).is_some_and(|mark| mark.offset <= self.durable_offset) {
+            self.unconfirmed_marks.pop_front();
         }
     }
 
     /// Handles a stop in the chain of write groups, searching for later marks if the decision table needs them.
     fn stop(&mut self, stop: ScanStop, group: Option<Mark>, events: &mut Vec<ScanEvent>) {
-        let promised = self.offset < self.promised;
+        let promised = self.offset < self.durable_offset;
         let search = |whole| {
             let at = self.position.plus(MARK_BYTES as u64);
             State::Search(MarkSearch { stop, group, at, first: None, whole })
         };
         match (promised, self.last_mark) {
-            (true, _) if stop == ScanStop::Rotten => self.apply(stop, group, None, events),
+            (true, _) if stop == ScanStop::CorruptBody => self.apply(stop, group, None, events),
             (true, _) => self.state = search(false),
             (false, _) if !self.subject.last => self.apply(stop, group, None, events),
             (false, None) => self.state = search(true),
@@ -387,8 +390,8 @@ impl Scan {
             }
             let Some(mark) = self.later(bytes, search.at.plus(at as u64)) else { continue };
             search.first = search.first.or(Some(mark));
-            self.promised = self.promised.max(mark.synced_offset);
-            self.spoken = self.spoken.max(mark.base_offset);
+            self.durable_offset = self.durable_offset.max(mark.synced_offset);
+            self.highest_mark_offset = self.highest_mark_offset.max(mark.base_offset);
             if !search.whole {
                 break;
             }
@@ -410,7 +413,7 @@ impl Scan {
     /// at which the scan stopped.
     fn later(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = self.decode_valid_mark(bytes, position)?;
-        let inside = self.subject.last || mark.base_offset <= self.promised;
+        let inside = self.subject.last || mark.base_offset <= self.durable_offset;
         (inside && mark.base_offset >= self.offset).then_some(mark)
     }
 
@@ -423,16 +426,16 @@ impl Scan {
         events: &mut Vec<ScanEvent>,
     ) {
         let later = first.is_some() || self.last_mark.is_some_and(|last| last > self.position);
-        let promised = self.offset < self.promised;
-        let row = decide(ScanStopFacts { stop, later, promised, last: self.subject.last });
+        let was_durable = self.offset < self.durable_offset;
+        let row = decide(ScanStopFacts { stop, later, was_durable, last: self.subject.last });
         match (row, first, group) {
             (RecoveryAction::End | RecoveryAction::Leftover, ..) => self.end(false),
-            (RecoveryAction::CutTorn | RecoveryAction::CutHole, ..) => {
-                events.push(ScanEvent::Cut(TailTruncation {
+            (RecoveryAction::TruncateTorn | RecoveryAction::TruncateHole, ..) => {
+                events.push(ScanEvent::Truncated(TailTruncation {
                     segment: self.subject.segment,
                     position: self.position,
                     offset: self.offset,
-                    dropped_below: self.spoken.max(self.offset),
+                    dropped_below: self.highest_mark_offset.max(self.offset),
                 }));
                 self.end(false);
             }
@@ -445,17 +448,23 @@ impl Scan {
                 self.position = mark.position;
                 self.offset = mark.base_offset;
                 self.incarnation = mark.incarnation;
-                self.doubted.clear(); // Everything before the corruption is known to be synced, and the corrupt bytes are kept in quarantine.
+                self.unconfirmed_marks.clear(); // Everything before the corruption is known to be synced, and the corrupt bytes are kept in quarantine.
                 self.state = State::Mark;
             }
             (
-                RecoveryAction::LoseRest | RecoveryAction::SkipGroups | RecoveryAction::SkipBatches,
+                RecoveryAction::QuarantineRest
+                | RecoveryAction::SkipGroups
+                | RecoveryAction::SkipBatches,
                 ..,
             ) => {
-                assert_eq!(row, RecoveryAction::LoseRest, "{row:?} requires a mark to skip to");
+                assert_eq!(
+                    row,
+                    RecoveryAction::QuarantineRest,
+                    "{row:?} requires a mark to skip to"
+                );
                 let end = FilePosition::new(self.subject.file_len).max(self.position);
-                events.push(self.damage(self.position..end, self.offset..self.promised));
-                self.offset = self.promised;
+                events.push(self.damage(self.position..end, self.offset..self.durable_offset));
+                self.offset = self.durable_offset;
                 self.end(true);
             }
         }
@@ -465,18 +474,18 @@ impl Scan {
         let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
         self.drop_durable_marks(); // A search may have found later marks that raise `promised`.
         let end = DurablePoint { position, offset, incarnation };
-        let vouched = self.doubted.front().copied().unwrap_or(end);
+        let durable = self.unconfirmed_marks.front().copied().unwrap_or(end);
         assert!(
-            vouched.position <= position,
+            durable.position <= position,
             "the durable part extends beyond the end of the log at {position}"
         );
         let shortened = self.shortened;
         self.state =
-            State::Ended(ScanEnd { position, offset, incarnation, vouched, lost, shortened });
+            State::Ended(ScanEnd { position, offset, incarnation, durable, lost, shortened });
     }
 
     fn damage(&self, positions: Range<FilePosition>, offsets: Range<Offset>) -> ScanEvent {
-        ScanEvent::Damaged(CorruptRange { segment: self.subject.segment, positions, offsets })
+        ScanEvent::Corrupt(CorruptRange { segment: self.subject.segment, positions, offsets })
     }
 }
 

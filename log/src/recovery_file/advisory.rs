@@ -6,7 +6,7 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::file::{self, DirectFile, Entry};
 use pyralog_runtime::{IoError, IoErrorKind};
 
-use crate::checkpoint::{CHECKPOINT_NAME, Checkpoint, DAMAGED_NAME, decode_damages};
+use crate::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME, Checkpoint, decode_damages};
 use crate::ids::Offset;
 use crate::index::Index;
 use crate::limits::{READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
@@ -57,7 +57,9 @@ pub(super) async fn read_checkpoint(dir: &Path) -> Result<Option<Checkpoint>, Op
 }
 
 pub(super) async fn read_damages(dir: &Path) -> Result<Vec<CorruptRange>, OpenError> {
-    let Some(bytes) = read_advisory(&dir.join(DAMAGED_NAME)).await? else { return Ok(Vec::new()) };
+    let Some(bytes) = read_advisory(&dir.join(CORRUPT_RANGES_NAME)).await? else {
+        return Ok(Vec::new());
+    };
     match decode_damages(&bytes) {
         Ok(damages) => Ok(damages),
         Err(error) => {

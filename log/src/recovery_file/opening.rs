@@ -7,7 +7,7 @@ use pyralog_runtime::rng;
 use super::{RecoveredPartition, Recovery, ScannedSegment};
 use crate::batch::{BatchHeader, MARK_BYTES};
 use crate::checkpoint::{
-    CHECKPOINT_NAME, Checkpoint, DAMAGED_NAME, RecoveryScanStart, encode_damages,
+    CHECKPOINT_NAME, CORRUPT_RANGES_NAME, Checkpoint, RecoveryScanStart, encode_damages,
 };
 use crate::ids::{Offset, Timestamp};
 use crate::mark::{Mark, MarkFlags};
@@ -20,9 +20,9 @@ use crate::segment_file::{self, SegmentFile, lacks_space, remove_if_exists};
 /// The initial state of the new incarnation.
 struct NewIncarnationState {
     head: SegmentFile,
-    place: SegmentWriteHead,
+    write_head: SegmentWriteHead,
     /// The bytes of the current block that precede the write position.
-    carry: Vec<u8>,
+    partial_block: Vec<u8>,
     opening: IncarnationStart,
     /// Whether the previous incarnation was closed cleanly.
     clean: bool,
@@ -55,8 +55,8 @@ impl Recovery<'_> {
         buffer.extend_from_slice(&mark.encode(header.key()));
         buffer.pad_to(SEGMENT_HEADER_BYTES);
         let position = end.position.plus(MARK_BYTES as u64);
-        let carry = buffer.as_slice()[..before.len() + MARK_BYTES].to_vec();
-        let carry = if position.in_block() == 0 { Vec::new() } else { carry };
+        let partial_block = buffer.as_slice()[..before.len() + MARK_BYTES].to_vec();
+        let partial_block = if position.in_block() == 0 { Vec::new() } else { partial_block };
         head.write(block, &buffer.freeze(), Sync::Data).await?;
         let opening = IncarnationStart {
             segment: header.base_offset.unwrap_or_default(),
@@ -71,9 +71,9 @@ impl Recovery<'_> {
             let first = first.unwrap_or_else(|| header.created.min(append_max));
             times = Some(AppendTimes { first, last: append_max });
         }
-        let place =
+        let write_head =
             SegmentWriteHead { segment: opening.segment, position, index, opens: false, times };
-        self.finish(NewIncarnationState { head, place, carry, opening, clean }).await
+        self.finish(NewIncarnationState { head, write_head, partial_block, opening, clean }).await
     }
 
     /// Creates a new segment at the end of the log, either as its first segment or because the newest one is unusable.
@@ -101,8 +101,15 @@ impl Recovery<'_> {
             incarnation: self.incarnation,
         };
         let clean = first && self.checkpoint.is_none();
-        let place = SegmentWriteHead::new(self.end);
-        self.finish(NewIncarnationState { head, place, carry: Vec::new(), opening, clean }).await
+        let write_head = SegmentWriteHead::new(self.end);
+        self.finish(NewIncarnationState {
+            head,
+            write_head,
+            partial_block: Vec::new(),
+            opening,
+            clean,
+        })
+        .await
     }
 
     /// Writes an index file, unless the disk is full. A missing index is rebuilt when it is needed.
@@ -120,10 +127,10 @@ impl Recovery<'_> {
 
     /// Saves the list of corrupt ranges before anything overwrites them.
     pub(super) async fn save_damages(&mut self) -> Result<(), OpenError> {
-        self.damages.sort_by_key(|damage| (damage.offsets.start, damage.positions.start));
-        if self.damages.len() > self.known_damages {
-            let path = self.dir.join(DAMAGED_NAME);
-            file::write_small_atomic(path, encode_damages(&self.damages)).await?;
+        self.corrupt_ranges.sort_by_key(|damage| (damage.offsets.start, damage.positions.start));
+        if self.corrupt_ranges.len() > self.known_corrupt_ranges {
+            let path = self.dir.join(CORRUPT_RANGES_NAME);
+            file::write_small_atomic(path, encode_damages(&self.corrupt_ranges)).await?;
         }
         Ok(())
     }
@@ -131,26 +138,26 @@ impl Recovery<'_> {
     /// Writes the checkpoint of the new incarnation and returns the recovered partition.
     async fn finish(
         mut self,
-        NewIncarnationState { head, place, carry, opening, clean }: NewIncarnationState,
+        NewIncarnationState { head, write_head, partial_block, opening, clean }: NewIncarnationState,
     ) -> Result<RecoveredPartition, OpenError> {
         let generation = head.header().generation;
         let start = RecoveryScanStart {
-            segment: place.segment,
-            position: place.position,
+            segment: write_head.segment,
+            position: write_head.position,
             offset: self.end,
         };
-        if place.position > FilePosition::STREAM_START {
-            self.write_index(place.segment, place.index.encode(generation)).await?;
+        if write_head.position > FilePosition::STREAM_START {
+            self.write_index(write_head.segment, write_head.index.encode(generation)).await?;
         }
-        let low = self.low(place.segment);
+        let low = self.low(write_head.segment);
         let report = RecoveryReport {
             clean,
             segments: self.closed.len() as u64 + 1,
             scanned_bytes: self.scanned_bytes,
             rewritten_bytes: self.rewritten_bytes,
-            cut: self.cut.take(),
-            damaged_new: (self.damages.len() - self.known_damages) as u64,
-            damaged: self.damages.clone(),
+            truncation: self.truncation.take(),
+            new_corrupt_ranges: (self.corrupt_ranges.len() - self.known_corrupt_ranges) as u64,
+            corrupt_ranges: self.corrupt_ranges.clone(),
             low,
             end: self.end,
             incarnation: self.incarnation,
@@ -171,13 +178,13 @@ impl Recovery<'_> {
         file::write_small_atomic(self.dir.join(CHECKPOINT_NAME), checkpoint.encode()).await?;
         self.clear_completed_operations().await?;
         let recovered = RecoveredPartitionState {
-            head: place,
+            head: write_head,
             generation,
             key: head.header().key(),
             end: self.end,
-            carry,
+            partial_block,
             closed: self.closed,
-            damages: self.damages,
+            corrupt_ranges: self.corrupt_ranges,
             sessions: self.sessions,
             transactions: self.transactions,
             incarnation: self.incarnation,
@@ -191,7 +198,7 @@ impl Recovery<'_> {
     /// Returns the low watermark. Records that are corrupt or in the object store count as present.
     fn low(&self, head: Offset) -> Offset {
         let first = self.closed.first().map_or(head, |closed| closed.base);
-        let damaged = self.damages.first().map_or(first, |damage| damage.offsets.start);
+        let damaged = self.corrupt_ranges.first().map_or(first, |damage| damage.offsets.start);
         let remote = self.manifest.remote.first().map_or(first, |remote| remote.base);
         first.min(damaged).min(remote).max(self.manifest.low)
     }

@@ -30,7 +30,9 @@ impl Recovery<'_> {
         segment: Offset,
     ) -> Result<(), OpenError> {
         let quarantine = self.dir.join(QUARANTINE_NAME);
-        for damage in &self.damages[self.known_damages.min(self.damages.len())..] {
+        for damage in
+            &self.corrupt_ranges[self.known_corrupt_ranges.min(self.corrupt_ranges.len())..]
+        {
             let (start, end) = (damage.positions.start.get(), damage.positions.end.get());
             if damage.segment != segment || start == end {
                 continue;

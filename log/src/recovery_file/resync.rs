@@ -10,8 +10,8 @@ use pyralog_runtime::{IoError, IoErrorKind, yield_if_needed};
 use super::{Recovery, Window};
 use crate::limits::READ_BYTES_MAX;
 use crate::partition::OpenError;
-use crate::recovery::adoption::{Adoption, BlockRewrite};
 use crate::recovery::scan::{ScanEnd, ScanInput};
+use crate::recovery::tail_rewrite::{BlockRewrite, TailRewrite};
 use crate::segment_file::SegmentFile;
 
 impl Recovery<'_> {
@@ -24,7 +24,7 @@ impl Recovery<'_> {
         end: &ScanEnd,
     ) -> Result<(), OpenError> {
         let segment = subject.segment;
-        let Some(mut adoption) = Adoption::new(subject, end) else { return Ok(()) };
+        let Some(mut adoption) = TailRewrite::new(subject, end) else { return Ok(()) };
         let mut window = Window::default();
         while let Some(need) = adoption.need() {
             let bytes = window.fetch(head.file(), need.position, need.len).await?;

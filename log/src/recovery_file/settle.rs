@@ -37,9 +37,9 @@ impl Recovery<'_> {
                 segment_file::remove_if_exists(&self.dir.join(name)).await?;
             }
         }
-        self.damages.retain(|damage| first <= damage.segment || first < damage.offsets.end);
+        self.corrupt_ranges.retain(|damage| first <= damage.segment || first < damage.offsets.end);
         self.remove_remote().await?;
-        self.remove_cut().await
+        self.remove_truncated().await
     }
 
     /// Quarantines segment files that an operator restored after compaction had merged them into another segment. Their
@@ -156,7 +156,7 @@ impl Recovery<'_> {
             Some(replica) => base < replica.local,
             None => remote.iter().any(|remote| remote.base == base && !remote.is_local),
         };
-        self.damages.retain(|damage| !is_away(damage.segment));
+        self.corrupt_ranges.retain(|damage| !is_away(damage.segment));
         Ok(())
     }
 
@@ -177,7 +177,7 @@ impl Recovery<'_> {
 
     /// Clears the completed swap or truncation from the manifest. Call this after the checkpoint is written.
     pub(super) async fn clear_completed_operations(&mut self) -> Result<(), OpenError> {
-        let cut = self.manifest.replica.as_mut().and_then(|replica| replica.cut.take());
+        let cut = self.manifest.replica.as_mut().and_then(|replica| replica.truncation.take());
         if self.manifest.swap.take().is_some() || cut.is_some() {
             // Sync both directories first. Otherwise a moved file could reappear after the manifest no longer explains
             // why it was removed.

@@ -11,7 +11,7 @@ use crate::reserve;
 use crate::segment_file::{self, lacks_space};
 
 /// The number of times that opening a partition is retried after space was freed for it.
-const TRIES: usize = 2;
+const RETRIES_MAX: usize = 2;
 
 /// Opens the partition in `dir`, creating the directory if it is missing. On a full disk, an existing partition may use
 /// the disk space reserve. A new partition may use only the space of recycled files, so that new partitions cannot
@@ -29,7 +29,7 @@ pub(crate) fn open<'a>(
         // A partition is new if it has no checkpoint, because the first opening writes one.
         let is_new = !file::exists(dir.join(CHECKPOINT_NAME)).await?;
         let was_there = is_new && file::exists(dir).await?;
-        for tries in 0..TRIES {
+        for tries in 0..RETRIES_MAX {
             match Box::pin(try_open(config, dir, recycle)).await {
                 Err(OpenError::Io(error)) if lacks_space(&error) && is_new => {
                     tracing::warn!(dir = %dir.display(), %error, "no disk space for a new partition");

@@ -16,7 +16,7 @@ use pyralog_runtime::file::{self, DirectFile, Sync};
 
 use super::{Recovery, Window, read_index};
 use crate::batch::{BatchHeader, HEADER_BYTES, MARK_BYTES, verify_header};
-use crate::checkpoint::{DAMAGED_NAME, encode_damages};
+use crate::checkpoint::{CORRUPT_RANGES_NAME, encode_damages};
 use crate::ids::Offset;
 use crate::index::IndexScanStart;
 use crate::limits::READ_BYTES_MAX;
@@ -31,7 +31,7 @@ use crate::transactions::Transactions;
 impl Recovery<'_> {
     /// Applies the manifest's pending truncation: deletes the segments that start after the truncation point, and the
     /// state derived from their records.
-    pub(super) async fn remove_cut(&mut self) -> Result<(), OpenError> {
+    pub(super) async fn remove_truncated(&mut self) -> Result<(), OpenError> {
         let Some(cut) = self.manifest.cut() else { return Ok(()) };
         tracing::info!(dir = %self.dir.display(), at = %cut.at, "truncating the end of the log, as agreed by its replicas");
         // If the local log starts at the truncation point, it is empty: the earlier records were deleted, or this
@@ -45,20 +45,20 @@ impl Recovery<'_> {
             (self.checkpoint, self.sessions) = (None, Sessions::default());
             self.transactions = Transactions::default();
         }
-        let before = self.damages.len();
+        let before = self.corrupt_ranges.len();
         // This also drops a corrupt range that spans the truncation point. The part before that point is detected again
         // later.
-        self.damages.retain(|damage| !is_empty && damage.offsets.end < cut.at);
-        if self.damages.len() < before {
-            let damages = encode_damages(&self.damages);
-            file::write_small_atomic(self.dir.join(DAMAGED_NAME), damages).await?;
+        self.corrupt_ranges.retain(|damage| !is_empty && damage.offsets.end < cut.at);
+        if self.corrupt_ranges.len() < before {
+            let damages = encode_damages(&self.corrupt_ranges);
+            file::write_small_atomic(self.dir.join(CORRUPT_RANGES_NAME), damages).await?;
         }
         Ok(())
     }
 
     /// Moves the start of the scan to a write group near the truncation point. Earlier data needs no scan. Skipping it
     /// matters because many partitions are truncated at once after a failover.
-    pub(super) async fn start_near_cut(
+    pub(super) async fn start_near_truncation(
         &self,
         file: &DirectFile,
         header: &SegmentHeader,
@@ -66,14 +66,16 @@ impl Recovery<'_> {
     ) -> Result<ScanInput, IoError> {
         let index = read_index(self.dir, header.generation, subject.segment).await;
         let Some(index) = index else { return Ok(subject) };
-        let end = index.start_of(subject.promised).position.get();
+        let end = index.start_of(subject.durable_offset).position.get();
         // Look for a commit mark a short distance before `end` first, because most write groups are short. If that
         // fails, go back by the maximum group length, which guarantees that a group starts before `end`.
         for back in [READ_BYTES_MAX, GROUP_BYTES_MAX] {
             let before = FilePosition::new(end.saturating_sub(back as u64));
             let entry = index.entry_before(before).filter(|entry| entry.position > subject.start);
             let Some(entry) = entry else { break };
-            if let Some(mark) = next_mark(file, header, entry.start(), subject.promised).await? {
+            if let Some(mark) =
+                next_mark(file, header, entry.start(), subject.durable_offset).await?
+            {
                 let Mark { position: start, base_offset: start_offset, incarnation, .. } = mark;
                 return Ok(ScanInput { start, start_offset, incarnation, ..subject });
             }

@@ -25,22 +25,22 @@ pub enum CallBehaviour {
     /// The call succeeds normally.
     Done,
     /// The call is executed after this delay.
-    Late(Duration),
+    Delayed(Duration),
     /// The call is executed immediately, but its response takes this long.
-    Answers(Duration),
-    /// The call is not executed, and the connection breaks after this delay with [`RemoteErrorKind::Away`].
-    Breaks(Duration),
+    SlowResponse(Duration),
+    /// The call is not executed, and the connection breaks after this delay with [`RemoteErrorKind::Unavailable`].
+    ConnectionReset(Duration),
     /// The call fails without any effect.
     Fails(RemoteErrorKind),
-    /// The call is executed, but its response is lost: the caller gets [`RemoteErrorKind::Away`].
-    Unheard,
+    /// The call is executed, but its response is lost: the caller gets [`RemoteErrorKind::Unavailable`].
+    ResponseLost,
     /// The call is not executed and never returns.
-    Silent,
+    HangsBefore,
     /// The call is executed but never returns.
-    Mute,
+    HangsAfter,
     /// The call misbehaves: a read has one byte changed, a write loses its last byte, a length is one byte too short, a
     /// deletion has no effect, and a listing page is reordered.
-    Lies,
+    WrongResult,
 }
 
 /// A callback that chooses the behaviour of a call from its sequence number, operation and key.
@@ -174,30 +174,31 @@ impl MemoryStore {
         let number = self.shared.stats.get().calls;
         self.count(|stats| stats.calls += 1);
         let faults = self.shared.faults.borrow().clone();
-        let away =
-            |problem: &str| Err(RemoteError::new(operation, key, RemoteErrorKind::Away, problem));
+        let away = |problem: &str| {
+            Err(RemoteError::new(operation, key, RemoteErrorKind::Unavailable, problem))
+        };
         match faults.map_or(CallBehaviour::Done, |faults| faults(number, operation, key)) {
             CallBehaviour::Done => done(false),
-            CallBehaviour::Lies => done(true),
-            CallBehaviour::Late(after) => {
+            CallBehaviour::WrongResult => done(true),
+            CallBehaviour::Delayed(after) => {
                 time::sleep(after).await;
                 done(false)
             }
-            CallBehaviour::Answers(after) => {
+            CallBehaviour::SlowResponse(after) => {
                 let answer = done(false);
                 time::sleep(after).await;
                 answer
             }
-            CallBehaviour::Breaks(after) => {
+            CallBehaviour::ConnectionReset(after) => {
                 time::sleep(after).await;
                 away("the connection broke")
             }
             CallBehaviour::Fails(kind) => {
                 Err(RemoteError::new(operation, key, kind, "injected failure"))
             }
-            CallBehaviour::Unheard => done(false).and_then(|_| away("the response was lost")),
-            CallBehaviour::Silent => std::future::pending().await,
-            CallBehaviour::Mute => {
+            CallBehaviour::ResponseLost => done(false).and_then(|_| away("the response was lost")),
+            CallBehaviour::HangsBefore => std::future::pending().await,
+            CallBehaviour::HangsAfter => {
                 drop(done(false));
                 std::future::pending().await
             }
@@ -232,7 +233,7 @@ impl RemoteStore for MemoryStore {
             let whole = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
             let Some(bytes) = object.bytes.get(whole(range.start)..whole(range.end)) else {
                 return fail(
-                    RemoteErrorKind::Short,
+                    RemoteErrorKind::ShortRead,
                     "the object is shorter than the requested range",
                 );
             };

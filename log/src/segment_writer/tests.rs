@@ -6,7 +6,7 @@ use pyralog_runtime::{MachineConfig, start};
 use quickcheck::QuickCheck;
 
 use super::*;
-use crate::batch::{BatchHeader, Owner, seal_behind_gap};
+use crate::batch::{BatchHeader, Owner, seal_after_gap};
 use crate::recovery::scan::{Scan, ScanEvent, ScanInput};
 use crate::testing::unsealed;
 
@@ -20,7 +20,7 @@ fn batches(shapes: &[(usize, u64)]) -> Vec<Vec<u8>> {
         let base_offset = covered.checked_add(*gap).unwrap();
         let append_time = Timestamp::new(i64::try_from(covered.get()).unwrap());
         let owner = Owner { base_offset, epoch: Epoch::new(2), append_time, scarab_base: 5 };
-        seal_behind_gap(&mut batch, owner, *gap);
+        seal_after_gap(&mut batch, owner, *gap);
         covered = BatchHeader::parse(&batch).unwrap().next_offset();
         batch
     };
@@ -67,7 +67,7 @@ fn scanned(file: &[u8]) -> (Vec<ScanEvent>, crate::recovery::scan::ScanEnd) {
         key: header.key(),
         file_len: file.len() as u64,
         last: true,
-        promised: BASE,
+        durable_offset: BASE,
         start: FilePosition::STREAM_START,
         start_offset: BASE,
         incarnation: Incarnation::default(),
@@ -103,7 +103,7 @@ fn a_recovery_finds_every_batch_and_a_promise_for_each() {
         }
         assert_eq!(found, batches);
         assert_eq!((end.offset, end.position), (closed.end, closed.end_position));
-        assert!(end.vouched.offset == end.offset, "all of it is promised");
+        assert!(end.durable.offset == end.offset, "all of it is promised");
         assert_eq!(index.end_offset(), closed.end);
         let last = batches.last().map(|batch| BatchHeader::parse(batch).unwrap().owner.append_time);
         assert_eq!(closed.append_max, last.unwrap_or(Timestamp::MIN));

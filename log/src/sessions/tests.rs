@@ -56,7 +56,7 @@ fn a_repeat_gets_its_original_offset_within_the_window_and_a_refusal_below_it() 
         let repeat = append(&mut sessions, &session(1, batch * 10), 10, 9999);
         let base_offset = Offset::new(1000 + batch * 10);
         let append_time = Timestamp::new(5);
-        assert_eq!(repeat, Ok(SequenceVerdict::Repeat { base_offset, append_time }));
+        assert_eq!(repeat, Ok(SequenceVerdict::Duplicate { base_offset, append_time }));
     }
     let too_old = Err(SessionError::TooOld { expected: 200 });
     assert_eq!(append(&mut sessions, &session(1, 30), 10, 9999), too_old);

@@ -15,29 +15,29 @@ pub(super) struct BlockKey {
     pub(super) end: u64,
 }
 
-/// The block cache. Invariant: `held` is the total memory of the blocks, and exceeds `most` only if there is a single
+/// The block cache. Invariant: `used_bytes` is the total memory of the blocks, and exceeds `bytes_max` only if there is a single
 /// block.
 #[derive(Debug)]
 pub(super) struct Cache {
     blocks: BTreeMap<BlockKey, (Block, u64)>,
     /// The block keys, ordered by last use.
     uses: BTreeMap<u64, BlockKey>,
-    moment: u64,
-    held: u64,
-    most: u64,
+    clock: u64,
+    used_bytes: u64,
+    bytes_max: u64,
 }
 
 impl Cache {
-    pub(super) const fn new(most: u64) -> Self {
-        Self { blocks: BTreeMap::new(), uses: BTreeMap::new(), moment: 0, held: 0, most }
+    pub(super) const fn new(bytes_max: u64) -> Self {
+        Self { blocks: BTreeMap::new(), uses: BTreeMap::new(), clock: 0, used_bytes: 0, bytes_max }
     }
 
     pub(super) const fn held(&self) -> u64 {
-        self.held
+        self.used_bytes
     }
 
     pub(super) const fn most(&self) -> u64 {
-        self.most
+        self.bytes_max
     }
 
     pub(super) fn has(&self, key: &BlockKey) -> bool {
@@ -46,20 +46,20 @@ impl Cache {
 
     pub(super) fn find(&mut self, key: BlockKey) -> Option<Block> {
         let (block, used) = self.blocks.get_mut(&key)?;
-        self.moment += 1;
+        self.clock += 1;
         self.uses.remove(used);
-        self.uses.insert(self.moment, key);
-        *used = self.moment;
+        self.uses.insert(self.clock, key);
+        *used = self.clock;
         Some(block.clone())
     }
 
     pub(super) fn keep(&mut self, key: BlockKey, block: Block) {
         self.drop_block(key);
-        self.held += block.capacity() as u64;
-        self.moment += 1;
-        self.uses.insert(self.moment, key);
-        self.blocks.insert(key, (block, self.moment));
-        while self.held > self.most
+        self.used_bytes += block.capacity() as u64;
+        self.clock += 1;
+        self.uses.insert(self.clock, key);
+        self.blocks.insert(key, (block, self.clock));
+        while self.used_bytes > self.bytes_max
             && self.uses.len() > 1
             && let Some((_, oldest)) = self.uses.first_key_value()
         {
@@ -71,7 +71,7 @@ impl Cache {
     /// large enough and no reader holds it. Reuse avoids the cost of mapping and unmapping the memory page by page.
     pub(super) fn make_room(&mut self, bytes: u64) -> Vec<u8> {
         let mut memory = Vec::new();
-        while self.held + bytes > self.most
+        while self.used_bytes + bytes > self.bytes_max
             && let Some((_, oldest)) = self.uses.first_key_value()
         {
             let block = self.drop_block(*oldest).and_then(|block| Rc::try_unwrap(block).ok());
@@ -93,7 +93,7 @@ impl Cache {
 
     fn drop_block(&mut self, key: BlockKey) -> Option<Block> {
         let (block, used) = self.blocks.remove(&key)?;
-        self.held -= block.capacity() as u64;
+        self.used_bytes -= block.capacity() as u64;
         self.uses.remove(&used);
         Some(block)
     }

@@ -56,7 +56,7 @@ pub(crate) struct RemoteFile {
     bytes: u64,
     /// The block boundaries, starting with zero. Each block also includes the commit mark before its boundary: see
     /// [`Self::range_of`].
-    cuts: RefCell<Vec<u64>>,
+    boundaries: RefCell<Vec<u64>>,
     /// The last read of each recent reader. Readers are not identified, so they are matched by position.
     readers: RefCell<VecDeque<SequentialRun>>,
 }
@@ -65,9 +65,9 @@ impl RemoteFile {
     /// Creates a reader for an object of `bytes` under its partition's `prefix`. Sends no request to the store.
     pub(crate) fn new(tier: &Tier, prefix: String, name: ObjectName, bytes: u64) -> Self {
         let key = name.segment(&prefix);
-        let cuts = RefCell::new(block_boundaries(bytes, None));
+        let boundaries = RefCell::new(block_boundaries(bytes, None));
         let (tier, readers) = (tier.clone(), RefCell::default());
-        Self { tier, name, prefix, key, bytes, cuts, readers }
+        Self { tier, name, prefix, key, bytes, boundaries, readers }
     }
 
     /// Returns the object's key.
@@ -77,7 +77,7 @@ impl RemoteFile {
 
     /// Aligns the block boundaries with the batches that `index` lists, for all later reads.
     pub(crate) fn align_blocks_to_index(&self, index: &Index) {
-        *self.cuts.borrow_mut() = block_boundaries(self.bytes, Some(index));
+        *self.boundaries.borrow_mut() = block_boundaries(self.bytes, Some(index));
     }
 
     /// Reads up to `most` bytes at `position`, or fewer at the end of the object. The first returned slice has at least
@@ -95,7 +95,7 @@ impl RemoteFile {
             return Ok(vec![Slice::empty()]);
         }
         let first = self.number_at(position);
-        let behind = self.cuts.borrow().partition_point(|cut| *cut < end);
+        let behind = self.boundaries.borrow().partition_point(|cut| *cut < end);
         // Download the remaining blocks concurrently with the first.
         self.fetch_ahead(first + 1..behind).await;
         if self.track_sequential_read(position, end) {
@@ -136,7 +136,7 @@ impl RemoteFile {
 
     /// Returns the number of the block in which a read at `position` starts.
     fn number_at(&self, position: u64) -> usize {
-        let cuts = self.cuts.borrow();
+        let cuts = self.boundaries.borrow();
         cuts.partition_point(|cut| cut.saturating_sub(MARK_BYTES as u64) <= position) - 1
     }
 
@@ -144,7 +144,7 @@ impl RemoteFile {
     /// ends at the first batch of the next block. Adjacent blocks therefore overlap by one mark. A reader that has
     /// finished a block's last batch continues at that mark, and because of the overlap it needs only the next block.
     fn range_of(&self, number: usize) -> Range<u64> {
-        let cuts = self.cuts.borrow();
+        let cuts = self.boundaries.borrow();
         let start = cuts[number].saturating_sub(MARK_BYTES as u64);
         start..cuts.get(number + 1).copied().unwrap_or(self.bytes)
     }
@@ -166,11 +166,11 @@ impl RemoteFile {
     /// this call resolves. If they were issued later, the store would sit idle while the reader occupies the
     /// core, which can take a millisecond.
     async fn fetch_ahead(&self, blocks: Range<usize>) {
-        let count = self.cuts.borrow().len();
+        let count = self.boundaries.borrow().len();
         for number in blocks.start..blocks.end.min(count) {
             let (tier, key) = (self.tier.clone(), self.block_key(number));
             let shared = &self.tier.shared;
-            if shared.cache.borrow().has(&key) || shared.coming.borrow().contains_key(&key) {
+            if shared.cache.borrow().has(&key) || shared.downloading.borrow().contains_key(&key) {
                 continue;
             }
             let name = self.key.clone();
@@ -201,7 +201,7 @@ impl RemoteFile {
 
     /// Counts a read of this object that returned corrupt data.
     pub(crate) fn note_corruption(&self) {
-        self.tier.count(|stats| stats.unsound += 1);
+        self.tier.count(|stats| stats.corrupt_reads += 1);
     }
 
     /// Downloads the segment's index. Returns `None` if it is missing, unreadable or corrupt.

@@ -15,7 +15,7 @@ use crate::records::{StateRecord, append, encode, replay};
 
 /// Maximum number of attempts for an append. An append that conflicts with concurrent appends is retried with a new
 /// sequence number.
-const TRIES: usize = 100;
+const ATTEMPTS_MAX: usize = 100;
 
 /// The reason why a journal cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
     /// Fails if a newer writer has appended to the log, or if the log is unavailable.
     pub async fn append(&self, records: &[StateRecord]) -> Result<Offset, JournalError> {
         let now = self.transport.now().await.map_err(|_refused| JournalError::Unavailable)?;
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let first_sequence = self.next_sequence.get();
             let session = Session { id: self.session, epoch: self.epoch.get(), first_sequence };
             let batch = encode(records, now, Some(session))

@@ -118,7 +118,7 @@ async fn blocking<T: Send + 'static>(
     let (kind, problem) = match spawn_blocking(call).await {
         Ok(Ok(done)) => return Ok(done),
         Ok(Err(error)) => (kind_of(&error), error.to_string()),
-        Err(panicked) => (RemoteErrorKind::Away, panicked.to_string()),
+        Err(panicked) => (RemoteErrorKind::Unavailable, panicked.to_string()),
     };
     Err(RemoteError::new(operation, &key, kind, problem))
 }
@@ -127,6 +127,6 @@ fn kind_of(error: &std::io::Error) -> RemoteErrorKind {
     match error.kind() {
         ErrorKind::NotFound => RemoteErrorKind::Missing,
         ErrorKind::PermissionDenied => RemoteErrorKind::Denied,
-        _ => RemoteErrorKind::Away,
+        _ => RemoteErrorKind::Unavailable,
     }
 }

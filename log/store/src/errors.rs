@@ -19,16 +19,16 @@ pub(crate) fn error(operation: Operation, key: &str, error: &Error) -> RemoteErr
         // The client uses one error kind for connection failures, timeouts, overload statuses and disk errors. It also
         // uses that kind when S3 reports a denial inside a successful response, as S3 does for deletions. Denials are
         // therefore detected from the error text.
-        _ if DENIALS.iter().any(|code| format_with_causes(error).contains(code)) => {
+        _ if ACCESS_DENIED_CODES.iter().any(|code| format_with_causes(error).contains(code)) => {
             RemoteErrorKind::Denied
         }
-        _ => RemoteErrorKind::Away,
+        _ => RemoteErrorKind::Unavailable,
     };
     RemoteError::new(operation, key, kind, shorten(&format_with_causes(error)))
 }
 
 /// The S3 error codes that can only be fixed by changing credentials or permissions.
-const DENIALS: [&str; 5] = [
+const ACCESS_DENIED_CODES: [&str; 5] = [
     "AccessDenied",
     "AllAccessDisabled",
     "ExpiredToken",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_mend_itself_is_retryable() {
+    fn only_transient_errors_are_retryable() {
         let generic = Error::Generic { store: "S3", source: "no route".into() };
         let told = error(Operation::Get, "a/b", &generic);
         assert!(told.is_retryable() && told.to_string().contains("no route"), "{told}");

@@ -39,19 +39,19 @@ pub(crate) struct ReplyGuard {
     pub(crate) shard: usize,
     pub(crate) call: usize,
     /// The operation and key for the error message if the job is dropped. `None` once the result is sent.
-    pub(crate) of: Option<(Operation, String)>,
+    pub(crate) operation: Option<(Operation, String)>,
 }
 
 impl ReplyGuard {
     /// Sends the result to the core.
     pub(crate) fn send_result(mut self, outcome: Result<Outcome, RemoteError>) {
-        self.of = None;
+        self.operation = None;
         self.post(outcome);
     }
 
     fn post(&self, outcome: Result<Outcome, RemoteError>) {
         let done = JobResult { call: self.call, outcome };
-        if let Err(refused) = self.shared.outside.post(self.shard, done) {
+        if let Err(refused) = self.shared.sender.post(self.shard, done) {
             // The lane has room for the result of every call that can be in flight.
             assert!(!refused.is_full(), "the result lane is full");
         }
@@ -60,9 +60,14 @@ impl ReplyGuard {
 
 impl Drop for ReplyGuard {
     fn drop(&mut self) {
-        if let Some((operation, key)) = self.of.take() {
+        if let Some((operation, key)) = self.operation.take() {
             let problem = "the object store's threads have stopped";
-            self.post(Err(RemoteError::new(operation, &key, RemoteErrorKind::Away, problem)));
+            self.post(Err(RemoteError::new(
+                operation,
+                &key,
+                RemoteErrorKind::Unavailable,
+                problem,
+            )));
         }
     }
 }
@@ -104,7 +109,7 @@ pub(crate) async fn get(
 
 pub(crate) fn short(key: &str, found: u64) -> RemoteError {
     let problem = format!("the object ends after {found} bytes");
-    RemoteError::new(Operation::Get, key, RemoteErrorKind::Short, problem)
+    RemoteError::new(Operation::Get, key, RemoteErrorKind::ShortRead, problem)
 }
 
 /// Returns the length of an object. The result has no length if the object does not exist.

@@ -11,15 +11,15 @@
 
 pub mod limits;
 
+mod core_store;
 mod directory;
-mod end;
 mod environment;
 mod errors;
 mod job;
 mod location;
 mod upload;
 
-pub use end::CoreStore;
+pub use core_store::CoreStore;
 pub use location::{OpenError, StoreConfig};
 
 use std::fmt;
@@ -37,7 +37,7 @@ use location::Location;
 #[derive(Debug)]
 struct Shared {
     location: Location,
-    outside: ExternalSender<JobResult>,
+    sender: ExternalSender<JobResult>,
 }
 
 /// The Tokio runtime. Its threads stop when the last handle is dropped, without waiting for jobs in flight.
@@ -84,7 +84,7 @@ impl Store {
             .map_err(|error| OpenError::Threads(error.to_string()))?;
         let handle = runtime.handle().clone();
         let mesh = Mesh::new(shards, CALLS_IN_FLIGHT_MAX);
-        let shared = Arc::new(Shared { location, outside: mesh.outside() });
+        let shared = Arc::new(Shared { location, sender: mesh.outside() });
         Ok(Self { shared, mesh, handle, _threads: Arc::new(Threads(Some(runtime))) })
     }
 

@@ -131,7 +131,7 @@ enum Scheme {
 
 /// The kind of requests that a client serves. Uploads may take minutes, while reads need a shorter timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Calls {
+enum RequestClass {
     Short,
     Uploads,
 }
@@ -145,7 +145,7 @@ pub(crate) struct Location {
     prefix: String,
     /// The prefix as written in the URL, if it contains percent-encoding. Earlier versions stored objects under this
     /// undecoded prefix.
-    former_prefix: Option<String>,
+    legacy_prefix: Option<String>,
     /// The root directory, if the store is a local directory.
     directory: Option<PathBuf>,
 }
@@ -162,7 +162,7 @@ impl Location {
             Scheme::File => Some(directory_of(&url)?),
             _ => None,
         };
-        let client = |calls: Calls| -> Result<Arc<dyn ObjectStore>, OpenError> {
+        let client = |calls: RequestClass| -> Result<Arc<dyn ObjectStore>, OpenError> {
             Ok(match (scheme, &directory) {
                 (Scheme::File, Some(path)) => {
                     let files = LocalFileSystem::new_with_prefix(path).map_err(failed)?;
@@ -183,8 +183,8 @@ impl Location {
                 "all users of this machine can read the records in {path}: run `chmod 700` on it"
             );
         }
-        let (short, is_remote) = (client(Calls::Short)?, scheme.variables().is_some());
-        let uploads = if is_remote { client(Calls::Uploads)? } else { Arc::clone(&short) };
+        let (short, is_remote) = (client(RequestClass::Short)?, scheme.variables().is_some());
+        let uploads = if is_remote { client(RequestClass::Uploads)? } else { Arc::clone(&short) };
         let unread =
             scheme.variables().map(|prefix| environment::ignored_variable_warnings(config, prefix));
         for text in unread.into_iter().flatten() {
@@ -196,7 +196,7 @@ impl Location {
             name: config.url.clone(),
             client: short,
             uploads,
-            former_prefix: (written != prefix).then(|| written.to_owned()),
+            legacy_prefix: (written != prefix).then(|| written.to_owned()),
             prefix,
             directory,
         })
@@ -227,12 +227,12 @@ impl Location {
 
     /// Returns the path at which earlier versions stored `key`, if it differs from the current path.
     pub(crate) fn former_path(&self, key: &str) -> Option<Path> {
-        below(self.former_prefix.as_ref()?, key).ok()
+        below(self.legacy_prefix.as_ref()?, key).ok()
     }
 
     /// Returns the key of a store path, or `None` if the path is outside the prefix.
     pub(crate) fn key(&self, path: &Path) -> Option<String> {
-        let former = self.former_prefix.as_deref();
+        let former = self.legacy_prefix.as_deref();
         let prefixes = [Some(self.prefix.as_str()), former].into_iter().flatten();
         let mut keys = prefixes.filter_map(|prefix| path.as_ref().strip_prefix(prefix));
         Some(keys.next()?.trim_start_matches('/').to_owned())
@@ -295,7 +295,7 @@ fn directory_of(url: &Url) -> Result<PathBuf, OpenError> {
     }
 }
 
-impl Calls {
+impl RequestClass {
     /// Returns the timeout for one attempt of a request.
     const fn wait(self) -> Duration {
         match self {
@@ -311,12 +311,12 @@ impl Calls {
     }
 }
 
-fn retry(calls: Calls) -> RetryConfig {
+fn retry(calls: RequestClass) -> RetryConfig {
     let retry_timeout = calls.retry();
     RetryConfig { max_retries: RETRIES, retry_timeout, ..RetryConfig::default() }
 }
 
-fn options(config: &StoreConfig, calls: Calls) -> ClientOptions {
+fn options(config: &StoreConfig, calls: RequestClass) -> ClientOptions {
     let is_plain = |url: &String| url.starts_with("http://");
     let plain = config.endpoint.as_ref().map_or_else(|| names_plain_server(config), is_plain);
     ClientOptions::new()
@@ -325,7 +325,7 @@ fn options(config: &StoreConfig, calls: Calls) -> ClientOptions {
         .with_allow_http(plain)
 }
 
-fn s3(config: &StoreConfig, calls: Calls) -> AmazonS3Builder {
+fn s3(config: &StoreConfig, calls: RequestClass) -> AmazonS3Builder {
     let mut builder = AmazonS3Builder::new().with_client_options(options(config, calls));
     for (key, value) in known(config) {
         builder = builder.with_config(key, value);
@@ -338,7 +338,7 @@ fn s3(config: &StoreConfig, calls: Calls) -> AmazonS3Builder {
     builder.with_url(&config.url).with_retry(retry(calls))
 }
 
-fn google(config: &StoreConfig, calls: Calls) -> GoogleCloudStorageBuilder {
+fn google(config: &StoreConfig, calls: RequestClass) -> GoogleCloudStorageBuilder {
     let options = options(config, calls);
     let mut builder = GoogleCloudStorageBuilder::new().with_client_options(options);
     for (key, value) in known(config) {
@@ -350,7 +350,7 @@ fn google(config: &StoreConfig, calls: Calls) -> GoogleCloudStorageBuilder {
     builder.with_url(&config.url).with_retry(retry(calls))
 }
 
-fn azure(config: &StoreConfig, calls: Calls) -> MicrosoftAzureBuilder {
+fn azure(config: &StoreConfig, calls: RequestClass) -> MicrosoftAzureBuilder {
     let mut builder = MicrosoftAzureBuilder::new().with_client_options(options(config, calls));
     for (key, value) in known(config) {
         builder = builder.with_config(key, value);
@@ -418,9 +418,9 @@ mod tests {
         };
         // If `S3Endpoint` is set, the client prefers it to any other endpoint setting.
         let key = AmazonS3ConfigKey::S3Endpoint;
-        assert_eq!(s3(&config, Calls::Short).get_config_value(&key), endpoint);
+        assert_eq!(s3(&config, RequestClass::Short).get_config_value(&key), endpoint);
         let config = StoreConfig { endpoint: None, ..config };
-        let found = s3(&config, Calls::Short).get_config_value(&key);
+        let found = s3(&config, RequestClass::Short).get_config_value(&key);
         assert_eq!(found.as_deref(), Some("https://else.example"));
     }
 

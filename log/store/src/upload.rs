@@ -31,7 +31,7 @@ struct ActiveUpload {
     parts: Option<Box<dyn MultipartUpload>>,
     /// The total bytes of the parts sent so far.
     sent: u64,
-    under_way: JoinSet<Result<(), Error>>,
+    in_flight: JoinSet<Result<(), Error>>,
 }
 
 /// Executes the steps of an upload until one ends it or the channel closes.
@@ -40,7 +40,7 @@ pub(crate) async fn run(
     key: String,
     mut steps: mpsc::Receiver<(Step, ReplyGuard)>,
 ) {
-    let mut sending = ActiveUpload { shared, key, parts: None, sent: 0, under_way: JoinSet::new() };
+    let mut sending = ActiveUpload { shared, key, parts: None, sent: 0, in_flight: JoinSet::new() };
     while let Some((step, owed)) = steps.recv().await {
         let (ends, outcome) = match step {
             Step::Part(bytes) => (false, sending.part(bytes).await),
@@ -79,21 +79,21 @@ impl ActiveUpload {
         }
         if let Some(parts) = &mut self.parts {
             self.sent += bytes.len() as u64;
-            self.under_way.spawn(parts.put_part(PutPayload::from(bytes)));
+            self.in_flight.spawn(parts.put_part(PutPayload::from(bytes)));
         }
         self.wait_for(PARTS_IN_FLIGHT_MAX - 1).await
     }
 
     /// Waits until at most `most` parts are in flight.
     async fn wait_for(&mut self, most: usize) -> Result<(), RemoteError> {
-        while self.under_way.len() > most
-            && let Some(sent) = self.under_way.join_next().await
+        while self.in_flight.len() > most
+            && let Some(sent) = self.in_flight.join_next().await
         {
             match sent {
                 Ok(Ok(())) => {}
                 Ok(Err(failure)) => return Err(self.failed(Operation::Write, &failure)),
                 Err(panicked) => {
-                    let (kind, problem) = (RemoteErrorKind::Away, panicked.to_string());
+                    let (kind, problem) = (RemoteErrorKind::Unavailable, panicked.to_string());
                     return Err(RemoteError::new(Operation::Write, &self.key, kind, problem));
                 }
             }
@@ -133,7 +133,7 @@ impl ActiveUpload {
 
     /// Aborts the upload and deletes its parts. Parts that cannot be deleted are left to the store's lifecycle rules.
     async fn abort_upload(&mut self) {
-        self.under_way.shutdown().await;
+        self.in_flight.shutdown().await;
         if let Some(mut parts) = self.parts.take()
             && let Err(failure) = parts.abort().await
         {

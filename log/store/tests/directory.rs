@@ -86,11 +86,11 @@ async fn keeps_objects(store: CoreStore, shard: usize) {
     assert!(found.iter().all(|object| object.modified > Timestamp::new(1_700_000_000_000_000)));
 
     let beyond = store.get(&small, 3..6).await.unwrap_err();
-    assert_eq!(beyond.kind, RemoteErrorKind::Short, "{beyond}");
+    assert_eq!(beyond.kind, RemoteErrorKind::ShortRead, "{beyond}");
     let beyond = store.get(&small, 9..12).await.unwrap_err();
-    assert_eq!(beyond.kind, RemoteErrorKind::Short, "{beyond}");
+    assert_eq!(beyond.kind, RemoteErrorKind::ShortRead, "{beyond}");
     let beyond = store.get_into(&small, 3..6, vec![9; 100]).await.unwrap_err();
-    assert_eq!(beyond.kind, RemoteErrorKind::Short, "{beyond}");
+    assert_eq!(beyond.kind, RemoteErrorKind::ShortRead, "{beyond}");
     let missing = store.get("c/none", 0..1).await.unwrap_err();
     assert_eq!(missing.kind, RemoteErrorKind::Missing, "{missing}");
     assert!(missing.to_string().contains("c/none"), "{missing}");

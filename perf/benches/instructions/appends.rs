@@ -27,7 +27,7 @@ enum Kind {
 
 /// An append workload: batches of `records` values of `value_bytes` each.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct AppendWorkload {
     pub(crate) name: &'static str,
     kind: Kind,
     pub(crate) records: usize,
@@ -36,7 +36,7 @@ pub(crate) struct Shape {
     group: usize,
 }
 
-pub(crate) const SHAPES: [Shape; 9] = [
+pub(crate) const WORKLOADS: [AppendWorkload; 9] = [
     shape("memory-1x100", Kind::Memory, 1, 100, 16),
     shape("memory-1x1024", Kind::Memory, 1, 1024, 16),
     shape("memory-1000x100", Kind::Memory, 1000, 100, 16),
@@ -54,11 +54,11 @@ const fn shape(
     records: usize,
     value_bytes: usize,
     group: usize,
-) -> Shape {
-    Shape { name, kind, records, value_bytes, group }
+) -> AppendWorkload {
+    AppendWorkload { name, kind, records, value_bytes, group }
 }
 
-impl Shape {
+impl AppendWorkload {
     /// Runs the simulation until `groups` write groups are appended.
     ///
     /// # Panics
@@ -102,7 +102,7 @@ impl Shape {
         };
         let config = PartitionConfig::new(LogId::new(1), PartitionId::new(0), storage);
         let level = config.durability;
-        let (partition, _) = Partition::open(config, Rc::new(Ignore)).await.unwrap();
+        let (partition, _) = Partition::open(config, Rc::new(NoopCompletions)).await.unwrap();
         let mut bytes = self.batch();
         let mut sequence = 0;
         for _ in 0..groups {
@@ -136,9 +136,9 @@ fn session(first_sequence: u64) -> Session {
 }
 
 /// A completion handler for a benchmark that never waits for an individual append.
-struct Ignore;
+struct NoopCompletions;
 
-impl Completions for Ignore {
+impl Completions for NoopCompletions {
     fn completed(&self, _ticket: Ticket, outcome: Result<Appended, AppendError>) {
         outcome.unwrap();
     }

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
 
-use crate::appends::{SHAPES, Shape};
+use crate::appends::{AppendWorkload, WORKLOADS};
 
 /// The first argument of the process that callgrind profiles. The next arguments are the append shape and the number of
 /// write groups.
@@ -74,7 +74,7 @@ fn count_all(write: bool) -> anyhow::Result<bool> {
         "{:<22} {:>12} {:>12} {:>12} {:>8}",
         "shape", "per record", "per batch", "kept", "drift"
     );
-    for shape in SHAPES {
+    for shape in WORKLOADS {
         let per_batch = per_batch(shape)?;
         counts.insert(shape.name.to_owned(), per_batch);
         let per_record = per_batch / shape.records as u64;
@@ -116,7 +116,7 @@ fn drift(now: u64, kept: u64) -> f64 {
 }
 
 /// Returns the number of instructions per batch.
-fn per_batch(shape: Shape) -> anyhow::Result<u64> {
+fn per_batch(shape: AppendWorkload) -> anyhow::Result<u64> {
     let large = shape.batch_bytes() > LARGE_BYTES;
     let (few, many) = if large { RUNS_LARGE } else { RUNS };
     let (few, many) = (few / shape.group(), many / shape.group());
@@ -132,7 +132,7 @@ fn per_batch(shape: Shape) -> anyhow::Result<u64> {
 }
 
 /// Returns the instructions that callgrind counted in `function` while `groups` write groups were appended.
-fn collected(shape: Shape, function: &str, groups: usize) -> anyhow::Result<u64> {
+fn collected(shape: AppendWorkload, function: &str, groups: usize) -> anyhow::Result<u64> {
     let mut command = Command::new("valgrind");
     command.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
     command.arg(format!("--toggle-collect={function}"));

@@ -18,23 +18,23 @@ mod counting;
 
 use std::process::ExitCode;
 
-use appends::SHAPES;
+use appends::WORKLOADS;
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
         [counting::APPENDS, shape, count] => {
-            let shape = SHAPES
+            let shape = WORKLOADS
                 .iter()
                 .find(|known| known.name == shape)
-                .expect("the shape name is in SHAPES");
+                .expect("the shape name is in WORKLOADS");
             shape.run(count.parse().unwrap());
             ExitCode::SUCCESS
         }
         _ if arguments.contains(&"--count") => counting::count(arguments.contains(&"--write")),
         _ => {
-            for shape in SHAPES {
+            for shape in WORKLOADS {
                 shape.run(1);
                 println!("{:<22} runs", shape.name);
             }

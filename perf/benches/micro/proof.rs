@@ -13,7 +13,7 @@ use pyralog_log::batch::{BuilderConfig, Codec, Owner, Record, RowsBuilder, seal}
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_log::merkle::{
-    ConsistencyProof, Descent, Hash, InclusionProof, Node, NodeId, Root, bag, batch_hash,
+    ConsistencyProof, Hash, InclusionProof, LeafSearch, Node, NodeId, Root, bag, batch_hash,
     consistency_ranges, cover, join, leaf,
 };
 use pyralog_log::proof::{Checkpoint, NodeKey, RecordProof, SignedCheckpoint};
@@ -65,7 +65,7 @@ impl Tree {
     }
 
     fn way(&self) -> InclusionProof {
-        let mut descent = Descent::new(BATCHES, OFFSET).unwrap();
+        let mut descent = LeafSearch::new(BATCHES, OFFSET).unwrap();
         while !descent.wanted().is_empty() {
             let nodes: Vec<Node> = descent.wanted().iter().map(|id| self.node(*id)).collect();
             descent.take(&nodes).unwrap();

@@ -77,5 +77,5 @@ fn hashed(slice: Duration, hash: impl Fn(&[u8])) -> Sample {
     let bytes = vec![7_u8; LARGE_BYTES];
     let value = rate(slice / 2, LARGE_BYTES, || hash(black_box(&bytes)));
     let small = rate(slice / 2, SMALL_BYTES, || hash(black_box(&bytes[..SMALL_BYTES])));
-    Sample { beside: Some(small), ..Sample::rate(value) }
+    Sample { variant_value: Some(small), ..Sample::rate(value) }
 }

@@ -105,7 +105,7 @@ pub(super) async fn echo(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
         }
         stream.set_nonblocking(true)?;
         let asked = measure_round_trips(part, |bytes| spinning(|| (&stream).read(bytes)), &stream)?;
-        Ok(Sample { beside: Some(Sample::of(asked)?.value), ..blocking })
+        Ok(Sample { variant_value: Some(Sample::of(asked)?.value), ..blocking })
     });
     serve_echo(listener.accept().await?).await?;
     load.await?

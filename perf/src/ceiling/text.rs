@@ -3,10 +3,10 @@
 use pyralog_formats::quantity::to_f64;
 
 use super::{Plan, disk, memory, tcp};
+use crate::display::{self, quantity};
 use crate::result::{Ceiling, CeilingName};
 use crate::statistics::median;
 use crate::table::Table;
-use crate::words::{self, quantity};
 
 /// Describes how the ceiling `name` was measured, and includes the secondary value if there is one.
 pub(super) fn detail(plan: &Plan, name: CeilingName, beside: Option<f64>) -> String {
@@ -95,7 +95,7 @@ fn row(ceiling: &Ceiling) -> [String; 4] {
         format!("p99 {}, p99.9 {}; ", at(0.99), at(0.999))
     });
     [
-        words::ceiling(ceiling.name).to_owned(),
+        display::ceiling(ceiling.name).to_owned(),
         median(&ceiling.samples).map_or("-".to_owned(), show),
         spread.unwrap_or("-".to_owned()),
         format!("{}{}", tail.unwrap_or_default(), ceiling.detail),

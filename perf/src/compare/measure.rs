@@ -6,8 +6,8 @@ use std::fmt;
 use pyralog_formats::quantity::{bytes, ns_human, percent, ratio};
 use serde::{Serialize, Serializer};
 
+use crate::display;
 use crate::result::{CeilingName, Run, Unit};
-use crate::words;
 
 /// A metric of a run. Its [`MeasureKind`] determines whether larger or smaller values are better.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -52,7 +52,7 @@ pub enum MeasureKind {
     /// A latency: smaller values are faster.
     Latency,
     /// Resource usage: smaller values are better, but are not called faster.
-    Used,
+    Usage,
 }
 
 impl Measure {
@@ -107,7 +107,7 @@ impl Measure {
             Self::Latency { .. } => MeasureKind::Latency,
             Self::Share(name) if name.unit() == Unit::Nanoseconds => MeasureKind::Latency,
             Self::Share(_) | Self::RecordRate | Self::ByteRate => MeasureKind::Rate,
-            Self::ServerCpu | Self::ServerMemory => MeasureKind::Used,
+            Self::ServerCpu | Self::ServerMemory => MeasureKind::Usage,
         }
     }
 
@@ -115,8 +115,8 @@ impl Measure {
     #[must_use]
     pub fn format_value(&self, value: f64) -> String {
         match self {
-            Self::RecordRate => words::quantity(value, Unit::PerSecond),
-            Self::ByteRate => words::quantity(value, Unit::BytesPerSecond),
+            Self::RecordRate => display::quantity(value, Unit::PerSecond),
+            Self::ByteRate => display::quantity(value, Unit::BytesPerSecond),
             Self::Latency { .. } => ns_human(value),
             Self::ServerCpu => format!("{} s", ratio(value)),
             Self::ServerMemory => bytes(value),
@@ -136,7 +136,7 @@ impl fmt::Display for Measure {
             Self::Latency { name, quantile } => write!(f, "{name} {}", quantile.word()),
             Self::ServerCpu => f.write_str("server CPU per million records"),
             Self::ServerMemory => f.write_str("server memory"),
-            Self::Share(name) => write!(f, "of {}", words::ceiling(*name)),
+            Self::Share(name) => write!(f, "of {}", display::ceiling(*name)),
         }
     }
 }

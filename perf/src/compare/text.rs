@@ -5,9 +5,9 @@ use std::fmt;
 use pyralog_formats::quantity::{counted, percent, ratio};
 
 use super::{CeilingComparison, Comparison, MeasureComparison, Verdict};
+use crate::display;
 use crate::statistics::PAIRS_MIN;
 use crate::table::Table;
-use crate::words;
 
 impl Comparison {
     /// Returns a titled table for each scenario, and one for the ceilings.
@@ -64,9 +64,9 @@ fn row(compared: &MeasureComparison) -> [String; 6] {
 fn ceiling_row(moved: &CeilingComparison) -> [String; 6] {
     let unit = moved.name.unit();
     [
-        words::ceiling(moved.name).to_owned(),
-        words::quantity(moved.first, unit),
-        words::quantity(moved.second, unit),
+        display::ceiling(moved.name).to_owned(),
+        display::quantity(moved.first, unit),
+        display::quantity(moved.second, unit),
         ratio(moved.ratio),
         moved.spread.map(percent).unwrap_or_default(),
         String::new(),

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{CeilingComparison, Comparison, Measure};
+use crate::display;
 use crate::result::{Environment, ResultFile, Run};
 use crate::statistics::{PAIRS_MAX, PAIRS_MIN, level};
-use crate::words;
 
 /// The relative change of a ceiling below which the change counts as normal noise.
 const DRIFT_MIN: f64 = 0.03;
@@ -14,7 +14,7 @@ const DRIFT_MIN: f64 = 0.03;
 pub(super) fn origin(file: &ResultFile) -> String {
     let environment = &file.environment;
     let commit = environment.commit.as_deref().unwrap_or("unknown commit");
-    format!("{} {commit}, {}", environment.version, words::date(file.began_us))
+    format!("{} {commit}, {}", environment.version, display::date(file.began_us))
 }
 
 /// Returns warnings about the files: different machines, invalid runs, and scenarios or repetitions that only one file
@@ -156,8 +156,8 @@ fn drift(comparison: &Comparison, moved: &CeilingComparison, by: f64) -> Option<
     (!less.is_empty()).then(|| {
         format!(
             "a noisy machine: the ceiling of {} moved by {}, more than {} did; look at the shares",
-            words::ceiling(moved.name),
-            words::change(moved.ratio),
+            display::ceiling(moved.name),
+            display::change(moved.ratio),
             less.join(", ")
         )
     })

@@ -22,7 +22,7 @@ pub(crate) struct SentArrival {
     /// The scheduled time of the arrival.
     pub(crate) due_ns: u64,
     /// The time at which the arrival was passed to the target.
-    pub(crate) handed_ns: u64,
+    pub(crate) submitted_ns: u64,
     /// The number of records that the target accepted.
     pub(crate) records: u64,
     /// The total bytes of the accepted records.
@@ -171,7 +171,7 @@ impl Shared {
         self.outstanding.set(self.outstanding.get() - sent.records);
         let mut ended = self.ended.get();
         let mut recorder = self.local.recorder.borrow_mut();
-        let SentArrival { due_ns, handed_ns, records, bytes } = sent;
+        let SentArrival { due_ns, submitted_ns, records, bytes } = sent;
         match answer {
             Err(code) => {
                 ended.failed += records;
@@ -185,7 +185,7 @@ impl Shared {
                 if recorder.window().contains(&due_ns) {
                     recorder.latency(
                         LatencyKind::Service,
-                        end_ns.saturating_sub(handed_ns),
+                        end_ns.saturating_sub(submitted_ns),
                         records,
                     );
                 }

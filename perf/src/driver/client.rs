@@ -10,7 +10,7 @@ use pyralog_client::{
 use pyralog_formats::quantity::{duration_exact, size_exact};
 use pyralog_text::exit::{Failure, Status};
 
-use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
+use super::{AcceptedRecord, Counters, DeliveryOutcome, OutgoingRecord, SendRejection, Target};
 use crate::recorder::LatencyKind;
 use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 
@@ -52,7 +52,10 @@ impl Target for ClientTarget {
 
     type Delivery = Ack;
 
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
+    fn try_send(
+        &mut self,
+        record: OutgoingRecord<'_>,
+    ) -> Result<AcceptedRecord<Ack>, SendRejection> {
         let sent = if record.tracked {
             self.0.try_send(record.into()).map(|delivery| Some(taken(delivery)))
         } else {
@@ -70,7 +73,10 @@ impl Target for ClientTarget {
         }
     }
 
-    async fn send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
+    async fn send(
+        &mut self,
+        record: OutgoingRecord<'_>,
+    ) -> Result<AcceptedRecord<Ack>, SendRejection> {
         let sent = if record.tracked {
             self.0.send(record.into()).await.map(|delivery| Some(taken(delivery)))
         } else {
@@ -80,8 +86,8 @@ impl Target for ClientTarget {
     }
 }
 
-impl<'a> From<Outgoing<'a>> for Record<'a> {
-    fn from(record: Outgoing<'a>) -> Self {
+impl<'a> From<OutgoingRecord<'a>> for Record<'a> {
+    fn from(record: OutgoingRecord<'a>) -> Self {
         Self {
             key: record.key,
             partition: record.partition.map(PartitionId::new),

@@ -40,7 +40,7 @@ pub(crate) struct Frames {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestTimes {
     due_ns: u64,
-    handed_ns: u64,
+    submitted_ns: u64,
 }
 
 /// The state of the run that one thread needs.
@@ -49,7 +49,7 @@ pub(crate) struct FramesThreadContext<'a> {
     pub(crate) recorder: Recorder,
     pub(crate) progress: &'a Progress,
     /// A callback that receives the statistics of completed seconds.
-    pub(crate) tell: &'a mut dyn FnMut(Vec<SecondSlice>),
+    pub(crate) on_second: &'a mut dyn FnMut(Vec<SecondSlice>),
     pub(crate) give_up_ns: u64,
     /// The number of bytes after which this connection stops sending, or 0 for no limit.
     pub(crate) bytes_max: u64,
@@ -114,7 +114,7 @@ impl Frames {
                 }
             }
             let Some(sent_ns) = waiting.pop_front() else { return Ok(run.recorder) };
-            self.receive(&mut run, RequestTimes { due_ns: sent_ns, handed_ns: sent_ns })?;
+            self.receive(&mut run, RequestTimes { due_ns: sent_ns, submitted_ns: sent_ns })?;
         }
     }
 
@@ -139,14 +139,14 @@ impl Frames {
                 sleep_until(run.clock, due_ns);
                 excused = false;
             }
-            let handed_ns = run.clock.now_ns();
+            let submitted_ns = run.clock.now_ns();
             let measured = run.recorder.window().contains(&due_ns);
-            if handed_ns > run.give_up_ns {
+            if submitted_ns > run.give_up_ns {
                 run.recorder.failed(due_ns, "NotSent", records);
                 continue;
             }
             if let Err(TrySendError::Full(entry)) =
-                waiting.try_send(RequestTimes { due_ns, handed_ns })
+                waiting.try_send(RequestTimes { due_ns, submitted_ns })
             {
                 run.recorder.waited(due_ns);
                 excused = true;
@@ -157,7 +157,7 @@ impl Frames {
                 if !excused {
                     run.recorder.latency(
                         LatencyKind::Late,
-                        handed_ns.saturating_sub(due_ns),
+                        submitted_ns.saturating_sub(due_ns),
                         records,
                     );
                 }
@@ -173,7 +173,7 @@ impl Frames {
         run: &mut FramesThreadContext<'_>,
         due: RequestTimes,
     ) -> anyhow::Result<()> {
-        let RequestTimes { due_ns, handed_ns } = due;
+        let RequestTimes { due_ns, submitted_ns } = due;
         let reply = self.connection.receive()?;
         let end_ns = run.clock.now_ns();
         let (records, bytes) = (self.records, self.bytes);
@@ -184,7 +184,7 @@ impl Frames {
                 if run.recorder.window().contains(&due_ns) {
                     run.recorder.latency(
                         LatencyKind::Service,
-                        end_ns.saturating_sub(handed_ns),
+                        end_ns.saturating_sub(submitted_ns),
                         records,
                     );
                     run.recorder.client(1, 0);
@@ -198,7 +198,7 @@ impl Frames {
         }
         let slices = run.recorder.take_slices();
         if !slices.is_empty() {
-            (run.tell)(slices);
+            (run.on_second)(slices);
         }
         Ok(())
     }

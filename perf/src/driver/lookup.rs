@@ -11,7 +11,7 @@ use pyralog_text::exit::Failure;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::client::{code_of, producer_config, to_failure};
-use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
+use super::{AcceptedRecord, Counters, DeliveryOutcome, OutgoingRecord, SendRejection, Target};
 use crate::payload::Records;
 use crate::recorder::LatencyKind;
 use crate::scenario::{Scenario, Workload};
@@ -24,7 +24,7 @@ pub(crate) struct LookupTarget {
     /// The queue of idle lanes. It has at most one entry per lane.
     free: UnboundedReceiver<Lane>,
     /// The sender that returns a lane to `free` after its lookup.
-    back: UnboundedSender<Lane>,
+    release: UnboundedSender<Lane>,
 }
 
 struct Lane {
@@ -39,17 +39,17 @@ impl LookupTarget {
         log: &str,
         scenario: &Scenario,
     ) -> Result<Self, Failure> {
-        let (back, free) = unbounded_channel();
-        let target = Self { free, back };
+        let (release, free) = unbounded_channel();
+        let target = Self { free, release };
         for number in 0..scenario.lookups_in_flight() {
             let reader = client.keys(log).await.map_err(|error| to_failure(&error))?;
-            target.back.send(Lane { number, reader }).ok();
+            target.release.send(Lane { number, reader }).ok();
         }
         Ok(target)
     }
 
-    fn look_up(&self, mut lane: Lane, record: Outgoing<'_>) -> (u32, Lookup) {
-        let (number, back) = (lane.number, self.back.clone());
+    fn look_up(&self, mut lane: Lane, record: OutgoingRecord<'_>) -> (u32, Lookup) {
+        let (number, back) = (lane.number, self.release.clone());
         let key = record.key.unwrap_or_default().to_vec();
         let lookup = async move {
             let answer = match lane.reader.latest(&key).await {
@@ -74,7 +74,10 @@ impl Target for LookupTarget {
 
     type Delivery = Lookup;
 
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Lookup>, SendRejection> {
+    fn try_send(
+        &mut self,
+        record: OutgoingRecord<'_>,
+    ) -> Result<AcceptedRecord<Lookup>, SendRejection> {
         let lane = self.free.try_recv().map_err(|_none_is_free| SendRejection::Full)?;
         Ok(Some(self.look_up(lane, record)))
     }
@@ -86,7 +89,7 @@ impl Target for LookupTarget {
 
     async fn send(
         &mut self,
-        record: Outgoing<'_>,
+        record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Lookup>, SendRejection> {
         let lane = self.free.recv().await.expect("the target also holds the queue's sender");
         Ok(Some(self.look_up(lane, record)))

@@ -13,9 +13,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::acks::{Acks, CompletedCounts, SentArrival};
-use super::{Counters, Outgoing, SendRejection, Target, ThreadState};
+use super::{Counters, OutgoingRecord, SendRejection, Target, ThreadState};
 use crate::clock::Pacer;
-use crate::limits::{TURN_ARRIVALS, TURN_BYTES};
+use crate::limits::{ARRIVALS_PER_YIELD, BYTES_PER_YIELD};
 use crate::payload::Records;
 use crate::recorder::LatencyKind;
 use crate::schedule::{Arrival, Schedule};
@@ -167,13 +167,13 @@ impl<T: Target, P: Pacer> Producer<T, P> {
     /// Counts a wait if the arrival had to wait for room. Unless the delay is attributed to the server (`excused`),
     /// also adds the arrival's lateness to the histogram.
     fn note(&self, handed: &SubmittedArrival, excused: bool) {
-        let SentArrival { due_ns, handed_ns, records, .. } = handed.sent;
+        let SentArrival { due_ns, submitted_ns, records, .. } = handed.sent;
         let mut recorder = self.local.recorder.borrow_mut();
         if handed.waited {
             recorder.waited(due_ns);
         }
         if !excused && recorder.window().contains(&due_ns) {
-            recorder.latency(LatencyKind::Late, handed_ns.saturating_sub(due_ns), records);
+            recorder.latency(LatencyKind::Late, submitted_ns.saturating_sub(due_ns), records);
         }
     }
 
@@ -186,7 +186,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
     async fn submit_arrival(
         &mut self,
         arrival: Arrival,
-        handed_ns: u64,
+        submitted_ns: u64,
         acks: &mut Acks<T::Delivery>,
     ) -> SubmittedArrival {
         let Arrival { due_ns, records } = arrival;
@@ -199,13 +199,13 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 (Some(partition), false)
             }
         };
-        let mut sent = SentArrival { due_ns, handed_ns, records: 0, bytes: 0 };
+        let mut sent = SentArrival { due_ns, submitted_ns, records: 0, bytes: 0 };
         let mut waited = false;
         for index in 0..records {
             let made = self.records.next(due_ns);
             let (key, value, bytes) = (made.key, made.value, made.bytes());
             let tracked = all_tracked || index + 1 == records;
-            let record = Outgoing { key, value, partition, tracked };
+            let record = OutgoingRecord { key, value, partition, tracked };
             let mut taken = self.target.try_send(record);
             if taken.as_ref().is_err_and(|why| *why == SendRejection::Full) {
                 waited = true;
@@ -239,7 +239,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         }
         turn.bytes += handed.sent.bytes;
         turn.arrivals += 1;
-        if turn.bytes >= TURN_BYTES || turn.arrivals >= TURN_ARRIVALS {
+        if turn.bytes >= BYTES_PER_YIELD || turn.arrivals >= ARRIVALS_PER_YIELD {
             (turn.bytes, turn.arrivals) = (0, 0);
             tokio::task::yield_now().await;
         }

@@ -19,7 +19,7 @@ use crate::driver::Progress;
 use crate::driver::connection::IdleConnections;
 use crate::limits::RAMP_STEPS;
 use crate::live::ProgressDisplay;
-use crate::recorder::{LatencyKind, Recorded, Recorder, SecondSlice, merged};
+use crate::recorder::{LatencyKind, Recorder, Recording, SecondSlice, merged};
 use crate::result::{Latency, ResourceUsage, Second};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 use crate::server::pin;
@@ -48,7 +48,7 @@ pub(super) enum Event {
     /// The statistics of the seconds that the thread has completed.
     Slices(Vec<SecondSlice>),
     /// The thread has finished.
-    Done(Box<Recorded>),
+    Done(Box<Recording>),
     /// The thread has failed and cannot continue.
     Failed(Failure),
 }
@@ -148,7 +148,7 @@ fn join(threads: Vec<JoinHandle<()>>) -> Result<(), Failure> {
 /// The observations collected during a run.
 #[derive(Default)]
 struct RunObservations {
-    recorded: Recorded,
+    recorded: Recording,
     seconds: BTreeMap<usize, (Second, Latency)>,
     generator: UsageSamples,
     server: UsageSamples,
@@ -164,7 +164,7 @@ struct RunObservations {
 enum Phase {
     WarmUp,
     Measured,
-    Over,
+    Finished,
 }
 
 /// Samples of a value at the start and at the end of the measurement window.
@@ -184,8 +184,8 @@ impl<T> WindowSamples<T> {
     /// window ends.
     fn record_sample(&mut self, now: T, phase: Phase) {
         match phase {
-            Phase::Measured | Phase::Over if self.before.is_none() => self.before = Some(now),
-            Phase::Over if self.after.is_none() => self.after = Some(now),
+            Phase::Measured | Phase::Finished if self.before.is_none() => self.before = Some(now),
+            Phase::Finished if self.after.is_none() => self.after = Some(now),
             _ => {}
         }
     }
@@ -308,10 +308,10 @@ impl RunMonitor<'_> {
     fn sample(&mut self, clock: Clock, all_done: bool) {
         let (now_ns, scenario) = (clock.now_ns(), &self.job.scenario);
         let phase = match now_ns {
-            _ if all_done => Phase::Over,
+            _ if all_done => Phase::Finished,
             now if now < nanoseconds(scenario.warm_up) => Phase::WarmUp,
             now if now < nanoseconds(scenario.warm_up + scenario.measure) => Phase::Measured,
-            _ => Phase::Over,
+            _ => Phase::Finished,
         };
         self.seen.generator.sample(std::process::id(), now_ns, phase);
         if let Some(pid) = self.job.setting.server_pid {

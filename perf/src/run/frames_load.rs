@@ -15,7 +15,7 @@ use super::block_on_calls;
 use super::drive::{Event, Load};
 use crate::clock::Clock;
 use crate::driver::frames::{Frames, FramesThreadContext, RequestTimes};
-use crate::recorder::{Recorded, SecondSlice};
+use crate::recorder::{Recording, SecondSlice};
 use crate::scenario::Arrivals;
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
@@ -40,7 +40,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
     (0..load.job.scenario.producers).map(thread).collect::<Result<_, _>>().map_err(Failure::from)
 }
 
-fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
+fn work(load: &Load, index: u32) -> Result<Recording, Failure> {
     let scenario = &load.job.scenario;
     let frames = Frames::open(&load.job.setting.address, &load.job.log, scenario, index)
         .map_err(|error| Failure::new(Status::Unavailable, format!("{error:#}")))?;
@@ -51,7 +51,7 @@ fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
     if let Arrivals::Closed { in_flight } = scenario.arrivals {
         return Ok(frames.closed(in_flight, run)?.finish());
     }
-    let part = Part { index, of: scenario.producers };
+    let part = Part { index, total: scenario.producers };
     let over = scenario.warm_up + scenario.measure;
     let schedule =
         Schedule::new(scenario.arrivals, scenario.per_arrival, part, over, scenario.seed);
@@ -73,13 +73,20 @@ fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
 fn run_of<'a>(
     load: &'a Load,
     clock: Clock,
-    tell: &'a mut dyn FnMut(Vec<SecondSlice>),
+    on_second: &'a mut dyn FnMut(Vec<SecondSlice>),
 ) -> FramesThreadContext<'a> {
     let recorder = load.recorder();
     let give_up_ns = recorder.window().end + nanoseconds(load.job.drain);
     let scenario = &load.job.scenario;
     let bytes_max = scenario.measure_bytes.div_ceil(scenario.producers.into());
-    FramesThreadContext { clock, recorder, progress: &load.progress, tell, give_up_ns, bytes_max }
+    FramesThreadContext {
+        clock,
+        recorder,
+        progress: &load.progress,
+        on_second,
+        give_up_ns,
+        bytes_max,
+    }
 }
 
 /// Receives the response to every request that was sent.
@@ -88,7 +95,7 @@ fn receive(
     mut frames: Frames,
     clock: Clock,
     due: &Receiver<RequestTimes>,
-) -> anyhow::Result<Recorded> {
+) -> anyhow::Result<Recording> {
     let mut tell = |slices: Vec<SecondSlice>| load.send_event(Event::Slices(slices));
     let mut run = run_of(load, clock, &mut tell);
     while let Ok(entry) = due.recv() {

@@ -3,16 +3,16 @@
 use pyralog_formats::quantity::to_f64;
 
 use super::validity::{self, LoadKind, ValidityInputs};
-use super::{facts, validity::Verdict};
+use super::{description, validity::Verdict};
 use crate::limits::KEPT_UP_MIN;
-use crate::recorder::{LatencyKind, Recorded, latency_of};
+use crate::recorder::{LatencyKind, Recording, latency_of};
 use crate::result::{ResourceUsage, Run, Second, Step};
 use crate::scenario::{Arrivals, Scenario};
 
 /// The measurements of a run.
 pub(super) struct Outcome {
     pub(super) shown: LatencyKind,
-    pub(super) recorded: Recorded,
+    pub(super) recorded: Recording,
     pub(super) measured_seconds: f64,
     pub(super) series: Vec<Second>,
     pub(super) steps: Vec<Step>,
@@ -72,8 +72,8 @@ impl Outcome {
     /// Decides whether the run is valid.
     pub(super) fn decide_validity(&mut self, scenario: &Scenario) {
         let facts = ValidityInputs {
-            asked: load_kind(scenario),
-            late: self.recorded.latency(LatencyKind::Late),
+            load_kind: load_kind(scenario),
+            lateness: self.recorded.latency(LatencyKind::Late),
             latency: self.recorded.latency(self.shown),
             totals: &self.recorded.totals,
             busiest_thread: self.generator.busiest_thread,
@@ -110,7 +110,7 @@ impl Outcome {
         Run {
             scenario: scenario.name.clone(),
             toml: scenario.to_toml(),
-            facts: facts::facts(scenario, &self),
+            facts: description::facts(scenario, &self),
             repetition,
             open_loop: scenario.open_loop(),
             invalid: self.invalid,
@@ -130,9 +130,9 @@ impl Outcome {
 
 fn load_kind(scenario: &Scenario) -> LoadKind {
     match scenario.arrivals {
-        _ if !scenario.sends() && scenario.readers() == 0 => LoadKind::Nothing,
+        _ if !scenario.sends() && scenario.readers() == 0 => LoadKind::Idle,
         _ if !scenario.open_loop() => LoadKind::Closed,
-        Arrivals::Search { .. } => LoadKind::Searched,
+        Arrivals::Search { .. } => LoadKind::RateSearch,
         _ => LoadKind::Scheduled,
     }
 }

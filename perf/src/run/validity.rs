@@ -9,21 +9,21 @@ use crate::result::{Latency, Totals};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum LoadKind {
     /// No load: the run observes an idle server.
-    Nothing,
+    Idle,
     /// A closed loop, in which each request waits for an earlier one.
     Closed,
     /// A search, which raises the scheduled rate until the server cannot keep up. Falling behind is therefore expected,
     /// and does not invalidate the run.
-    Searched,
+    RateSearch,
     /// An open loop with a fixed schedule.
     Scheduled,
 }
 
 /// The measurements that determine whether a run is valid.
 pub(super) struct ValidityInputs<'a> {
-    pub(super) asked: LoadKind,
+    pub(super) load_kind: LoadKind,
     /// The lateness that the load generator itself caused.
-    pub(super) late: Latency,
+    pub(super) lateness: Latency,
     /// The workload's primary latency.
     pub(super) latency: Latency,
     pub(super) totals: &'a Totals,
@@ -47,13 +47,13 @@ pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
     if facts.server_ended {
         return invalid("the server exited during the run: see its log".to_owned());
     }
-    if facts.asked != LoadKind::Nothing && facts.totals.records == 0 {
+    if facts.load_kind != LoadKind::Idle && facts.totals.records == 0 {
         let names: Vec<&str> = facts.totals.errors.keys().map(String::as_str).collect();
         let why =
             if names.is_empty() { "no response was received".to_owned() } else { names.join(", ") };
         return invalid(format!("not one record completed: {why}"));
     }
-    if facts.asked != LoadKind::Scheduled {
+    if facts.load_kind != LoadKind::Scheduled {
         return Verdict::Valid;
     }
     let saturated = facts.busiest_thread > THREAD_BUSY_MAX;
@@ -68,7 +68,7 @@ pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
         ));
     }
     let allowed_ns = nanoseconds(LATENESS_MAX).max(facts.latency.at(0.5) / 10);
-    let late_ns = facts.late.at(0.99);
+    let late_ns = facts.lateness.at(0.99);
     if late_ns > allowed_ns {
         return invalid(format!(
             "the load generator itself sent records late (p99 {}, allowed {}), so the result may \
@@ -90,8 +90,8 @@ mod tests {
 
     fn sound(totals: &Totals) -> ValidityInputs<'_> {
         ValidityInputs {
-            asked: LoadKind::Scheduled,
-            late: latency(100_000),
+            load_kind: LoadKind::Scheduled,
+            lateness: latency(100_000),
             latency: latency(1_000_000),
             totals,
             busiest_thread: 0.5,
@@ -122,10 +122,13 @@ mod tests {
     #[test]
     fn a_generator_that_was_late_by_its_own_fault_is_not() {
         let totals = totals(1000, 1000);
-        let late = ValidityInputs { late: latency(2_000_000), ..sound(&totals) };
+        let late = ValidityInputs { lateness: latency(2_000_000), ..sound(&totals) };
         assert!(refused(&late).contains("--load-cpus"), "{}", refused(&late));
-        let closed =
-            ValidityInputs { asked: LoadKind::Closed, late: latency(2_000_000), ..sound(&totals) };
+        let closed = ValidityInputs {
+            load_kind: LoadKind::Closed,
+            lateness: latency(2_000_000),
+            ..sound(&totals)
+        };
         assert_eq!(check_validity(&closed), Verdict::Valid);
         let slow_anyway = ValidityInputs { latency: latency(100_000_000), ..late };
         assert_eq!(check_validity(&slow_anyway), Verdict::Valid);
@@ -136,7 +139,7 @@ mod tests {
         let totals = totals(1000, 900);
         let saturated = ValidityInputs { busiest_thread: 0.99, ..sound(&totals) };
         assert!(refused(&saturated).contains("fell behind"), "{}", refused(&saturated));
-        let searched = ValidityInputs { asked: LoadKind::Searched, ..saturated };
+        let searched = ValidityInputs { load_kind: LoadKind::RateSearch, ..saturated };
         assert_eq!(check_validity(&searched), Verdict::Valid);
     }
 
@@ -146,7 +149,7 @@ mod tests {
         assert!(refused(&sound(&none)).contains("not one record"));
         let ended = ValidityInputs { server_ended: true, ..sound(&some) };
         assert!(refused(&ended).contains("exited during the run"));
-        let idle = ValidityInputs { asked: LoadKind::Nothing, ..sound(&none) };
+        let idle = ValidityInputs { load_kind: LoadKind::Idle, ..sound(&none) };
         assert_eq!(check_validity(&idle), Verdict::Valid);
     }
 }

@@ -20,7 +20,7 @@ use crate::driver::producer::{Plan, Producer, Route};
 use crate::driver::{Target, ThreadState, spawn as start};
 use crate::limits::DRAIN_MAX;
 use crate::payload::Records;
-use crate::recorder::{Recorded, Recorder};
+use crate::recorder::{Recorder, Recording};
 use crate::scenario::{Arrivals, Scenario, Workload};
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
@@ -28,12 +28,13 @@ use crate::server::pin;
 /// Spawns one thread per load generator CPU.
 pub(super) fn spawn(load: &Load) -> Result<Vec<thread::JoinHandle<()>>, Failure> {
     let cpus = load.job.setting.load_cpus.clone();
-    let of = u32::try_from(cpus.len()).unwrap_or(u32::MAX);
+    let total = u32::try_from(cpus.len()).unwrap_or(u32::MAX);
     let thread = |(index, cpu): (u32, u32)| {
         let load = load.clone();
         let body = move || {
-            let outcome =
-                pin(&[cpu]).map_err(Failure::from).and_then(|()| work(&load, Part { index, of }));
+            let outcome = pin(&[cpu])
+                .map_err(Failure::from)
+                .and_then(|()| work(&load, Part { index, total }));
             if let Err(failure) = outcome {
                 load.send_event(Event::Failed(failure));
             }
@@ -73,14 +74,14 @@ impl WorkerTasks {
         let log = &load.job.log;
         let (mut clients, mut producers, mut callers) = (Vec::new(), Vec::new(), Vec::new());
         if scenario.sends() {
-            for _ in (part.index..scenario.clients()).step_by(part.of as usize) {
+            for _ in (part.index..scenario.clients()).step_by(part.total as usize) {
                 clients.push(setting.connect().await?);
             }
         }
         for index in 0..if scenario.sends() { scenario.producers } else { 0 } {
             let connection = index % scenario.clients();
-            if connection % part.of == part.index {
-                let client = &clients[(connection / part.of) as usize];
+            if connection % part.total == part.index {
+                let client = &clients[(connection / part.total) as usize];
                 if scenario.workload == Workload::Lookup {
                     callers.push((index, LookupTarget::new(client, log, scenario).await?));
                     continue;
@@ -89,7 +90,7 @@ impl WorkerTasks {
                 producers.push((index, target, route));
             }
         }
-        let ours = |index: &u32| part.of - 1 - index % part.of == part.index;
+        let ours = |index: &u32| part.total - 1 - index % part.total == part.index;
         let (mut tailers, mut readers) = (Vec::new(), Vec::new());
         for _ in (0..scenario.tailers()).filter(ours) {
             tailers.push(at_tail(&setting.connect().await?, log, scenario).await?);
@@ -101,7 +102,7 @@ impl WorkerTasks {
     }
 
     /// Waits for the start signal, runs all tasks, and returns the recording.
-    async fn run(self, load: &Load, part: Part) -> Result<Recorded, Failure> {
+    async fn run(self, load: &Load, part: Part) -> Result<Recording, Failure> {
         let scenario = Rc::new(load.job.scenario.clone());
         let clock = load.start().await?;
         let progress = Arc::clone(&load.progress);
@@ -156,7 +157,7 @@ fn produce<T: Target + 'static>(
 
 /// Returns the send plan of producer `index`.
 fn plan(scenario: &Scenario, index: u32) -> Plan {
-    let part = Part { index, of: scenario.producers };
+    let part = Part { index, total: scenario.producers };
     let over = scenario.warm_up + scenario.measure;
     let arrivals = match scenario.arrivals {
         Arrivals::Closed { in_flight } => {

@@ -4,7 +4,7 @@ use quickcheck::quickcheck;
 
 use super::*;
 
-const ALONE: Part = Part { index: 0, of: 1 };
+const ALONE: Part = Part { index: 0, total: 1 };
 
 fn schedule(arrivals: &str, per_arrival: u32, part: Part, seed: u64) -> Schedule {
     let over = Duration::from_secs(10);
@@ -13,7 +13,7 @@ fn schedule(arrivals: &str, per_arrival: u32, part: Part, seed: u64) -> Schedule
 
 /// Counts the records scheduled before `end`, summed over all producers.
 fn records(arrivals: &str, per_arrival: u32, producers: u32, end: Duration) -> u64 {
-    let parts = (0..producers).map(|index| Part { index, of: producers });
+    let parts = (0..producers).map(|index| Part { index, total: producers });
     parts
         .flat_map(|part| {
             let due = schedule(arrivals, per_arrival, part, 7);
@@ -26,7 +26,7 @@ fn records(arrivals: &str, per_arrival: u32, producers: u32, end: Duration) -> u
 #[test]
 fn constant_arrivals_are_exactly_spaced_and_producers_take_turns() {
     let dues = |index| {
-        let part = Part { index, of: 2 };
+        let part = Part { index, total: 2 };
         schedule("constant:1k", 10, part, 1).take(3).map(|a| a.due_ns).collect::<Vec<_>>()
     };
     assert_eq!(dues(0), [0, 20_000_000, 40_000_000]);
@@ -93,7 +93,7 @@ quickcheck! {
     fn time_does_not_go_back_and_a_seed_says_it_all(kind: u8, seed: u64, index: u8) -> bool {
         let processes = ["constant:3k", "poisson:3k", "bursts:500,77,10ms", "ramp:1..5k", "ramp:5k..1"];
         let process = processes[usize::from(kind) % processes.len()];
-        let part = Part { index: u32::from(index % 4), of: 4 };
+        let part = Part { index: u32::from(index % 4), total: 4 };
         let dues = |seed| schedule(process, 3, part, seed).take(500).collect::<Vec<_>>();
         let first = dues(seed);
         let random = process.starts_with("poisson");

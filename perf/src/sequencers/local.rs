@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use pyralog_runtime::file::SparseFile;
 use pyralog_runtime::{spawn, time};
-use pyralog_seq::clock::Trust;
+use pyralog_seq::clock::ClockTrust;
 use pyralog_seq::counter::Counter;
 use pyralog_seq::limits::BLOCK_MAX;
-use pyralog_seq::minter_file::{Mint, MintOptions};
+use pyralog_seq::minter_file::{IdGenerator, IdGeneratorOptions};
 use pyralog_seq::obelisk::Mode;
 use pyralog_seq::obelisk_file::{ObeliskFile, Options};
 use pyralog_seq::pharaoh::SlotSet;
@@ -41,7 +41,7 @@ const WAITERS: usize = 64;
 /// The number of counters that the recovery measurement opens.
 const COUNTERS: usize = 10_000;
 /// The number of counters opened concurrently, as on a server.
-const AT_ONCE: usize = 8;
+const CONCURRENT_OPENS: usize = 8;
 
 /// The samples of one round, each a name, a unit and a value.
 type Samples = Vec<(&'static str, &'static str, f64)>;
@@ -111,8 +111,8 @@ async fn measure_in_memory(place: &Path, samples: &mut Samples) -> anyhow::Resul
     counter.close().await?;
 
     let slots = SlotSet::ALL;
-    let options = MintOptions { slots, trust: Trust::default(), not_before_unix_ms: 0 };
-    let mint = Mint::in_memory(&options)?;
+    let options = IdGeneratorOptions { slots, trust: ClockTrust::default(), not_before_unix_ms: 0 };
+    let mint = IdGenerator::in_memory(&options)?;
     let mut block = mint.allocate_block(ISSUED_PER_SAMPLE).await.map_err(to_anyhow)?;
     let began = time::now();
     while let Some(id) = block.next() {
@@ -217,11 +217,11 @@ async fn recovery(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     });
     making.await.map_err(|panicked| anyhow::anyhow!("{panicked}"))??;
     let began = time::now();
-    let tasks: Vec<_> = (0..AT_ONCE)
+    let tasks: Vec<_> = (0..CONCURRENT_OPENS)
         .map(|first| {
             let copies = copies.clone();
             spawn(async move {
-                for number in (first..COUNTERS).step_by(AT_ONCE) {
+                for number in (first..COUNTERS).step_by(CONCURRENT_OPENS) {
                     let name = format!("c{number}");
                     let (file, value) =
                         ObeliskFile::open(&copies, &name, Options::default()).await?;

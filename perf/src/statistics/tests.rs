@@ -88,7 +88,7 @@ fn five_pairs_that_all_agree_show_a_difference_and_one_that_does_not_prevents_it
 
     let mut mixed = faster;
     mixed[0].1 = 0.99;
-    assert_eq!(Paired::of(&mixed).unwrap().paired_conclusion(), PairedConclusion::Nothing);
+    assert_eq!(Paired::of(&mixed).unwrap().paired_conclusion(), PairedConclusion::NotSignificant);
     assert_eq!(
         Paired::of(&faster.map(|(a, b)| (b, a))).unwrap().paired_conclusion(),
         PairedConclusion::Smaller
@@ -102,9 +102,12 @@ fn an_interval_that_reaches_one_prevents_a_claim() {
     pairs.extend([(1.0, 1.5); 7]);
     let compared = Paired::of(&pairs).unwrap();
     assert!(compared.p < level(pairs.len()) && compared.ratio > 1.4, "{compared:?}");
-    assert_eq!(compared.paired_conclusion(), PairedConclusion::Nothing);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::NotSignificant);
     let exchanged: Vec<_> = pairs.iter().map(|&(a, b)| (b, a)).collect();
-    assert_eq!(Paired::of(&exchanged).unwrap().paired_conclusion(), PairedConclusion::Nothing);
+    assert_eq!(
+        Paired::of(&exchanged).unwrap().paired_conclusion(),
+        PairedConclusion::NotSignificant
+    );
 }
 
 /// Seven pairs are slightly faster, and one pair is a hundred times slower. The confidence interval excludes 1, but the
@@ -115,7 +118,7 @@ fn ranks_that_may_be_chance_prevent_a_claim() {
     pairs.push((100.0, 1.0));
     let compared = Paired::of(&pairs).unwrap();
     assert!(compared.low > 1.0 && compared.p > level(pairs.len()), "{compared:?}");
-    assert_eq!(compared.paired_conclusion(), PairedConclusion::Nothing);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::NotSignificant);
 }
 
 #[test]
@@ -141,7 +144,10 @@ fn no_difference_is_claimed_about_as_rarely_as_promised() {
     let claims = (0..100)
         .filter(|_| {
             let pairs: Vec<_> = (0..8).map(|_| (noisy(), noisy())).collect();
-            !matches!(Paired::of(&pairs).unwrap().paired_conclusion(), PairedConclusion::Nothing)
+            !matches!(
+                Paired::of(&pairs).unwrap().paired_conclusion(),
+                PairedConclusion::NotSignificant
+            )
         })
         .count();
     assert!((0..=12).contains(&claims), "{claims} of 100");
@@ -169,7 +175,7 @@ quickcheck! {
         let same: Vec<_> = pairs.0.iter().map(|&(a, _)| (a, a)).collect();
         let compared = Paired::of(&same).unwrap();
         (compared.ratio, compared.low, compared.high, compared.p) == (1.0, 1.0, 1.0, 1.0)
-            && matches!(compared.paired_conclusion(), PairedConclusion::Nothing | PairedConclusion::TooFew)
+            && matches!(compared.paired_conclusion(), PairedConclusion::NotSignificant | PairedConclusion::TooFew)
     }
 
     fn multiplying_the_second_side_multiplies_the_ratio(pairs: Pairs, factor: u8) -> TestResult {

@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 use std::path::Path;
 
 use pyralog_text::charset::{Converted, detect};
-use pyralog_text::{Stream, unpack};
+use pyralog_text::{Stream, decompress};
 
 use super::rows::Rows;
 use crate::json;
@@ -38,7 +38,7 @@ impl TextFile {
         let mut input: Stream = Box::new(OpenOptions::new().read(true).open(path)?);
         let head = peek(&mut input)?;
         refuse_foreign(&head)?;
-        input = unpack::unpack(&head, input)?;
+        input = decompress::unpack(&head, input)?;
         let mut head = peek(&mut input)?;
         refuse_foreign(&head)?;
         if let Some((encoding, _)) = detect(&head)? {
@@ -151,7 +151,7 @@ fn check(text: &[u8], lines_before: u64) -> io::Result<()> {
 }
 
 fn refuse_foreign(head: &[u8]) -> io::Result<()> {
-    let Some((what, command)) = unpack::foreign(head) else { return Ok(()) };
+    let Some((what, command)) = decompress::foreign(head) else { return Ok(()) };
     Err(io::Error::other(format!("it is {what}; unpack it first: `{command} FILE > UNPACKED`")))
 }
 

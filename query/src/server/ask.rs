@@ -10,7 +10,7 @@ use axum::response::Response;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use futures_util::stream;
-use pyralog_http::{Refusal, answer};
+use pyralog_http::{ApiError, answer};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -73,7 +73,7 @@ impl Question {
     }
 
     /// Reads the body, which says what it is: a page may not send that to another site without asking.
-    async fn read(request: Request) -> Result<Self, Refusal> {
+    async fn read(request: Request) -> Result<Self, ApiError> {
         let (head, body) = request.into_parts();
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let kind = kind
@@ -88,29 +88,29 @@ impl Question {
                 "expected a query, and not {kind:?}: say so with the header Content-Type: application/sql, or application/json for \
                  {{\"sql\":…,\"args\":[…]}}"
             );
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "UnsupportedMediaType",
                 text,
             ));
         }
         let body = timeout(SILENCE_MAX, to_bytes(body, SQL_BYTES_MAX)).await;
-        let body = body.map_err(|_| Refusal::invalid("the query did not arrive in time"))?;
+        let body = body.map_err(|_| ApiError::invalid("the query did not arrive in time"))?;
         let body = body.map_err(|error| {
-            Refusal::invalid(format!(
+            ApiError::invalid(format!(
                 "the query did not arrive, or has more than {} MiB: {error}",
                 SQL_BYTES_MAX >> 20
             ))
         })?;
         if kind == "application/json" {
             return serde_json::from_slice(&body).map_err(|error| {
-                Refusal::invalid(format!(
+                ApiError::invalid(format!(
                     "expected {{\"sql\":…,\"args\":[…],\"format\":…}}: {error}"
                 ))
             });
         }
         let sql = String::from_utf8(body.into())
-            .map_err(|_| Refusal::invalid("the query is no UTF-8"))?;
+            .map_err(|_| ApiError::invalid("the query is no UTF-8"))?;
         Ok(Self::new(sql, Vec::new()))
     }
 
@@ -155,13 +155,13 @@ fn form(
     named: Option<&str>,
     uri: &Uri,
     headers: &HeaderMap,
-) -> Result<(Format, &'static str), Refusal> {
+) -> Result<(Format, &'static str), ApiError> {
     let mut named = named.map(str::to_owned);
     for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
         match &*name {
             "format" => named = named.or_else(|| Some(value.into_owned())),
             _ => {
-                return Err(Refusal::invalid(format!(
+                return Err(ApiError::invalid(format!(
                     "unknown parameter {name:?}; there is format"
                 )));
             }
@@ -179,14 +179,14 @@ fn form(
     };
     found.map(|(format, _, kind, _)| (*format, *kind)).ok_or_else(|| {
         let text = "the forms of an answer are json, ndjson, csv, arrow and parquet: ?format=json, or the header Accept with their types";
-        Refusal::new(StatusCode::NOT_ACCEPTABLE, "UnknownFormat", text)
+        ApiError::new(StatusCode::NOT_ACCEPTABLE, "UnknownFormat", text)
     })
 }
 
 /// Part of an answer, or why there is no more.
 pub(super) type Part = Result<Bytes, Failure>;
 
-pub(super) async fn ask(user: User, request: Request) -> Result<Response, Refusal> {
+pub(super) async fn ask(user: User, request: Request) -> Result<Response, ApiError> {
     let (uri, headers) = (request.uri().clone(), request.headers().clone());
     let question = Question::read(request).await?;
     let (format, kind) = form(question.format.as_deref(), &uri, &headers)?;

@@ -6,8 +6,8 @@ use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Response;
 use pyralog_client::{ClientError, CommittedPosition, Permission, Scope, StartFrom, Timestamp};
-use pyralog_formats::moment::Moment;
-use pyralog_http::{Refusal, answer, json_line};
+use pyralog_formats::time_spec::TimeSpec;
+use pyralog_http::{ApiError, answer, json_line};
 use serde_json::{Value, json};
 
 use super::user::User;
@@ -23,7 +23,7 @@ fn document(value: &Value) -> Response {
 }
 
 /// `GET /logs`: all logs with their size and rates, by name, and the names of materialized views.
-pub(super) async fn logs(user: User) -> Result<Response, Refusal> {
+pub(super) async fn logs(user: User) -> Result<Response, ApiError> {
     Ok(document(&logs_json(&user).await?))
 }
 
@@ -64,18 +64,20 @@ pub(super) async fn log(
     user: User,
     Path(name): Path<String>,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let client = user.client();
     let mut start = None;
     for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()) {
-        let moment: Result<Moment, _> = value.parse();
+        let moment: Result<TimeSpec, _> = value.parse();
         start = match (&*name, moment) {
             ("time", Ok(moment)) => {
                 Some(StartFrom::Time(Timestamp::new(moment.us(client.now().get()))))
             }
-            ("time", Err(error)) => return Err(Refusal::invalid(error)),
+            ("time", Err(error)) => return Err(ApiError::invalid(error)),
             _ => {
-                return Err(Refusal::invalid(format!("unknown parameter {name:?}; there is time")));
+                return Err(ApiError::invalid(format!(
+                    "unknown parameter {name:?}; there is time"
+                )));
             }
         };
     }
@@ -104,7 +106,7 @@ pub(super) async fn log(
 }
 
 /// `GET /groups`: what consumer groups have read, and how many records they are behind.
-pub(super) async fn groups(user: User) -> Result<Response, Refusal> {
+pub(super) async fn groups(user: User) -> Result<Response, ApiError> {
     let client = user.client();
     user.rights.require(Permission::Read, Scope::Group, "*").map_err(Failure::from)?;
     let (all, mut groups) = (client.groups().await.map_err(refused)?, Vec::new());
@@ -131,7 +133,7 @@ pub(super) async fn groups(user: User) -> Result<Response, Refusal> {
 }
 
 /// `GET /status`: the log server, its cores, and the queries here.
-pub(super) async fn status(user: User) -> Result<Response, Refusal> {
+pub(super) async fn status(user: User) -> Result<Response, ApiError> {
     Ok(document(&status_json(&user).await?))
 }
 
@@ -173,10 +175,10 @@ pub(super) async fn whoami(user: User) -> Response {
 }
 
 /// `DELETE /queries/{id}`: ends a query.
-pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, Refusal> {
+pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, ApiError> {
     if id.parse().is_ok_and(|id| user.shared.queue.stop_for(&user.rights, id)) {
         return Ok(document(&json!({ "stopped": true })));
     }
     let text = format!("there is no query {id} any more; /status lists them");
-    Err(Refusal::new(StatusCode::NOT_FOUND, "UnknownQuery", text))
+    Err(ApiError::new(StatusCode::NOT_FOUND, "UnknownQuery", text))
 }

@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
-use pyralog_http::{Refusal, answer};
+use pyralog_http::{ApiError, answer};
 
 use super::Shared;
 use super::user::User;
@@ -45,14 +45,14 @@ const FILES: &[(&str, &str, &str)] = files! {
 pub(super) async fn index(
     State(shared): State<Arc<Shared>>,
     request: Parts,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     match User::of(&shared, &request).await {
         Err(failure) if failure.is_refusal() => Err(failure.into()),
         _ => file(Path("index.html".to_owned())).await,
     }
 }
 
-pub(super) async fn file(Path(name): Path<String>) -> Result<Response, Refusal> {
+pub(super) async fn file(Path(name): Path<String>) -> Result<Response, ApiError> {
     let found = FILES.iter().find(|(file, ..)| *file == name);
     let Some((_, kind, text)) = found else { return Err(unknown().await) };
     let mut response = answer(StatusCode::OK, kind, *text);
@@ -62,7 +62,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Result<Response, Refusal> 
     Ok(response)
 }
 
-pub(super) async fn unknown() -> Refusal {
+pub(super) async fn unknown() -> ApiError {
     let text = "no such path; there are / (the console), /sql, /logs and /status";
-    Refusal::new(StatusCode::NOT_FOUND, "UnknownPath", text)
+    ApiError::new(StatusCode::NOT_FOUND, "UnknownPath", text)
 }

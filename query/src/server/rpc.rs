@@ -13,7 +13,7 @@ use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
-use pyralog_http::Refusal;
+use pyralog_http::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -152,13 +152,14 @@ impl From<Failure> for Fault {
 pub(super) async fn connect(
     user: User,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let upgrade = upgrade.map_err(|_| {
         let text = "this is the address of a WebSocket: ws://…/rpc";
-        Refusal::new(StatusCode::UPGRADE_REQUIRED, "WebSocketExpected", text)
+        ApiError::new(StatusCode::UPGRADE_REQUIRED, "WebSocketExpected", text)
     })?;
     let place = Arc::clone(&user.shared.sockets).try_acquire_owned();
-    let place = place.map_err(|_| Refusal::busy("there are as many WebSockets as there may be"))?;
+    let place =
+        place.map_err(|_| ApiError::busy("there are as many WebSockets as there may be"))?;
     let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(SQL_BYTES_MAX);
     Ok(upgrade.on_upgrade(async |socket| {
         Peer::new(user).serve(socket).await;

@@ -8,7 +8,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use pyralog_client::{Client, ErrorCode, ErrorReply, Grant, Permission, Rights, Scope};
 use pyralog_http::tls::Peer;
-use pyralog_http::{Refusal, credentials};
+use pyralog_http::{ApiError, credentials};
 use tokio::time::sleep;
 
 use super::Shared;
@@ -124,12 +124,12 @@ impl User {
 }
 
 impl FromRequestParts<Arc<Shared>> for User {
-    type Rejection = Refusal;
+    type Rejection = ApiError;
 
     async fn from_request_parts(
         request: &mut Parts,
         shared: &Arc<Shared>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ApiError> {
         // A browser adds the password also to the requests of foreign pages.
         shared.access.check(&request.headers)?;
         Ok(Self::of(shared, request).await?)

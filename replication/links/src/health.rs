@@ -14,11 +14,11 @@ use super::{Health, LinkError, Links, Peer};
 
 /// Sends heartbeats to a node and tracks its health until it is no longer a member.
 pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
-    let (beat, silence) = (links.0.beat, links.0.silence);
+    let (beat, silence) = (links.0.heartbeat_interval, links.0.failure_timeout);
     let mut deadline = time::now() + silence;
     // If the node is known to run a release without `DescribeHealth`, this holds the node's incarnation.
     let mut older_life = None;
-    peer.heard.set(time::now());
+    peer.last_heartbeat.set(time::now());
     while peer.is_member.get() {
         let link_ended = peer.link_ended.listen();
         let is_older = older_life.is_some_and(|life| peer.health.get() == Health::Alive { life });
@@ -35,7 +35,7 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
         if let Ok(Err(LinkError::Refused(error))) = &outcome
             && error.is(ErrorCode::NodesOnly)
         {
-            links.0.doubted.notify_all();
+            links.0.not_recognized.notify_all();
         }
         match outcome {
             Ok(Ok(reply)) => {
@@ -52,7 +52,7 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                     }
                     _ => {}
                 }
-                peer.heard.set(time::now());
+                peer.last_heartbeat.set(time::now());
                 deadline = time::now() + silence;
             }
             // On a relayed link, `ShuttingDown` may come from the relay, so the error marks the node as gone only on a

@@ -35,7 +35,7 @@ use pyralog_log::backoff::Backoff;
 pub use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::channel::{Event, Listener, Turns};
+use pyralog_runtime::channel::{Event, FairLock, Listener};
 use pyralog_runtime::net::{NodeIdentity, PeerKey};
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
@@ -54,7 +54,7 @@ pub const CONTROL_SHARD: usize = 0;
 #[derive(Debug, Clone)]
 pub struct MemberProcess {
     /// The incarnation: a random number that identifies this run of the process.
-    pub life: u64,
+    pub incarnation: u64,
     /// The key pair with which the node authenticates to other nodes.
     pub identity: NodeIdentity,
     /// The inter-node port to use if the configured port is 0. This is the port that the node used before, if that port
@@ -154,15 +154,15 @@ pub struct Links(Rc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    me: LocalNode,
-    beat: Duration,
-    silence: Duration,
+    local: LocalNode,
+    heartbeat_interval: Duration,
+    failure_timeout: Duration,
     peers: RefCell<BTreeMap<NodeId, Rc<Peer>>>,
     health_changed: Event,
     /// Notified when another node does not recognize this node as a member.
-    doubted: Event,
+    not_recognized: Event,
     /// Notified when a node that is not a known member has connected.
-    strange: Event,
+    unknown_peer: Event,
 }
 
 /// The connection state of another node.
@@ -174,7 +174,7 @@ struct Peer {
     /// The node's number of cores, or 0 until it has reported it.
     shards: Cell<usize>,
     /// Keeps calls in order while they wait for the node to report its number of cores.
-    routing: Turns,
+    routing: FairLock,
     /// The links, by purpose and remote core.
     links: RefCell<BTreeMap<(LinkPurpose, usize), Rc<Link>>>,
     /// Notified when a link that was open has ended.
@@ -182,7 +182,7 @@ struct Peer {
     health: Cell<Health>,
     /// The time of the node's last heartbeat response. Set only on shard 0. `report` holds the health report from that
     /// response. A node on an older release sends no report.
-    heard: Cell<Monotonic>,
+    last_heartbeat: Cell<Monotonic>,
     report: RefCell<Option<Rc<ClusterHealth>>>,
     /// The member that relays the links to this node, if the direct path is broken.
     relay: Cell<Option<NodeId>>,
@@ -204,28 +204,36 @@ struct Redial {
 impl Links {
     /// Creates the links of a core, initially without any peer.
     #[must_use]
-    pub fn new(me: LocalNode, beat: Duration, silence: Duration) -> Self {
-        let [health_changed, doubted, strange] = [(); 3].map(|()| Event::new());
+    pub fn new(local: LocalNode, heartbeat_interval: Duration, failure_timeout: Duration) -> Self {
+        let [health_changed, not_recognized, unknown_peer] = [(); 3].map(|()| Event::new());
         let peers = RefCell::default();
-        Self(Rc::new(Shared { me, beat, silence, peers, health_changed, doubted, strange }))
+        Self(Rc::new(Shared {
+            local,
+            heartbeat_interval,
+            failure_timeout,
+            peers,
+            health_changed,
+            not_recognized,
+            unknown_peer,
+        }))
     }
 
     /// Returns this node's heartbeat.
     #[must_use]
     pub fn beat(&self) -> Beat {
-        Beat { node: self.0.me.node.get(), life: self.0.me.member.life }
+        Beat { node: self.0.local.node.get(), life: self.0.local.member.incarnation }
     }
 
     /// Returns the inter-node port to use if the configured port is 0. A result of 0 means any free port.
     #[must_use]
     pub fn port(&self) -> u16 {
-        self.0.me.member.port
+        self.0.local.member.port
     }
 
     /// Returns the key pair with which this node authenticates.
     #[must_use]
     pub fn identity(&self) -> &NodeIdentity {
-        &self.0.me.member.identity
+        &self.0.local.member.identity
     }
 
     /// Returns whether the key belongs to another member.
@@ -233,14 +241,14 @@ impl Links {
     pub fn is_member_key(&self, key: PeerKey) -> bool {
         let is_known = self.0.peers.borrow().values().any(|peer| peer.key.get() == key);
         if !is_known {
-            self.0.strange.notify_all();
+            self.0.unknown_peer.notify_all();
         }
         is_known
     }
 
     /// Resolves when a node has connected that this node does not know as a member.
     pub fn unknown_peer_connected(&self) -> Listener {
-        self.0.strange.listen()
+        self.0.unknown_peer.listen()
     }
 
     /// Replaces the set of members and resets their reconnect backoff. Calls to nodes outside the set fail. On shard 0
@@ -249,7 +257,7 @@ impl Links {
         let mut before = self.0.peers.take();
         let mut peers = BTreeMap::new();
         for NodeAddress { node, address, key } in nodes {
-            if node == self.0.me.node {
+            if node == self.0.local.node {
                 continue;
             }
             let peer = before.remove(&node).unwrap_or_else(|| self.add_peer(node, key));
@@ -271,11 +279,11 @@ impl Links {
             address: RefCell::default(),
             key: Cell::new(key),
             shards: Cell::new(0),
-            routing: Turns::default(),
+            routing: FairLock::default(),
             links: RefCell::default(),
             link_ended: Event::new(),
             health: Cell::default(),
-            heard: Cell::default(),
+            last_heartbeat: Cell::default(),
             report: RefCell::default(),
             relay: Cell::default(),
             rerouted: Event::new(),
@@ -283,7 +291,7 @@ impl Links {
             last_error: RefCell::default(),
             is_member: Cell::new(true),
         });
-        if self.0.me.shard == CONTROL_SHARD {
+        if self.0.local.shard == CONTROL_SHARD {
             // These tasks end when the node is no longer a member, or with the core.
             spawn(health::watch(self.clone(), Rc::clone(&peer))).detach();
             spawn(route::maintain(self.clone(), Rc::clone(&peer))).detach();
@@ -336,7 +344,7 @@ impl Links {
             let link = self.link(&peer, (LinkPurpose::Control, CONTROL_SHARD))?;
             link.call(Ping { token: 0 }.into(), Vec::new()).await?;
         }
-        let owner = (self.0.me.owner_of)(&request, peer.shards.get()).unwrap_or(CONTROL_SHARD);
+        let owner = (self.0.local.owner_of)(&request, peer.shards.get()).unwrap_or(CONTROL_SHARD);
         let link = self.link(&peer, (purpose, owner))?;
         drop(turn); // The call is queued before any other task can run.
         let reply = link.call(request, payload).await;
@@ -408,7 +416,7 @@ impl Links {
     /// Resolves when another member does not recognize this node. Either that member's state is outdated, or this node
     /// was removed.
     pub fn membership_rejected(&self) -> Listener {
-        self.0.doubted.listen()
+        self.0.not_recognized.listen()
     }
 
     fn set_health(&self, peer: &Peer, health: Health) {
@@ -438,16 +446,16 @@ impl Links {
         let (relay, mut was_open) = (peer.relay.get(), false);
         let carrying = async {
             let dialling = route::connect(&self, &peer, relay, key);
-            let dialled = time::timeout(self.0.silence, Box::pin(dialling)).await;
+            let dialled = time::timeout(self.0.failure_timeout, Box::pin(dialling)).await;
             match dialled
                 .unwrap_or_else(|_elapsed| Err(DialError::new("the node does not respond")))
             {
                 Ok((machine, stream)) => {
                     was_open = true;
-                    link.serve(machine, stream, self.0.silence).await
+                    link.serve(machine, stream, self.0.failure_timeout).await
                 }
                 Err(error) => {
-                    if error.is_refused && self.0.me.shard == CONTROL_SHARD {
+                    if error.is_refused && self.0.local.shard == CONTROL_SHARD {
                         self.set_health(&peer, Health::Gone);
                     }
                     error.problem
@@ -462,7 +470,7 @@ impl Links {
         tracing::debug!(node = %peer.node, purpose = ?key.0, shard = key.1, problem, "a link ended");
         peer.links.borrow_mut().remove(&key);
         let is_well = link.has_answered() || is_rerouted;
-        peer.pause(if is_well { Duration::ZERO } else { self.0.beat / 2 });
+        peer.pause(if is_well { Duration::ZERO } else { self.0.heartbeat_interval / 2 });
         let error = format!("node {} cannot be reached: {problem}", peer.node);
         link.end(&error);
         peer.last_error.replace(error);

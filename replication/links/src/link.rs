@@ -18,7 +18,7 @@ use pyralog_wire::message::{Ping, Reply};
 use pyralog_wire::{Correlation, ErrorCode, ErrorReply, Request};
 
 use super::{LinkError, LinkReply};
-use crate::outbox::{Outbox, Piece, SEND_PIECES};
+use crate::outbox::{Outbox, OutboxChunk, SEND_CHUNKS};
 use crate::receive::ReceiveBuffer;
 
 type Outcome = Result<LinkReply, LinkError>;
@@ -29,7 +29,7 @@ pub(super) struct Link {
     state: RefCell<State>,
     /// Notified when there is data to send.
     outgoing: Event,
-    cut: Event,
+    closed: Event,
     /// The number of successful reads from the socket.
     received: Cell<u64>,
 }
@@ -118,7 +118,7 @@ impl Link {
         stream: Stream,
         silence: Duration,
     ) -> String {
-        let cut = self.cut.listen();
+        let cut = self.closed.listen();
         self.state.borrow_mut().machine = Some(machine);
         self.send();
         let (mut read, mut write) = stream.split();
@@ -140,7 +140,7 @@ impl Link {
 
     /// Closes the connection.
     pub(super) fn close_connection(&self) {
-        self.cut.notify_all();
+        self.closed.notify_all();
     }
 
     /// Returns whether any data arrived after the handshake.
@@ -166,7 +166,7 @@ impl Link {
     }
 
     async fn write(&self, socket: &mut WriteHalf) -> String {
-        let mut pieces = Vec::with_capacity(SEND_PIECES);
+        let mut pieces = Vec::with_capacity(SEND_CHUNKS);
         loop {
             let outgoing = self.outgoing.listen();
             self.state.borrow_mut().outbox.take(&mut pieces);
@@ -174,7 +174,7 @@ impl Link {
                 outgoing.await;
                 continue;
             }
-            let mut parts: [&[u8]; SEND_PIECES] = [&[]; SEND_PIECES];
+            let mut parts: [&[u8]; SEND_CHUNKS] = [&[]; SEND_CHUNKS];
             for (part, piece) in parts.iter_mut().zip(&pieces) {
                 *part = piece.bytes();
             }
@@ -183,7 +183,7 @@ impl Link {
             }
             let mut state = self.state.borrow_mut();
             for piece in pieces.drain(..) {
-                if let Piece::Bytes(bytes) = piece {
+                if let OutboxChunk::Bytes(bytes) = piece {
                     state.outbox.recycle(bytes);
                 }
             }

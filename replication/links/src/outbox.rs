@@ -15,13 +15,13 @@ use crate::limits::COPY_BYTES_MAX;
 /// tasks use the core.
 pub const SEND_BYTES: usize = 1 << 20;
 /// The maximum number of pieces in one socket write.
-pub const SEND_PIECES: usize = 32;
+pub const SEND_CHUNKS: usize = 32;
 /// The capacity above which an emptied vector is freed instead of reused, in bytes.
 const SPARE_BYTES_MAX: usize = 256 << 10;
 
 /// A piece of the byte stream to the client.
 #[derive(Debug)]
-pub enum Piece {
+pub enum OutboxChunk {
     /// Encoded frames.
     Bytes(Vec<u8>),
     /// Records in the buffers of a log on this core.
@@ -35,7 +35,7 @@ pub enum Piece {
     },
 }
 
-impl Piece {
+impl OutboxChunk {
     /// Returns the bytes to send.
     #[must_use]
     #[inline]
@@ -53,7 +53,7 @@ impl Piece {
 /// the response fits.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    pieces: VecDeque<Piece>,
+    chunks: VecDeque<OutboxChunk>,
     spare: Vec<Vec<u8>>,
 }
 
@@ -62,20 +62,20 @@ impl Outbox {
     /// piece.
     #[inline]
     pub fn tail(&mut self) -> &mut Vec<u8> {
-        if !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
+        if !matches!(self.chunks.back(), Some(OutboxChunk::Bytes(_))) {
             let bytes = self.spare.pop().unwrap_or_default();
-            self.pieces.push_back(Piece::Bytes(bytes));
+            self.chunks.push_back(OutboxChunk::Bytes(bytes));
         }
-        match self.pieces.back_mut() {
-            Some(Piece::Bytes(bytes)) => bytes,
+        match self.chunks.back_mut() {
+            Some(OutboxChunk::Bytes(bytes)) => bytes,
             _ => unreachable!("a piece of bytes was just pushed"),
         }
     }
 
     /// Appends a piece to the queue.
     #[inline]
-    pub fn push(&mut self, piece: Piece) {
-        self.pieces.push_back(piece);
+    pub fn push(&mut self, piece: OutboxChunk) {
+        self.chunks.push_back(piece);
     }
 
     /// Appends records to the queue. Short slices are copied next to their header, which saves a piece and releases
@@ -86,18 +86,18 @@ impl Outbox {
             if slice.len() <= COPY_BYTES_MAX {
                 self.tail().extend_from_slice(&slice);
             } else {
-                self.push(Piece::Records(slice));
+                self.push(OutboxChunk::Records(slice));
             }
         }
     }
 
-    /// Moves the next pieces into `pieces`. Stops at [`SEND_PIECES`] pieces, or once [`SEND_BYTES`] is reached.
+    /// Moves the next pieces into `pieces`. Stops at [`SEND_CHUNKS`] pieces, or once [`SEND_BYTES`] is reached.
     #[inline]
-    pub fn take(&mut self, pieces: &mut Vec<Piece>) {
+    pub fn take(&mut self, pieces: &mut Vec<OutboxChunk>) {
         let mut bytes = 0;
-        while pieces.len() < SEND_PIECES
+        while pieces.len() < SEND_CHUNKS
             && bytes < SEND_BYTES
-            && let Some(piece) = self.pieces.pop_front()
+            && let Some(piece) = self.chunks.pop_front()
         {
             bytes += piece.bytes().len();
             pieces.push(piece);
@@ -116,7 +116,7 @@ impl Outbox {
     /// Discards all queued pieces, because the client will not read them.
     #[inline]
     pub fn clear(&mut self) {
-        self.pieces.clear();
+        self.chunks.clear();
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
         outbox.take(&mut pieces);
         assert_eq!(pieces.len(), 1);
         assert_eq!(pieces[0].bytes(), b"onetwo");
-        let Some(Piece::Bytes(bytes)) = pieces.pop() else { panic!("bytes were pushed") };
+        let Some(OutboxChunk::Bytes(bytes)) = pieces.pop() else { panic!("bytes were pushed") };
         let address = bytes.as_ptr();
         outbox.recycle(bytes);
         outbox.tail().push(1);
@@ -145,9 +145,9 @@ mod tests {
     fn a_hold_is_given_back_only_after_what_was_before_it() {
         let budget = Budget::new(10);
         let mut outbox = Outbox::default();
-        outbox.push(Piece::Bytes(vec![0; SEND_BYTES]));
+        outbox.push(OutboxChunk::Bytes(vec![0; SEND_BYTES]));
         let held = budget.try_take(10).expect("all of it is free");
-        outbox.push(Piece::Release { _held: held });
+        outbox.push(OutboxChunk::Release { _held: held });
         let mut pieces = Vec::new();
         outbox.take(&mut pieces);
         pieces.clear();

@@ -24,14 +24,14 @@ pub struct ReceiveBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    hold: Option<BudgetReservation>,
+    reservation: Option<BudgetReservation>,
     small_frames: u32,
 }
 
 impl Default for ReceiveBuffer {
     fn default() -> Self {
         let bytes = vec![0; RECEIVE_BYTES];
-        Self { bytes, start: 0, end: 0, hold: None, small_frames: 0 }
+        Self { bytes, start: 0, end: 0, reservation: None, small_frames: 0 }
     }
 }
 
@@ -69,7 +69,7 @@ impl ReceiveBuffer {
         self.end -= self.start;
         self.start = 0;
         self.bytes = bytes;
-        self.hold = Some(hold);
+        self.reservation = Some(hold);
     }
 
     /// Returns the free space for the next read, which is never empty. Ensures that `at_least` bytes fit, counted from
@@ -125,7 +125,7 @@ impl ReceiveBuffer {
     #[must_use]
     #[inline]
     pub fn may_shrink(&self) -> bool {
-        self.hold.is_some() && self.start == self.end
+        self.reservation.is_some() && self.start == self.end
     }
 
     /// Returns whether the buffer has grown and is empty, and large frames have stopped arriving.

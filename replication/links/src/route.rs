@@ -28,23 +28,23 @@ use crate::CONTROL_SHARD;
 const DIRECT_PROBES: u32 = 3;
 /// Once the direct path works again, a relayed link is closed when it becomes idle, or at the latest after this many
 /// `cluster.silence` periods. The wait is needed because closing a busy link fails its calls.
-const RETIRE_SILENCES: u32 = 10;
+const RETIRE_TIMEOUTS: u32 = 10;
 /// The interval between checks of whether a relayed link that is due to close has become idle.
 const IDLE_POLL: Duration = Duration::from_millis(10);
 
 /// Maintains the route to a node until the node leaves the cluster. Runs on shard 0.
 pub(super) async fn maintain(links: Links, peer: Rc<Peer>) {
-    let (beat, silence) = (links.0.beat, links.0.silence);
+    let (beat, silence) = (links.0.heartbeat_interval, links.0.failure_timeout);
     let (mut probed, mut direct_probes) = (time::now(), 0);
     while peer.is_member.get() {
         // A timeout only means that the next check is due.
         time::timeout_at(time::now().next(beat), links.health_changed()).await.ok();
         // Start early enough to have a relay before the node counts as unresponsive.
-        let heard = peer.heard.get();
+        let heard = peer.last_heartbeat.get();
         if time::now().since(heard) > silence / 3 || peer.health.get() == Health::Gone {
             direct_probes = 0;
             let found = Box::pin(find(&links, &peer)).await;
-            if peer.heard.get() == heard {
+            if peer.last_heartbeat.get() == heard {
                 reroute(&links, &peer, found);
             }
         } else if peer.relay.get().is_some() && time::now().since(probed) >= silence {
@@ -81,7 +81,7 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
         // Give the current route a head start, because a relay does not help if the node itself is slow. Skip the head
         // start if the node refuses connections.
         if relay != peer.relay.get() && peer.health.get() != Health::Gone {
-            time::sleep(links.0.silence / 5).await;
+            time::sleep(links.0.failure_timeout / 5).await;
         }
         probe(links, peer, relay).await.then_some(relay)
     };
@@ -98,7 +98,7 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
 /// Returns whether a new connection over this route reaches the node.
 async fn probe(links: &Links, peer: &Peer, relay: Option<NodeId>) -> bool {
     let connecting = connect(links, peer, relay, (LinkPurpose::Control, CONTROL_SHARD));
-    matches!(time::timeout(links.0.silence, Box::pin(connecting)).await, Ok(Ok(_)))
+    matches!(time::timeout(links.0.failure_timeout, Box::pin(connecting)).await, Ok(Ok(_)))
 }
 
 /// Opens the connection of a link, directly or through a relay.
@@ -109,7 +109,7 @@ pub(super) async fn connect(
     (purpose, core): (LinkPurpose, usize),
 ) -> Result<(ClientConnection, Stream), DialError> {
     let Some(relay) = relay.filter(|_| purpose != LinkPurpose::Proxy) else {
-        let (mut machine, mut stream) = dial(&links.0.me, peer, core).await?;
+        let (mut machine, mut stream) = dial(&links.0.local, peer, core).await?;
         if purpose == LinkPurpose::Proxy {
             request_relay(&mut machine, &mut stream, None).await?;
         }
@@ -117,7 +117,7 @@ pub(super) async fn connect(
     };
     let relay =
         links.peer(relay).ok_or_else(|| DialError::new("its relay has left the cluster"))?;
-    let dialled = dial(&links.0.me, &relay, core % relay.shards.get().max(1)).await;
+    let dialled = dial(&links.0.local, &relay, core % relay.shards.get().max(1)).await;
     // A relay that refuses the connection proves nothing about the process of the node.
     let (mut machine, mut stream) = dialled.map_err(|error| DialError::new(error.problem))?;
     let shards = request_relay(&mut machine, &mut stream, Some(peer.node)).await?;
@@ -159,7 +159,7 @@ pub(super) async fn until_outdated(links: &Links, peer: &Peer, relay: Option<Nod
     while peer.relay.get() == relay {
         peer.rerouted.listen().await;
     }
-    let deadline = time::now() + links.0.silence * RETIRE_SILENCES;
+    let deadline = time::now() + links.0.failure_timeout * RETIRE_TIMEOUTS;
     while peer.relay.get().is_none() && !link.is_idle() && time::now() < deadline {
         time::sleep(IDLE_POLL).await;
     }

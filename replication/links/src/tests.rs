@@ -257,7 +257,7 @@ fn pair(world: &Simulation) -> (Server, Caller) {
 
 /// Creates the links of one of the caller's cores.
 fn links(shard: usize) -> Links {
-    let member = MemberProcess { life: 7, identity: NodeIdentity::ephemeral(), port: 0 };
+    let member = MemberProcess { incarnation: 7, identity: NodeIdentity::ephemeral(), port: 0 };
     let owner_of = |request: &Request, cores| match request {
         Request::Append(Append { partition, .. }) | Request::Fetch(Fetch { partition, .. }) => {
             Some(partition.get() as usize % cores)

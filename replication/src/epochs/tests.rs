@@ -18,7 +18,7 @@ fn quorum(replicas: &[u64], writes: usize) -> Quorum {
 fn leadership(epoch: u64, leader: u64, quorums: &[Quorum]) -> Leadership {
     let (epoch, leader) = (Epoch::new(epoch), NodeId::new(leader));
     let (quorums, low) = (quorums.to_vec(), Offset::ZERO);
-    Leadership { epoch, leader, life: leader.get() * 100, quorums, low }
+    Leadership { epoch, leader, incarnation: leader.get() * 100, quorums, low }
 }
 
 fn begin(epochs: &mut Epochs, key: PartitionKey, next: Leadership) -> Vec<PartitionKey> {
@@ -63,7 +63,7 @@ fn a_deleted_log_leaves_nothing() {
     for at in [key(6, 9), key(7, 0), key(7, u32::MAX), key(8, 0)] {
         begin(&mut epochs, at, leadership(1, 1, &one));
     }
-    let forget = Command::Forget { log: LogId::new(7) }.encode();
+    let forget = Command::RemoveLog { log: LogId::new(7) }.encode();
     assert_eq!(epochs.apply(&forget).unwrap().leaders, [key(7, 0), key(7, u32::MAX)]);
     assert_eq!(epochs.iter().map(|(key, _)| key).collect::<Vec<_>>(), [key(6, 9), key(8, 0)]);
 }
@@ -84,7 +84,8 @@ fn object(base: u64, end: u64) -> RemoteSegment {
 
 fn store(epoch: u64, low: u64, objects: &[RemoteSegment]) -> Vec<u8> {
     let (partition, epoch) = (key(7, 0), Epoch::new(epoch));
-    Command::Store { partition, epoch, low: Offset::new(low), objects: objects.to_vec() }.encode()
+    Command::SetObjects { partition, epoch, low: Offset::new(low), objects: objects.to_vec() }
+        .encode()
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn only_the_leader_of_the_epoch_that_counts_changes_what_is_in_the_object_store(
     assert_eq!(changed(&mut epochs, store(2, 50, &[object(40, 90)])), Some(at));
     assert_eq!(epochs.objects(at).unwrap().objects, [object(40, 90)]);
     assert_eq!(Epochs::restore(&epochs.save()), Ok(epochs.clone()));
-    epochs.apply(&Command::Forget { log: LogId::new(7) }.encode()).unwrap();
+    epochs.apply(&Command::RemoveLog { log: LogId::new(7) }.encode()).unwrap();
     assert_eq!(epochs, Epochs::default());
 }
 
@@ -129,7 +130,7 @@ fn golden_commands_and_state() {
     let epochs = [(key(7, 1), Epoch::new(3))].into();
     let established = "0102 01000000 0700000000000000 01000000 0300000000000000";
     check(&Command::Establish { epochs }.encode(), established);
-    check(&Command::Forget { log: LogId::new(7) }.encode(), "0103 0700000000000000");
+    check(&Command::RemoveLog { log: LogId::new(7) }.encode(), "0103 0700000000000000");
     let stored = format!(
         "0104 0700000000000000 00000000 0200000000000000 0300000000000000 01000000 0900000000000000 0a00000000000000
         0100000000000000 0500000000000000 0010000000000000 ffffffffffffffff 0600000000000000 {}",
@@ -164,7 +165,7 @@ fn a_recovery_also_skips_the_epochs_of_a_partition_that_has_none_yet() {
     begin(&mut epochs, key(1, 0), leadership(1, 1, &[quorum(&[1, 2, 3], 2)]));
     epochs.keep_only(NodeId::new(3), [key(1, 0), key(2, 0)]);
     for (log, epoch) in [(1, RECOVERY_EPOCHS + 1), (2, RECOVERY_EPOCHS)] {
-        let expected = Leadership { life: 0, ..leadership(epoch, 3, &[quorum(&[3], 1)]) };
+        let expected = Leadership { incarnation: 0, ..leadership(epoch, 3, &[quorum(&[3], 1)]) };
         assert_eq!(epochs.get(key(log, 0)), Some(&expected));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     CANDIDATE_WAIT, Command, CoordinatorView, Health, MoveTarget, PROPOSAL_WAIT, Partition,
-    PartitionFailover, Plan, Reply, Sealed,
+    PartitionFailover, Plan, Reply, SealResponse,
 };
 use crate::epochs::{self, Leaders, Leadership};
 use crate::ids::NodeId;
@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl<'a> Plan<'a> {
     pub(super) fn new(now: Monotonic, view: &'a CoordinatorView<'a>) -> Self {
-        let mut leads = BTreeMap::new();
+        let mut leader_counts = BTreeMap::new();
         for (_, leadership) in view.epochs.iter() {
-            *leads.entry(leadership.leader).or_default() += 1;
+            *leader_counts.entry(leadership.leader).or_default() += 1;
         }
         Self {
             now,
@@ -25,7 +25,7 @@ impl<'a> Plan<'a> {
             seals: BTreeMap::new(),
             begin: BTreeMap::new(),
             establish: BTreeMap::new(),
-            leads,
+            leader_counts,
             returned: 0,
         }
     }
@@ -41,7 +41,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn leads(&self, node: NodeId) -> usize {
-        self.leads.get(&node).copied().unwrap_or_default()
+        self.leader_counts.get(&node).copied().unwrap_or_default()
     }
 
     pub(super) fn wake_at(&mut self, at: Monotonic) {
@@ -54,8 +54,8 @@ impl<'a> Plan<'a> {
     /// epochs.
     pub(super) fn establish(&mut self, partition: Partition<'_>, case: &mut PartitionFailover) {
         let Some(current) = partition.current else { return };
-        if case.given_up < current.epoch {
-            case.given_up = Epoch::ZERO;
+        if case.resigned_epoch < current.epoch {
+            case.resigned_epoch = Epoch::ZERO;
         }
         let (epoch, propose) = &mut case.established;
         if *epoch < current.epoch || *epoch == current.epoch && current.quorums.len() == 1 {
@@ -81,7 +81,7 @@ impl<'a> Plan<'a> {
     /// Returns the quorum set of the next epoch. It differs from the current set only if a change is allowed and the
     /// new replicas respond.
     pub(super) fn next_quorum<'b>(&self, partition: Partition<'b>) -> &'b Quorum {
-        let wanted = &partition.wanted.quorum;
+        let wanted = &partition.desired.quorum;
         let Some(current) = partition.current else { return wanted };
         let Some(newest) = current.quorums.last() else { return wanted };
         let is_there =
@@ -104,23 +104,23 @@ impl<'a> Plan<'a> {
             let retry = match round.replies.get(node) {
                 None => now,
                 Some(Reply::Refused { retry }) => *retry,
-                Some(Reply::Asked | Reply::Sealed(_)) => continue,
+                Some(Reply::Pending | Reply::Sealed(_)) => continue,
             };
             self.wake_at(retry);
             if retry <= now && self.incarnation_of(*node).is_some() {
                 self.seals.entry(*node).or_default().push((key, round.epoch));
-                round.replies.insert(*node, Reply::Asked);
+                round.replies.insert(*node, Reply::Pending);
             }
         }
         let leader = self.choose_leader(partition, case, &sets)?;
-        let life = self.incarnation_of(leader)?;
+        let incarnation = self.incarnation_of(leader)?;
         let newest = self.next_quorum(partition);
         let mut quorums = if partition.current.is_none() { sets } else { Vec::new() };
         quorums.retain(|set| set != newest);
         quorums.push(newest.clone());
         let epoch = partition.epoch().next()?;
         let low = low_watermark_for(leader, &case.round.as_ref()?.replies);
-        self.begin.insert(key, Leadership { epoch, leader, life, quorums, low });
+        self.begin.insert(key, Leadership { epoch, leader, incarnation, quorums, low });
         let propose = now + PROPOSAL_WAIT;
         case.round.as_mut()?.propose = propose;
         self.wake_at(propose);
@@ -135,17 +135,17 @@ impl<'a> Plan<'a> {
         case: &PartitionFailover,
         sets: &[Quorum],
     ) -> Option<NodeId> {
-        let (round, order) = (case.round.as_ref()?, &partition.wanted.order);
+        let (round, order) = (case.round.as_ref()?, &partition.desired.order);
         if self.now < round.propose {
             self.wake_at(round.propose);
             return None;
         }
         let answer = |(node, reply): (&NodeId, &Reply)| match reply {
             Reply::Sealed(sealed) => Some((*node, *sealed)),
-            Reply::Asked | Reply::Refused { .. } => None,
+            Reply::Pending | Reply::Refused { .. } => None,
         };
         let answers: BTreeMap<_, _> = round.replies.iter().filter_map(answer).collect();
-        let last = partition.current.filter(|current| current.epoch == case.given_up);
+        let last = partition.current.filter(|current| current.epoch == case.resigned_epoch);
         let preference = |node: &NodeId| {
             let has_given_up = last.is_some_and(|last| last.leader == *node);
             // The last leader may have given up because of corrupt records. In that case, prefer the eligible replica
@@ -153,7 +153,7 @@ impl<'a> Plan<'a> {
             // its own records are corrupt.
             let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
             let place = order.iter().position(|other| other == node).unwrap_or(order.len());
-            let is_avoided = (self.view.avoids)(partition.key, *node);
+            let is_avoided = (self.view.is_last_resort)(partition.key, *node);
             let has_handed_over = (self.view.has_handed_over)(partition.key, *node);
             (
                 has_handed_over,
@@ -166,14 +166,14 @@ impl<'a> Plan<'a> {
         };
         let is_alive = |node: &NodeId| self.incarnation_of(*node).is_some();
         let has_finals =
-            |own: &Sealed| has_committed_records(own.rank, sets, &answers, self.view.removed);
+            |own: &SealResponse| has_committed_records(own.rank, sets, &answers, self.view.removed);
         let may_lead = |node| sets.is_empty() || answers.get(node).is_some_and(has_finals);
         let candidates =
             answers.keys().chain(order).filter(|node| is_alive(node) && may_lead(node));
         let best = candidates.copied().min_by_key(preference)?;
         let favourite = order.iter().copied().filter(is_alive).min_by_key(preference);
-        let is_awaited = round.replies.values().any(|reply| matches!(reply, Reply::Asked));
-        let patience = round.began + CANDIDATE_WAIT;
+        let is_awaited = round.replies.values().any(|reply| matches!(reply, Reply::Pending));
+        let patience = round.started + CANDIDATE_WAIT;
         if Some(best) != favourite && is_awaited && self.now < patience {
             self.wake_at(patience);
             return None;
@@ -192,10 +192,10 @@ impl<'a> Plan<'a> {
         if !establish.is_empty() {
             out.push(Command::Propose(epochs::Command::Establish { epochs: establish }));
         }
-        let unknown = view.epochs.iter().filter(|(key, _)| !view.wanted.contains_key(key));
+        let unknown = view.epochs.iter().filter(|(key, _)| !view.desired.contains_key(key));
         let logs: BTreeSet<_> = unknown.map(|(key, _)| key.log).collect();
         let deleted = logs.into_iter().filter(|log| (view.is_deleted)(*log));
-        out.extend(deleted.map(|log| Command::Propose(epochs::Command::Forget { log })));
+        out.extend(deleted.map(|log| Command::Propose(epochs::Command::RemoveLog { log })));
         wake
     }
 }
@@ -211,11 +211,14 @@ impl<'a> Plan<'a> {
 fn has_committed_records(
     rank: (Epoch, Offset),
     sets: &[Quorum],
-    answers: &BTreeMap<NodeId, Sealed>,
+    answers: &BTreeMap<NodeId, SealResponse>,
     removed: &BTreeSet<NodeId>,
 ) -> bool {
-    let may_hide =
-        |node| answers.get(&node).is_none_or(|other: &Sealed| !other.has_all || other.rank > rank);
+    let may_hide = |node| {
+        answers
+            .get(&node)
+            .is_none_or(|other: &SealResponse| !other.has_all_acked || other.rank > rank)
+    };
     let mut replicas = sets.iter().flat_map(|set| &set.replicas);
     sets.iter().all(|set| !set.is_met(may_hide))
         || replicas.all(|node| answers.contains_key(node) || removed.contains(node))

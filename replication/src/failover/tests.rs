@@ -66,9 +66,9 @@ impl Group {
     fn plan_with(&mut self, is_deleted: &dyn Fn(LogId) -> bool) -> Vec<Command> {
         let view = CoordinatorView {
             epochs: &self.epochs,
-            wanted: &self.wanted,
+            desired: &self.wanted,
             health: &self.health,
-            avoids: &|_, node| self.draining.contains(&node),
+            is_last_resort: &|_, node| self.draining.contains(&node),
             has_handed_over: &|_, _| false,
             removed: &self.removed,
             is_deleted,
@@ -96,7 +96,7 @@ impl Group {
                         let end = Offset::new(self.ends.get(&node).copied().unwrap_or_default());
                         let answer = |(key, epoch): &(PartitionKey, Epoch)| {
                             let (rank, low) = ((*epoch, end), Offset::ZERO);
-                            (*key, *epoch, Sealed { rank, has_all: true, low })
+                            (*key, *epoch, SealResponse { rank, has_all_acked: true, low })
                         };
                         let answers: Vec<_> = partitions.iter().map(answer).collect();
                         self.failover.sealed(node, &answers);
@@ -137,7 +137,7 @@ fn a_node_that_was_restarted_does_not_lead_its_old_epochs() {
     group.health.insert(node(1), Health::Alive { life: 2 });
     group.settle();
     let now = group.epochs.get(key(0)).unwrap();
-    assert_eq!((now.epoch, now.leader, now.life), (Epoch::new(2), node(1), 2));
+    assert_eq!((now.epoch, now.leader, now.incarnation), (Epoch::new(2), node(1), 2));
 }
 
 #[test]
@@ -151,13 +151,13 @@ fn partitions_return_to_a_node_slowly_once_it_is_well() {
     group.wait(STABLE_AFTER);
     group.settle();
     assert_eq!(group.leads()[0], 0, "it lacks records");
-    group.wait(BALANCE_PAUSE);
+    group.wait(BALANCE_INTERVAL);
     assert_eq!(group.settle(), 0, "it is given some time for them");
     group.ends.clear();
     group.wait(STABLE_AFTER);
     group.settle();
-    assert_eq!(group.leads()[0], BALANCED_AT_ONCE);
-    group.wait(BALANCE_PAUSE);
+    assert_eq!(group.leads()[0], MOVES_PER_ROUND);
+    group.wait(BALANCE_INTERVAL);
     group.settle();
     assert_eq!(group.leads(), [20; 3]);
 }
@@ -169,7 +169,7 @@ fn operators_move_leaders_and_drain_nodes() {
     group.failover.move_leader(key(1), None);
     group.settle();
     assert_eq!((group.leader(0), group.leader(1)), (node(3), node(3)));
-    group.wait(PLANNED_PAUSE[0]);
+    group.wait(PLANNED_BACKOFF[0]);
     group.draining.insert(node(3));
     group.health.insert(node(2), Health::Unknown);
     assert_eq!(group.settle(), 0, "a seal might need node 2");
@@ -192,19 +192,19 @@ fn a_partition_without_a_usable_leader_changes_epochs_ever_more_slowly() {
     assert_eq!(group.leader(0), node(2));
     group.failover.given_up(key(0), Epoch::new(2));
     assert_eq!(group.settle(), 0);
-    group.wait(URGENT_PAUSE[0]);
+    group.wait(URGENT_BACKOFF[0]);
     group.settle();
     assert_eq!(group.leader(0), node(1));
 }
 
 #[test]
-fn after_a_leader_that_gave_up_the_one_leads_that_has_least_but_all_that_may_be_final() {
+fn after_a_resignation_the_shortest_log_with_all_possibly_committed_records_leads() {
     let mut group = Group::new(1);
     let mut leaders = |ends: [u64; 3]| {
         group.ends = [1, 2, 3].map(node).into_iter().zip(ends).collect();
         let epoch = group.epochs.get(key(0)).unwrap().epoch;
         group.failover.given_up(key(0), epoch);
-        group.wait(URGENT_PAUSE[1]);
+        group.wait(URGENT_BACKOFF[1]);
         group.settle();
         group.leader(0).get()
     };
@@ -238,7 +238,7 @@ fn only_deleted_logs_are_forgotten() {
     let mut group = Group::new(1);
     group.wanted.clear();
     assert_eq!(group.plan(), [], "this node may not have heard of the log yet");
-    let forget = epochs::Command::Forget { log: LogId::new(7) };
+    let forget = epochs::Command::RemoveLog { log: LogId::new(7) };
     assert_eq!(group.plan_with(&|_| true), [Command::Propose(forget)]);
 }
 
@@ -262,7 +262,7 @@ fn a_leader_that_was_sealed_for_other_replicas_goes_on() {
     assert_eq!(seals.len(), 3);
     group.failover.given_up(key(0), Epoch::new(1));
     let (rank, low) = ((Epoch::new(1), Offset::ZERO), Offset::ZERO);
-    let sealed = Sealed { rank, has_all: true, low };
+    let sealed = SealResponse { rank, has_all_acked: true, low };
     for id in [1, 2, 3] {
         group.failover.sealed(node(id), &[(key(0), Epoch::new(1), sealed)]);
     }

@@ -35,18 +35,18 @@ const FAILURES_BEFORE_WARNING: u32 = 3;
 /// Maximum time that a follower may lag, in multiples of `Leadership::silence`. After this time, appends with
 /// `acks=all` stop waiting for the follower. The limit is needed because a follower with a stalled disk still responds
 /// to the leader, so it never counts as unresponsive.
-const LAG_SILENCES: u32 = 3;
+const LAG_TIMEOUTS: u32 = 3;
 
 /// An event that the replication task waits for, in addition to changes of the log.
 enum Event {
     /// A read of the next records to send has completed.
     Read(Result<PartitionReadResult, ReadError>),
     /// The follower responded to a message that held `bytes` bytes of batches.
-    Taken { bytes: usize, level: Durability, answer: Result<Position, FollowError> },
+    AppendResponse { bytes: usize, level: Durability, answer: Result<Position, FollowError> },
     /// No record has arrived for `COMMIT_AFTER`.
-    Quiet,
+    Idle,
     /// The follower responded to an update of the commit point and the low watermark.
-    Told { committed: Offset, low: Offset, answer: Result<(), FollowError> },
+    CommitResponse { committed: Offset, low: Offset, answer: Result<(), FollowError> },
 }
 
 /// The state of replication to one follower.
@@ -57,16 +57,16 @@ struct ReplicationStream<'a> {
     /// Every record below this offset has been sent.
     next: Offset,
     /// The batches read so far of an append that has only been read in part.
-    begun: Vec<Slice>,
+    partial_append: Vec<Slice>,
     /// Every record below this offset has been read.
     read: Offset,
     is_reading: bool,
-    is_telling: bool,
-    waits_for_quiet: bool,
+    is_sending_commit: bool,
+    awaits_idle: bool,
     /// The number of messages in flight.
-    unanswered: usize,
+    in_flight: usize,
     /// The bytes of batches in flight.
-    unanswered_bytes: usize,
+    in_flight_bytes: usize,
     /// An offset that the follower has not reached yet, and the time since which the follower has lagged behind that
     /// offset.
     lag: Option<(Offset, Monotonic)>,
@@ -83,7 +83,7 @@ impl Leader {
                 self.send_follow_request(peer).await
             };
             let Err(error) = result else { continue };
-            peer.keeps_up.set(false);
+            peer.is_caught_up.set(false);
             if peer.is_in_sync.replace(false) {
                 self.advance();
             }
@@ -96,11 +96,11 @@ impl Leader {
                 FollowError::WrongEpoch { .. } | FollowError::Refused(_) => {
                     peer.is_following.set(false);
                 }
-                FollowError::OutOfTurn { expected } => peer.end.set(*expected),
+                FollowError::OffsetMismatch { expected } => peer.end.set(*expected),
                 FollowError::Unreachable => {}
             }
             if !self.has_usable_quorum() {
-                let is_damaged = self.peers.iter().any(|peer| peer.lacks_damaged.get());
+                let is_damaged = self.peers.iter().any(|peer| peer.needs_corrupt_records.get());
                 let damaged = "too many replicas need records that are corrupt on the leader";
                 let reason = if is_damaged { damaged } else { "too few replicas respond" };
                 return self.resign(reason).await;
@@ -111,7 +111,7 @@ impl Leader {
             }
             let pause = BACKOFF.delay_without_jitter(peer.failures.get());
             // Retry whether the backoff has elapsed or was ended early.
-            time::timeout(pause, self.call_again.listen()).await.ok();
+            time::timeout(pause, self.retry_now.listen()).await.ok();
         }
     }
 
@@ -123,7 +123,7 @@ impl Leader {
         peer.is_following.set(true);
         // The follower may have lost state that it reported earlier.
         peer.reached.take();
-        peer.told.take();
+        peer.sent_commit.take();
         peer.low.take();
         peer.record_position(position, Durability::Synced);
         self.advance();
@@ -138,13 +138,13 @@ impl<'a> ReplicationStream<'a> {
             peer,
             events: FuturesUnordered::new(),
             next: peer.end.get(),
-            begun: Vec::new(),
+            partial_append: Vec::new(),
             read: peer.end.get(),
             is_reading: false,
-            is_telling: false,
-            waits_for_quiet: false,
-            unanswered: 0,
-            unanswered_bytes: 0,
+            is_sending_commit: false,
+            awaits_idle: false,
+            in_flight: 0,
+            in_flight_bytes: 0,
             lag: None,
         }
     }
@@ -174,42 +174,42 @@ impl<'a> ReplicationStream<'a> {
     /// Starts the next read, message or timer, if one is due.
     fn start_next_step(&mut self) {
         let (log, peer) = (self.leader.log.get(), self.peer);
-        peer.keeps_up.set(self.next >= log.departed);
+        peer.is_caught_up.set(self.next >= log.sendable_end);
         let has_caught_up = peer.position(log.level).reached >= log.committed;
-        if peer.keeps_up.get() && has_caught_up && peer.failures.get() == 0 {
+        if peer.is_caught_up.get() && has_caught_up && peer.failures.get() == 0 {
             peer.is_in_sync.set(true);
         }
         // Send the low watermark even under load: producers may write for hours without a pause, and the follower's
         // disk must not fill up.
         let began = self.leader.commit_point.borrow().began();
         let can_remove = peer.position(log.level).reached >= log.removing && log.committed >= began;
-        if peer.low.get() < log.removing && can_remove && !self.is_telling {
+        if peer.low.get() < log.removing && can_remove && !self.is_sending_commit {
             self.send_commit_point(log.removing);
         }
         if self.is_reading {
             return;
         }
-        if self.next < log.departed {
-            if self.unanswered_bytes < IN_FLIGHT_BYTES_MAX {
+        if self.next < log.sendable_end {
+            if self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
                 self.is_reading = true;
                 // The first batch may start below the low watermark.
                 let from = self.read.max(log.low);
-                let held: usize = self.begun.iter().map(|batches| batches.len()).sum();
+                let held: usize = self.partial_append.iter().map(|batches| batches.len()).sum();
                 let room = MESSAGE_BYTES_MAX.min(APPEND_BYTES_MAX.saturating_sub(held));
                 let read = self.leader.partition.read_appended(from, room);
                 self.events.push(Box::pin(async { Event::Read(read.await) }));
             }
-        } else if self.unanswered > 0 {
+        } else if self.in_flight > 0 {
             // Wait for the pending response, which may make another message unnecessary.
         } else if peer.position(log.level).reached < self.next {
             // The follower's disk is slow, or a producer requested a higher durability level than the log's. Poll the
             // follower's progress.
             self.send(Vec::new());
-        } else if peer.told.get() != log.committed && !self.waits_for_quiet {
-            self.waits_for_quiet = true;
+        } else if peer.sent_commit.get() != log.committed && !self.awaits_idle {
+            self.awaits_idle = true;
             self.events.push(Box::pin(async {
                 time::sleep(COMMIT_AFTER).await;
-                Event::Quiet
+                Event::Idle
             }));
         }
     }
@@ -228,46 +228,46 @@ impl<'a> ReplicationStream<'a> {
                     ));
                 }
                 let is_damaged = read.as_ref().is_err_and(ReadError::is_local_disk_error);
-                self.peer.lacks_damaged.set(is_damaged);
+                self.peer.needs_corrupt_records.set(is_damaged);
                 let PartitionReadResult { slices, next_offset, .. } =
                     read.map_err(|error| FollowError::Refused(error.to_string()))?;
                 self.is_reading = false;
-                self.begun.extend(slices);
+                self.partial_append.extend(slices);
                 self.read = next_offset;
                 if let Some(append) = self.leader.partition.append_containing(next_offset) {
                     if append.start <= self.next {
                         return Ok(()); // The next read returns the rest of the append.
                     }
                     self.read = append.start;
-                    truncate_batches(&mut self.begun, append.start);
+                    truncate_batches(&mut self.partial_append, append.start);
                 }
                 self.next = self.read;
-                let batches = std::mem::take(&mut self.begun);
+                let batches = std::mem::take(&mut self.partial_append);
                 self.send(batches);
             }
-            Event::Taken { bytes, level, answer } => {
+            Event::AppendResponse { bytes, level, answer } => {
                 let position = answer?;
-                self.unanswered_bytes -= bytes;
+                self.in_flight_bytes -= bytes;
                 self.record_response();
                 self.peer.record_position(position, level);
                 self.note_lag(position.reached);
                 self.leader.advance();
-                if self.unanswered == 0 && position.end < self.next && !self.is_reading {
-                    return Err(FollowError::OutOfTurn { expected: position.end });
+                if self.in_flight == 0 && position.end < self.next && !self.is_reading {
+                    return Err(FollowError::OffsetMismatch { expected: position.end });
                 }
             }
-            Event::Quiet => {
-                self.waits_for_quiet = false;
-                let is_behind = self.peer.told.get() != self.leader.log.get().committed;
-                if self.unanswered == 0 && is_behind {
+            Event::Idle => {
+                self.awaits_idle = false;
+                let is_behind = self.peer.sent_commit.get() != self.leader.log.get().committed;
+                if self.in_flight == 0 && is_behind {
                     self.send_commit_point(self.peer.low.get());
                 }
             }
-            Event::Told { committed, low, answer } => {
+            Event::CommitResponse { committed, low, answer } => {
                 answer?;
                 self.record_response();
-                self.is_telling = false;
-                self.peer.told.set(committed);
+                self.is_sending_commit = false;
+                self.peer.sent_commit.set(committed);
                 self.peer.low.set(low);
                 self.leader.advance();
                 self.leader.removed.notify_all();
@@ -281,7 +281,7 @@ impl<'a> ReplicationStream<'a> {
         let (now, committed) = (time::now(), self.leader.log.get().committed);
         let lacked = self.lag.filter(|(offset, _)| reached < *offset);
         self.lag = lacked.or((reached < committed).then_some((committed, now)));
-        let longest = self.leader.leadership.silence * LAG_SILENCES;
+        let longest = self.leader.leadership.failure_timeout * LAG_TIMEOUTS;
         if self.lag.is_some_and(|(_, since)| now.since(since) >= longest) {
             self.peer.is_in_sync.set(false);
         }
@@ -292,18 +292,18 @@ impl<'a> ReplicationStream<'a> {
         let bytes = batches.iter().map(|batches| batches.len()).sum();
         let (log, epoch) = (self.leader.log.get(), self.leader.leadership.epoch);
         let call = self.peer.follower.take(epoch, log.committed, log.level, batches);
-        self.peer.told.set(log.committed);
-        self.unanswered_bytes += bytes;
+        self.peer.sent_commit.set(log.committed);
+        self.in_flight_bytes += bytes;
         let level = log.level;
-        self.call(call, move |answer| Event::Taken { bytes, level, answer });
+        self.call(call, move |answer| Event::AppendResponse { bytes, level, answer });
     }
 
     /// Sends the commit point, and asks the follower to remove the records before `low`.
     fn send_commit_point(&mut self, low: Offset) {
         let (committed, epoch) = (self.leader.log.get().committed, self.leader.leadership.epoch);
-        self.is_telling = true;
+        self.is_sending_commit = true;
         let call = self.peer.follower.commit(epoch, committed, low);
-        self.call(call, move |answer| Event::Told { committed, low, answer });
+        self.call(call, move |answer| Event::CommitResponse { committed, low, answer });
     }
 
     /// Registers a call as in flight. Its response becomes an event.
@@ -313,15 +313,15 @@ impl<'a> ReplicationStream<'a> {
         event: impl FnOnce(Result<T, FollowError>) -> Event + 'static,
     ) {
         self.peer.record_call_start();
-        self.unanswered += 1;
+        self.in_flight += 1;
         self.events.push(Box::pin(async move { event(call.await) }));
     }
 
     fn record_response(&mut self) {
-        self.unanswered -= 1;
+        self.in_flight -= 1;
         self.peer.failures.set(0);
         self.leader.update_responsiveness(self.peer, true);
-        if self.unanswered > 0 {
+        if self.in_flight > 0 {
             self.peer.record_call_start();
         }
     }

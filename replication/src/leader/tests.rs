@@ -194,7 +194,7 @@ impl Bench {
             let (level, ticket) = (Durability::Synced, Ticket(number, 0));
             let wanted = PartitionAppendRequest {
                 batches,
-                is_sound: false,
+                is_verified: false,
                 level,
                 acks,
                 expected_end: None,
@@ -220,7 +220,7 @@ fn start_leader(replicas: &[Rc<Replica>], leader: usize, epoch: Epoch) -> Leader
         node: NodeId::new(leader as u64),
         quorums: vec![Quorum { replicas: nodes.clone().collect(), writes: 2 }],
         low: Offset::ZERO,
-        silence: SILENCE,
+        failure_timeout: SILENCE,
     };
     let follower = |(node, replica): (NodeId, &Rc<Replica>)| {
         (node, Rc::new(Local(Rc::clone(replica))) as Rc<dyn Follower>)
@@ -280,7 +280,7 @@ fn a_replica_that_does_not_answer_holds_nobody_up_and_two_end_the_epoch() {
         let started = time::now();
         assert_eq!(bench.append(1).await, [Err(AppendError::NotLeader)]);
         assert!(time::now().since(started) < 2 * SILENCE);
-        bench.until(EpochState::Over).await;
+        bench.until(EpochState::Ended).await;
     });
 }
 
@@ -303,7 +303,7 @@ fn a_leader_that_hears_of_a_later_epoch_leads_no_more() {
         let answers = bench.append(1).await;
         // The other follower may have completed the quorum first.
         assert!(matches!(answers[..], [Ok(_) | Err(AppendError::NotLeader)]), "{answers:?}");
-        bench.until(EpochState::Over).await;
+        bench.until(EpochState::Ended).await;
         assert!(!bench.replicas[0].partition().leads(Epoch::new(2)));
     });
 }
@@ -340,7 +340,7 @@ fn a_leader_gives_up_if_its_records_are_damaged_that_a_quorum_lacks_and_cuts_the
         }
 
         let first = start_leader(&bench.replicas, 0, Epoch::new(3));
-        while first.state() != EpochState::Over {
+        while first.state() != EpochState::Ended {
             first.changed().await;
         }
         let _next = start_leader(&bench.replicas, 1, Epoch::new(4));
@@ -443,7 +443,7 @@ fn a_truncation_is_over_when_another_replica_has_made_it_and_a_later_leader_repe
             node: NodeId::new(1),
             quorums: vec![Quorum { replicas: vec![NodeId::new(1)], writes: 1 }],
             low,
-            silence: SILENCE,
+            failure_timeout: SILENCE,
         };
         let leading = lead(next.clone(), leadership, Vec::new());
         while !leading.is_serving() {

@@ -16,9 +16,9 @@ impl Members {
         }
         for (group, nodes) in &mut self.copysets {
             *nodes = BTreeSet::from([survivor]);
-            self.founders.insert(*group, survivor);
+            self.bootstrap_nodes.insert(*group, survivor);
         }
-        for place in self.places.values_mut() {
+        for place in self.placements.values_mut() {
             place.writes = 1;
             for partition in &mut place.partitions {
                 partition.order = vec![survivor];

@@ -4,7 +4,7 @@ use quickcheck::quickcheck;
 
 use super::*;
 use crate::limits::MEMBERS_MAX;
-use crate::members::{Command, Irreplaceable, NodeInfo, NodeLimits};
+use crate::members::{Command, NodeInfo, NodeLimits, RemoveNodeError};
 
 /// Creates a cluster with one node for each entry of `racks`. Node 1 is the first node.
 fn cluster(racks: &[&str]) -> Members {
@@ -26,7 +26,7 @@ fn create(members: &mut Members, log: u64, partitions: u32, replicas: u32) {
     let place = members
         .compute_placement(None, partitions, (replicas, replicas / 2 + 1), &BTreeSet::new())
         .unwrap();
-    apply(members, &Command::Place { log: LogId::new(log), place });
+    apply(members, &Command::SetPlacement { log: LogId::new(log), place });
 }
 
 fn orders(members: &Members) -> Vec<Vec<NodeId>> {
@@ -125,7 +125,7 @@ fn more_replicas_and_partitions_leave_those_that_are_there() {
     let before = orders(&members);
     let place =
         members.compute_placement(Some(LogId::new(1)), 10, (3, 2), &BTreeSet::new()).unwrap();
-    apply(&mut members, &Command::Place { log: LogId::new(1), place });
+    apply(&mut members, &Command::SetPlacement { log: LogId::new(1), place });
     let after = orders(&members);
     assert!(before.iter().zip(&after).all(|(before, after)| after.starts_with(before)));
     assert_eq!(spread(&members, after.iter().map(|order| order[0])), (2, 2));
@@ -135,7 +135,7 @@ fn more_replicas_and_partitions_leave_those_that_are_there() {
 fn other_nodes_take_over_from_one_that_is_removed() {
     let mut members = cluster(&["", "", ""]);
     create(&mut members, 1, 6, 3);
-    let (two, too_few) = (NodeId::new(2), Irreplaceable::TooFewNodes { log: LogId::new(1) });
+    let (two, too_few) = (NodeId::new(2), RemoveNodeError::TooFewNodes { log: LogId::new(1) });
     assert_eq!(members.replace(two), Err(too_few));
     apply(&mut members, &Command::Remove { node: two });
     assert!(members.get(two).is_some(), "it has replicas");
@@ -145,7 +145,7 @@ fn other_nodes_take_over_from_one_that_is_removed() {
     assert_eq!((members.get(two), ids(members.removed())), (None, vec![2]));
     let mut members = cluster(&["", ""]);
     create(&mut members, 1, 2, 1);
-    assert_eq!(members.replace(two), Err(Irreplaceable::OnlyReplica { log: LogId::new(1) }));
+    assert_eq!(members.replace(two), Err(RemoveNodeError::OnlyReplica { log: LogId::new(1) }));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn only_partitions_that_a_node_had_alone_wait_for_it() {
     for partitions in [1, 8] {
         let place =
             members.compute_placement(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap();
-        apply(&mut members, &Command::Place { log, place });
+        apply(&mut members, &Command::SetPlacement { log, place });
     }
     let groups: Vec<_> = members.copysets().map(|(group, _)| group).collect();
     let wanted =
@@ -170,8 +170,8 @@ fn a_log_keeps_partitions_that_came_while_a_place_was_looked_for() {
     let [early, late] = [2, 4].map(|partitions| {
         members.compute_placement(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap()
     });
-    apply(&mut members, &Command::Place { log, place: late.clone() });
-    apply(&mut members, &Command::Place { log, place: early });
+    apply(&mut members, &Command::SetPlacement { log, place: late.clone() });
+    apply(&mut members, &Command::SetPlacement { log, place: early });
     assert_eq!(members.placement_of(log), Some(&late));
 }
 
@@ -188,7 +188,7 @@ fn a_copyset_keeps_its_founder_when_an_older_node_helps_out() {
     assert!(before.len() == 1 && nodes.contains(&before[0]));
     let partitions = vec![PartitionPlacement { group, order: vec![first] }];
     let place = LogPlacement { writes: 1, origin: None, partitions };
-    apply(&mut members, &Command::Place { log: LogId::new(1), place });
+    apply(&mut members, &Command::SetPlacement { log: LogId::new(1), place });
     assert!(members.copysets().any(|(it, nodes)| it == group && nodes.contains(&first)));
     assert_eq!(founders(&members), before);
 }
@@ -223,7 +223,7 @@ fn a_node_votes_once_it_has_said_where_it_is() {
 }
 
 #[test]
-fn the_number_of_a_removed_node_is_dealt_again_as_late_as_possible() {
+fn the_number_of_a_removed_node_is_reused_as_late_as_possible() {
     let mut members = cluster(&[""; MEMBERS_MAX as usize]);
     let join = |id| Command::Join { node: NodeId::new(id), info: NodeInfo::default() };
     apply(&mut members, &join(100));

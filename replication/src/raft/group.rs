@@ -28,17 +28,17 @@ use pyralog_runtime::{spawn, time};
 
 use super::encoding::{Encoded, decode, encode};
 use super::error::{GroupError, ProposeError};
-use super::machine::{AnyStateMachine, Applier, Boxing, StateMachine};
 use super::messages::{LeaderTransfer, Request, SnapshotChunk};
 use super::network::{Network, Transport};
+use super::state_machine::{AnyStateMachine, Applier, BoxedStateMachine, StateMachine};
 use super::store::RaftStore;
 use super::type_config::{Command, Types};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{COMMAND_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 
-/// Proposal timeout, in multiples of [`Timing::silence`]. It allows time for a leader to be elected, fail, and be
+/// Proposal timeout, in multiples of [`Timing::election_timeout`]. It allows time for a leader to be elected, fail, and be
 /// replaced.
-const PROPOSAL_SILENCES: u32 = 5;
+const PROPOSAL_TIMEOUT_FACTOR: u32 = 5;
 
 /// Time allowed for a member to store a snapshot chunk and, after the last chunk, to restore its state machine.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// The maximum time from when the leader stops responding until another member starts an election. Must be at least
     /// six heartbeat intervals.
-    pub silence: Duration,
+    pub election_timeout: Duration,
     /// The number of entries between snapshots. The same number of entries is retained in the log, so that members that
     /// were offline can catch up.
     pub snapshot_entries: u64,
@@ -68,7 +68,7 @@ impl Default for Timing {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(150),
-            silence: Duration::from_secs(1),
+            election_timeout: Duration::from_secs(1),
             snapshot_entries: 1000,
         }
     }
@@ -80,7 +80,7 @@ impl Timing {
     /// together take at most `silence`.
     fn config(&self, group: GroupId) -> Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let (heartbeat, silence) = (millis(self.heartbeat), millis(self.silence));
+        let (heartbeat, silence) = (millis(self.heartbeat), millis(self.election_timeout));
         let config = Config {
             cluster_name: group.to_string(),
             heartbeat_interval: heartbeat,
@@ -174,7 +174,7 @@ struct Member {
     raft: Raft<Types, Applier>,
     others: Network,
     /// The proposal timeout.
-    patience: Duration,
+    proposal_timeout: Duration,
     /// The time for which voters reject other candidates after a message from their leader.
     lease: Duration,
     /// The part of a snapshot that has been received from the leader so far.
@@ -194,7 +194,7 @@ impl Member {
             let others = Network {
                 group: id,
                 transport: Rc::clone(&host.transport),
-                patience: host.timing.silence / 2,
+                timeout: host.timing.election_timeout / 2,
             };
             let applier = Applier::new(id, host.store.clone(), machine);
             let log = host.store.group(id);
@@ -203,8 +203,8 @@ impl Member {
                 node: host.node,
                 raft: building.await.map_err(GroupError::Failed)?,
                 others,
-                patience: host.timing.silence * PROPOSAL_SILENCES,
-                lease: host.timing.silence / 2,
+                proposal_timeout: host.timing.election_timeout * PROPOSAL_TIMEOUT_FACTOR,
+                lease: host.timing.election_timeout / 2,
                 incoming: RefCell::default(),
                 changed: Event::new(),
             })
@@ -249,9 +249,9 @@ impl<S: StateMachine> Group<S> {
     /// Fails if the stored state cannot be read, or if `machine` rejects it.
     ///
     /// # Panics
-    /// Panics if `Timing::silence` is shorter than six heartbeats.
+    /// Panics if `Timing::election_timeout` is shorter than six heartbeats.
     pub async fn open(id: GroupId, host: &Host, machine: Rc<S>) -> Result<Self, GroupError> {
-        let member = Member::open(id, host, Box::new(Boxing(machine))).await?;
+        let member = Member::open(id, host, Box::new(BoxedStateMachine(machine))).await?;
         Ok(Self(Rc::new(member), PhantomData))
     }
 
@@ -315,7 +315,7 @@ impl<S: StateMachine> Group<S> {
         if self.0.raft.metrics().borrow_watched().running_state.is_err() {
             return Err(ProposeError::Stopped);
         }
-        let written = time::timeout(self.0.patience, Box::pin(write)).await;
+        let written = time::timeout(self.0.proposal_timeout, Box::pin(write)).await;
         written.map_err(|_| ProposeError::Unknown)?.map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
                 ProposeError::NotLeader { leader: forward.leader_id }
@@ -340,7 +340,7 @@ impl<S: StateMachine> Group<S> {
     /// [`ProposeError::Unknown`] if the state machine takes too long.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         let confirmation = Box::pin(self.0.raft.ensure_linearizable(ReadPolicy::ReadIndex));
-        match time::timeout(self.0.patience, confirmation).await {
+        match time::timeout(self.0.proposal_timeout, confirmation).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(ProposeError::NotLeader { leader: forward.leader_id })
@@ -480,7 +480,8 @@ impl<S: StateMachine> Group<S> {
                     // If this node appends an entry in the meantime, the target loses the election. The loop then sends
                     // the request again.
                     let consent = self.transfer_request(to);
-                    let stands = peer.send_request::<bool>(Request::HandOver { consent }).await;
+                    let stands =
+                        peer.send_request::<bool>(Request::TransferLeader { consent }).await;
                     has_consent = matches!(stands, Ok(true));
                     if !has_consent {
                         return Err(ProposeError::Unknown);
@@ -488,10 +489,10 @@ impl<S: StateMachine> Group<S> {
                 } else if leader.is_some() || !has_consent {
                     return Err(ProposeError::NotLeader { leader });
                 }
-                time::timeout(self.0.others.patience, changed).await.ok();
+                time::timeout(self.0.others.timeout, changed).await.ok();
             }
         };
-        let handed = time::timeout(self.0.patience, handing).await;
+        let handed = time::timeout(self.0.proposal_timeout, handing).await;
         handed.unwrap_or(Err(ProposeError::Unknown))
     }
 
@@ -518,7 +519,9 @@ impl<S: StateMachine> Group<S> {
             Request::Vote { ask } => encode_response(raft.vote(ask).await),
             Request::PreVote { ask } => encode_response(raft.pre_vote(ask).await),
             Request::Snapshot { piece } => encode(&self.receive_snapshot_chunk(piece).await),
-            Request::HandOver { consent } => encode(&Some(self.start_election(consent).await)),
+            Request::TransferLeader { consent } => {
+                encode(&Some(self.start_election(consent).await))
+            }
             Request::Propose { command } => encode(&Some(self.propose(command).await.is_ok())),
         }
     }

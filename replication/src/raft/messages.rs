@@ -38,7 +38,7 @@ pub(super) enum Request {
     /// Transfers a snapshot chunk. Response: the member's vote once it has the whole snapshot, and `None` before that.
     Snapshot { piece: SnapshotChunk },
     /// Requests that the member start an election immediately. Response: `true` if it did.
-    HandOver { consent: LeaderTransfer },
+    TransferLeader { consent: LeaderTransfer },
     /// Forwards a proposal to the leader. Response: `true` if the command was committed.
     Propose { command: Vec<u8> },
 }
@@ -63,7 +63,7 @@ encode_variants!(Request {
     1 => Vote { ask },
     2 => PreVote { ask },
     3 => Snapshot { piece },
-    4 => HandOver { consent },
+    4 => TransferLeader { consent },
     5 => Propose { command }
 });
 encode_fields!(Append { vote, prev_log_id, entries, leader_commit });
@@ -170,7 +170,10 @@ mod tests {
         let hex = format!("03 {VOTE} {meta} 0900000000000000 01 01000000 aa");
         check(&Request::Snapshot { piece }, &hex);
         let consent = LeaderTransfer::new(vote(), NodeId::new(5), Some(log_id()));
-        check(&Request::HandOver { consent }, &format!("04 {VOTE} 0500000000000000 01 {LOG_ID}"));
+        check(
+            &Request::TransferLeader { consent },
+            &format!("04 {VOTE} 0500000000000000 01 {LOG_ID}"),
+        );
         check(&Request::Propose { command: vec![0xaa] }, "05 01000000 aa");
     }
 

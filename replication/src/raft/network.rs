@@ -54,7 +54,7 @@ pub(super) struct Network {
     pub(super) group: GroupId,
     pub(super) transport: Rc<dyn Transport>,
     /// The time that a member may take to respond.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// A client for one remote member of a Raft group.
@@ -84,7 +84,7 @@ impl Peer {
         &self,
         request: Request,
     ) -> Result<A, RPCError<Types>> {
-        self.send_request_with_timeout(self.network.patience, request).await
+        self.send_request_with_timeout(self.network.timeout, request).await
     }
 
     async fn send_request_with_timeout<A: Encoded>(
@@ -189,6 +189,6 @@ impl RaftNetworkV2<Types> for Peer {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         // openraft ignores the response.
-        self.send_request::<bool>(Request::HandOver { consent }).await.map(|_| Ok(()))
+        self.send_request::<bool>(Request::TransferLeader { consent }).await.map(|_| Ok(()))
     }
 }

@@ -279,14 +279,14 @@ impl Debug for GroupLog {
 #[non_exhaustive]
 pub enum StoreError {
     /// Data that was on stable storage is missing or corrupt.
-    Damaged {
+    Corrupt {
         /// The affected file or directory.
         path: PathBuf,
         /// A description of the corruption.
         what: String,
     },
     /// The data was written by a newer release.
-    Newer {
+    NewerVersion {
         /// The affected file or directory.
         path: PathBuf,
     },
@@ -300,12 +300,12 @@ pub enum StoreError {
 
 impl StoreError {
     fn damaged(path: &Path, what: &impl Display) -> Self {
-        Self::Damaged { path: path.to_owned(), what: what.to_string() }
+        Self::Corrupt { path: path.to_owned(), what: what.to_string() }
     }
 
     fn malformed(path: &Path, error: Malformed) -> Self {
         match error {
-            Malformed::Version { .. } => Self::Newer { path: path.to_owned() },
+            Malformed::Version { .. } => Self::NewerVersion { path: path.to_owned() },
             _ => Self::damaged(path, &error),
         }
     }
@@ -314,14 +314,14 @@ impl StoreError {
 impl Display for StoreError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Damaged { path, what } => write!(
+            Self::Corrupt { path, what } => write!(
                 formatter,
                 "{} is damaged: {what}. The node may have lost a Raft vote, which could give the \
                  cluster two leaders: remove the node from the cluster, move its data directory \
                  away, and let it join again with an empty one",
                 path.display()
             ),
-            Self::Newer { path } => write!(
+            Self::NewerVersion { path } => write!(
                 formatter,
                 "{} was written by a newer release: start that release instead",
                 path.display()
@@ -341,7 +341,7 @@ impl std::error::Error for StoreError {
             Self::Log(error) => Some(error),
             Self::Io(error) => Some(error),
             Self::Remove(error) => Some(error),
-            Self::Damaged { .. } | Self::Newer { .. } => None,
+            Self::Corrupt { .. } | Self::NewerVersion { .. } => None,
         }
     }
 }

@@ -51,12 +51,12 @@ fn what_is_no_ring_is_refused() {
     let refused = |members: &[Member]| AnkhRing::new(members).unwrap_err();
     assert_eq!(refused(&[]), RingError::Empty);
     assert_eq!(refused(&[weighing(1, 0)]), RingError::Empty);
-    assert_eq!(refused(&[Member::new(1), weighing(1, 0)]), RingError::Twice { id: 1 });
+    assert_eq!(refused(&[Member::new(1), weighing(1, 0)]), RingError::DuplicateMember { id: 1 });
     let heavy = [weighing(1, 4096), weighing(2, 1)];
-    assert_eq!(refused(&heavy), RingError::TooHeavy { weight: 4097 });
+    assert_eq!(refused(&heavy), RingError::WeightTooLarge { weight: 4097 });
     assert_eq!(
         refused(&[weighing(1, u32::MAX), weighing(2, u32::MAX)]),
-        RingError::TooHeavy { weight: 2 * u64::from(u32::MAX) }
+        RingError::WeightTooLarge { weight: 2 * u64::from(u32::MAX) }
     );
     assert!(AnkhRing::new(&heavy[..1]).is_ok());
 }

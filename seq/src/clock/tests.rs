@@ -14,24 +14,25 @@ fn monotonic(ms: u64) -> Monotonic {
 
 /// Returns a clock that reads [`START_MS`] at monotonic time zero.
 fn started() -> DisciplinedClock {
-    DisciplinedClock::start(0, Trust::Vouched, EPOCH_UNIX_MS + START_MS, monotonic(0)).unwrap()
+    DisciplinedClock::start(0, ClockTrust::Confirmed, EPOCH_UNIX_MS + START_MS, monotonic(0))
+        .unwrap()
 }
 
 /// Reads the clock at monotonic time `passed_ms`, with the wall clock at `wall_ms` since the Scarab epoch.
-fn read(clock: &mut DisciplinedClock, wall_ms: u64, passed_ms: u64) -> Reading {
+fn read(clock: &mut DisciplinedClock, wall_ms: u64, passed_ms: u64) -> ClockReading {
     clock.observe(EPOCH_UNIX_MS + wall_ms, monotonic(passed_ms))
 }
 
-fn steady(time_ms: u64) -> Reading {
-    Reading { time_ms, state: State::Steady }
+fn steady(time_ms: u64) -> ClockReading {
+    ClockReading { time_ms, state: State::Steady }
 }
 
-fn regressed(time_ms: u64, by_ms: u64) -> Reading {
-    Reading { time_ms, state: State::Regressed { by_ms } }
+fn regressed(time_ms: u64, by_ms: u64) -> ClockReading {
+    ClockReading { time_ms, state: State::Regressed { by_ms } }
 }
 
-fn leapt(time_ms: u64, by_ms: u64) -> Reading {
-    Reading { time_ms, state: State::Leapt { by_ms } }
+fn leapt(time_ms: u64, by_ms: u64) -> ClockReading {
+    ClockReading { time_ms, state: State::JumpedAhead { by_ms } }
 }
 
 #[test]
@@ -133,16 +134,16 @@ fn a_start_compares_the_clock_with_the_floor() {
         (floor + DOWN_MS_MAX, steady(floor + DOWN_MS_MAX)),
         (floor + DOWN_MS_MAX + 1, leapt(floor, DOWN_MS_MAX + 1)),
     ] {
-        assert_eq!(start(wall, floor, Trust::Bounded), expected, "{wall}");
+        assert_eq!(start(wall, floor, ClockTrust::Bounded), expected, "{wall}");
     }
     let year = 365 * 24 * HOUR_MS;
-    assert_eq!(start(floor + year, floor, Trust::Vouched), steady(floor + year));
-    assert_eq!(start(floor - year, floor, Trust::Vouched), regressed(floor, year));
+    assert_eq!(start(floor + year, floor, ClockTrust::Confirmed), steady(floor + year));
+    assert_eq!(start(floor - year, floor, ClockTrust::Confirmed), regressed(floor, year));
 }
 
 #[test]
 fn a_clock_that_was_never_set_is_refused() {
-    let start = |wall| DisciplinedClock::start(0, Trust::Vouched, wall, monotonic(0)).err();
+    let start = |wall| DisciplinedClock::start(0, ClockTrust::Confirmed, wall, monotonic(0)).err();
     for wall_unix_ms in [0, EPOCH_UNIX_MS - 1, EXHAUSTED_UNIX_MS, u64::MAX] {
         assert_eq!(start(wall_unix_ms), Some(ClockUnset { wall_unix_ms }));
     }
@@ -153,7 +154,7 @@ fn a_clock_that_was_never_set_is_refused() {
 fn any_time_shown_later_is_a_reading() {
     let mut clock = started();
     assert!(matches!(clock.observe(0, monotonic(1)).state, State::Regressed { .. }));
-    assert!(matches!(clock.observe(u64::MAX, monotonic(2)).state, State::Leapt { .. }));
+    assert!(matches!(clock.observe(u64::MAX, monotonic(2)).state, State::JumpedAhead { .. }));
     let end = clock.observe(u64::MAX, Monotonic::MAX);
     assert_eq!(end.time_ms, TIME_MS_END, "after six centuries");
 }
@@ -165,9 +166,9 @@ quickcheck! {
         let mut wall_ms = START_MS;
         let start = EPOCH_UNIX_MS + wall_ms;
         let mut clock =
-            DisciplinedClock::start(floor_ms, Trust::Bounded, start, monotonic(0)).unwrap();
+            DisciplinedClock::start(floor_ms, ClockTrust::Bounded, start, monotonic(0)).unwrap();
         let mut passed_ms = 0;
-        let mut last = Reading { time_ms: floor_ms, state: State::Steady };
+        let mut last = ClockReading { time_ms: floor_ms, state: State::Steady };
         steps.iter().all(|(pass, step)| {
             let pass = u64::from(*pass);
             passed_ms += pass;
@@ -180,7 +181,7 @@ quickcheck! {
             match reading.state {
                 State::Steady => reading.time_ms <= (wall_ms + BACK_MS_MAX).max(floor_ms),
                 State::Regressed { by_ms } => by_ms > BACK_MS_MAX && ran <= pass,
-                State::Leapt { by_ms } => by_ms > LEAP_MS_MAX && ran <= 2 * passed_ms,
+                State::JumpedAhead { by_ms } => by_ms > JUMP_MS_MAX && ran <= 2 * passed_ms,
             }
         })
     }

@@ -156,7 +156,7 @@ fn nothing_is_ready_after_a_refusal() {
 }
 
 #[test]
-fn nothing_is_dealt_before_the_mark_of_this_life_is_durable() {
+fn no_id_is_issued_before_the_mark_of_this_incarnation_is_durable() {
     let mut minter = Minter::new(&slots("1"), START_MS, START_MS - 100);
     assert_eq!(minter.ready(1, START_MS), Err(NotReady::NotDurable));
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Tests `Mint` on a simulated node with crashes at every disk call, clock jumps, slots that move between shards, and
+//! Tests `IdGenerator` on a simulated node with crashes at every disk call, clock jumps, slots that move between shards, and
 //! disk failures. An oracle checks every issued id.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,16 @@ use crate::scarab::Slot;
 const ROOT: &str = "/data/scarab";
 const HOUR_US: i64 = 3_600_000_000;
 
-fn options(slots: &str) -> MintOptions {
-    MintOptions { slots: slots.parse().unwrap(), trust: Trust::Bounded, not_before_unix_ms: 0 }
+fn options(slots: &str) -> IdGeneratorOptions {
+    IdGeneratorOptions {
+        slots: slots.parse().unwrap(),
+        trust: ClockTrust::Bounded,
+        not_before_unix_ms: 0,
+    }
 }
 
-async fn open(slots: &str) -> Result<Mint, OpenError> {
-    Mint::open(Path::new(ROOT), 0, &options(slots)).await
+async fn open(slots: &str) -> Result<IdGenerator, OpenError> {
+    IdGenerator::open(Path::new(ROOT), 0, &options(slots)).await
 }
 
 /// Tracks the tick after the newest id of each slot, across restarts.
@@ -94,8 +98,8 @@ enum Busy {
 /// Issues ids for records and for the id service until the process dies.
 async fn issue_ids_forever(core: Core, slots: SlotSet, busy: Busy, oracle: Rc<RefCell<Oracle>>) {
     let mut rng = pyralog_runtime::rng::stream("ids");
-    let options = MintOptions { slots, ..options("0") };
-    let opened = Mint::open(Path::new(ROOT), core.shard, &options).await;
+    let options = IdGeneratorOptions { slots, ..options("0") };
+    let opened = IdGenerator::open(Path::new(ROOT), core.shard, &options).await;
     // A failed fsync prevents the server from starting.
     let Ok(mint) = opened else { return };
     loop {
@@ -203,7 +207,10 @@ fn after_a_pause_the_first_caller_waits_for_the_mark() {
         time::sleep(Duration::from_hours(1)).await;
         assert_eq!(mint.stat().high_water_ms, before, "nobody asks");
         let refused = mint.ready(1);
-        assert!(matches!(refused, Err(MintError::NotReady(NotReady::NotDurable))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(IdGeneratorError::NotReady(NotReady::NotDurable))),
+            "{refused:?}"
+        );
         mint.wait_for_mark().await;
         mint.ready(1).unwrap();
         mint.wait_for_mark().await;
@@ -248,7 +255,7 @@ fn a_clock_that_goes_back_stops_neither_records_nor_the_service() {
 }
 
 #[test]
-fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
+fn a_clock_that_jumps_ahead_is_not_followed_until_it_is_confirmed() {
     let host = Host::new(1);
     host.run_process(|sim, node, oracle| async move {
         let mint = open("0").await.unwrap();
@@ -258,7 +265,7 @@ fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
             1,
             "the id service keeps working"
         );
-        assert!(matches!(mint.stat().clock.state, State::Leapt { .. }));
+        assert!(matches!(mint.stat().clock.state, State::JumpedAhead { .. }));
         let before = mint.stat().clock.time_ms;
         oracle.borrow_mut().check_run(mint.take_ready(10), 10);
         time::sleep(Duration::from_secs(10)).await;
@@ -267,10 +274,10 @@ fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
     });
     host.run_process(|_, _, _| async move {
         let mint = open("0").await.unwrap();
-        assert!(matches!(mint.stat().clock.state, State::Leapt { .. }));
+        assert!(matches!(mint.stat().clock.state, State::JumpedAhead { .. }));
         mint.close().await.unwrap();
-        let vouched = MintOptions { trust: Trust::Vouched, ..options("0") };
-        let mint = Mint::open(Path::new(ROOT), 0, &vouched).await.unwrap();
+        let vouched = IdGeneratorOptions { trust: ClockTrust::Confirmed, ..options("0") };
+        let mint = IdGenerator::open(Path::new(ROOT), 0, &vouched).await.unwrap();
         assert_eq!(mint.stat().clock.state, State::Steady);
         mint.close().await.unwrap();
     });
@@ -280,11 +287,11 @@ fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
 fn a_first_start_believes_its_clock_and_not_before_is_a_floor() {
     Host::new(1).run_process(|_, _, _| async move {
         let now_ms = wall_unix_ms();
-        let late = MintOptions { not_before_unix_ms: now_ms + 3_000, ..options("0") };
-        let mint = Mint::open(Path::new(ROOT), 0, &late).await.unwrap();
+        let late = IdGeneratorOptions { not_before_unix_ms: now_ms + 3_000, ..options("0") };
+        let mint = IdGenerator::open(Path::new(ROOT), 0, &late).await.unwrap();
         let block = mint.allocate_block(1).await.unwrap();
         assert_eq!(block.first().time_ms() + EPOCH_UNIX_MS, now_ms + 3_000);
-        let memory = Mint::in_memory(&late).unwrap();
+        let memory = IdGenerator::in_memory(&late).unwrap();
         assert!(memory.allocate_block(1).await.unwrap().first() >= block.first());
         assert_eq!(memory.stat().high_water_ms, None);
         memory.wait_for_mark().await;
@@ -301,7 +308,7 @@ fn a_file_that_may_not_grow_is_told_and_overcome() {
         sim.set_file_size_limit(node, Some(1));
         time::sleep(Duration::from_secs(3)).await;
         for refused in [mint.ready(1).err(), mint.allocate_block(1).await.err()] {
-            let Some(MintError::Mark(error)) = refused else { panic!("{refused:?}") };
+            let Some(IdGeneratorError::Mark(error)) = refused else { panic!("{refused:?}") };
             assert!(error.is_retryable(), "{error}");
         }
         assert!(mint.failure().is_some());
@@ -326,7 +333,7 @@ fn a_failed_sync_ends_ids_until_the_next_start() {
         time::sleep(Duration::from_millis(1_200)).await;
         sim.set_disk_faults(node, DiskFaults::default());
         let refused = mint.allocate_block(1).await;
-        let Err(MintError::Mark(error)) = &refused else { panic!("{refused:?}") };
+        let Err(IdGeneratorError::Mark(error)) = &refused else { panic!("{refused:?}") };
         assert!(!error.is_retryable(), "{error}");
         mint.wait_for_mark().await;
         let text = refused.unwrap_err().to_string();
@@ -348,17 +355,17 @@ fn a_mark_that_came_back_shorter_is_refused_whosever_it_is() {
         host.run_process(move |_, _, _| async move {
             let root = Path::new(ROOT);
             for shard in 0..2 {
-                let mint = Mint::open(root, shard, &options("0")).await.unwrap();
+                let mint = IdGenerator::open(root, shard, &options("0")).await.unwrap();
                 mint.allocate_block(1).await.unwrap();
                 mint.close().await.unwrap();
             }
             let mark: PathBuf = root.join(format!("shard-{shard}")).join("00000000.obelisk");
             pyralog_runtime::file::remove_file(&mark).await.unwrap();
             for opened in 0..2 {
-                let refused = Mint::open(root, opened, &options("0")).await.unwrap_err();
+                let refused = IdGenerator::open(root, opened, &options("0")).await.unwrap_err();
                 let shorter = matches!(
                     &refused,
-                    OpenError::Mark(ObeliskError::CameBackShorter { directory, .. })
+                    OpenError::Mark(ObeliskError::RolledBack { directory, .. })
                         if directory.ends_with(format!("shard-{shard}"))
                 );
                 assert!(shorter, "shard {opened}: {refused}");
@@ -378,8 +385,8 @@ fn a_closed_mint_refuses_and_lets_waiting_callers_go() {
         pyralog_runtime::yield_now().await;
         mint.close().await.unwrap();
         let answer = waiter.await.unwrap();
-        assert!(matches!(answer, Ok(1) | Err(MintError::Closed)), "{answer:?}");
-        assert!(matches!(mint.ready(1), Err(MintError::Closed)));
+        assert!(matches!(answer, Ok(1) | Err(IdGeneratorError::Closed)), "{answer:?}");
+        assert!(matches!(mint.ready(1), Err(IdGeneratorError::Closed)));
         mint.close().await.unwrap();
         open("0").await.unwrap().close().await.unwrap();
     });
@@ -390,11 +397,11 @@ fn a_clock_that_was_never_set_keeps_the_mint_shut() {
     Host::new(1).run_process(|sim, node, _| async move {
         sim.jump_clock(node, -1_700_000_000_000_000);
         assert!(matches!(open("0").await, Err(OpenError::Clock(_))));
-        assert!(matches!(Mint::in_memory(&options("0")), Err(OpenError::Clock(_))));
+        assert!(matches!(IdGenerator::in_memory(&options("0")), Err(OpenError::Clock(_))));
     });
 }
 
-impl Mint {
+impl IdGenerator {
     fn take_ready(&self, count: u32) -> ScarabId {
         self.ready(u64::from(count)).unwrap();
         self.take(count)

@@ -28,7 +28,7 @@ fn reserved(block: u64, low_water: u64, value: u64) -> Obelisk<u32> {
 }
 
 #[test]
-fn nothing_is_dealt_before_the_first_extension_of_a_life() {
+fn nothing_is_issued_before_the_first_extension_after_opening() {
     for mode in [Mode::Always, Mode::Group, Mode::default()] {
         let mut obelisk = Obelisk::<()>::new(mode, 100);
         assert_eq!(obelisk.try_take(count(1)), None, "{mode:?}");
@@ -137,12 +137,12 @@ fn memory_never_extends() {
 }
 
 #[test]
-fn the_line_is_bounded_and_whoever_is_turned_away_gets_its_place_back() {
+fn the_wait_queue_is_bounded_and_returns_a_rejected_waiter() {
     let mut obelisk = Obelisk::new(Mode::Group, 0);
     for waiter in 0..WAITING_MAX {
         obelisk.wait(count(1), waiter).unwrap();
     }
-    assert_eq!(obelisk.wait(count(1), 9999), Err(Unqueued::Busy(9999)));
+    assert_eq!(obelisk.wait(count(1), 9999), Err(EnqueueError::Busy(9999)));
     assert_eq!(obelisk.pop_waiting(), Some(0));
     obelisk.wait(count(1), 9999).unwrap();
     let extended = WAITING_MAX as u64;
@@ -152,9 +152,9 @@ fn the_line_is_bounded_and_whoever_is_turned_away_gets_its_place_back() {
 #[test]
 fn the_last_number_is_dealt_and_then_there_are_none() {
     let mut obelisk = Obelisk::new(Mode::default(), u64::MAX - 2);
-    assert_eq!(obelisk.wait(count(3), 'x'), Err(Unqueued::Exhausted('x')));
+    assert_eq!(obelisk.wait(count(3), 'x'), Err(EnqueueError::Exhausted('x')));
     obelisk.wait(count(2), 'y').unwrap();
-    assert_eq!(obelisk.wait(count(1), 'z'), Err(Unqueued::Exhausted('z')));
+    assert_eq!(obelisk.wait(count(1), 'z'), Err(EnqueueError::Exhausted('z')));
     assert_eq!(obelisk.poll_extend(NOW), Some(u64::MAX));
     obelisk.extended(u64::MAX);
     assert_eq!(obelisk.pop_issued(), Some(('y', u64::MAX - 2..u64::MAX)));
@@ -200,7 +200,7 @@ fn a_raise_skips_what_is_below_and_deals_on_until_it_is_durable() {
 }
 
 #[test]
-fn a_stopped_counter_deals_nothing() {
+fn a_stopped_counter_issues_nothing() {
     let mut obelisk = reserved(10, 5, 0);
     obelisk.stop();
     assert_eq!(obelisk.try_take(count(1)), None);
@@ -399,7 +399,7 @@ impl Model {
 }
 
 #[test]
-fn no_number_is_dealt_twice_whatever_happens() {
+fn no_number_is_issued_twice_under_any_fault() {
     #[expect(clippy::needless_pass_by_value, reason = "what quickcheck calls")]
     fn holds(steps: Vec<Step>) -> bool {
         for mode in [

@@ -24,7 +24,7 @@ pub enum ObeliskError {
     },
     /// The file has a lower value than it had before, because it is an old copy or has been truncated. Continuing would
     /// reissue numbers. To recover, raise the obelisk above every number that was ever issued.
-    CameBackShorter {
+    RolledBack {
         /// The obelisk's directory.
         directory: PathBuf,
         /// The value that the file has now.
@@ -34,19 +34,19 @@ pub enum ObeliskError {
     },
     /// The sidecar is missing or corrupt, so the file's value cannot be verified. To recover, raise the obelisk above
     /// every number that was ever issued.
-    Unattested {
+    Unverifiable {
         /// The obelisk's directory.
         directory: PathBuf,
     },
     /// A newer release wrote the sidecar.
-    Newer {
+    NewerVersion {
         /// The obelisk's directory.
         directory: PathBuf,
         /// The version of the sidecar.
         version: u16,
     },
     /// The obelisk does not exist: its creation was interrupted or never started.
-    NotMade {
+    NotCreated {
         /// The obelisk's directory.
         directory: PathBuf,
     },
@@ -56,7 +56,7 @@ pub enum ObeliskError {
     /// and the operation can be retried.
     Refused(IoError),
     /// The obelisk could not be opened.
-    Unopened(IoError),
+    OpenFailed(IoError),
     /// The file was extended, but possibly not durably. The obelisk is now poisoned.
     Unsynced(IoError),
     /// The call that extends the file did not complete. The obelisk is now poisoned.
@@ -88,23 +88,23 @@ impl fmt::Display for ObeliskError {
             Self::AlreadyOpen { directory } => {
                 write!(f, "the counter in {} is already open elsewhere", directory.display())
             }
-            Self::CameBackShorter { directory, found, at_least } => write!(
+            Self::RolledBack { directory, found, at_least } => write!(
                 f,
                 "the counter in {} is at {found} but had reached {at_least} before: numbers would \
                  be issued twice",
                 directory.display()
             ),
-            Self::Unattested { directory } => write!(
+            Self::Unverifiable { directory } => write!(
                 f,
                 "the sidecar file of {} is missing or corrupt: numbers might be issued twice",
                 directory.display()
             ),
-            Self::Newer { directory, version } => write!(
+            Self::NewerVersion { directory, version } => write!(
                 f,
                 "the sidecar file of {} has version {version}, which this release does not support",
                 directory.display()
             ),
-            Self::NotMade { directory } => {
+            Self::NotCreated { directory } => {
                 write!(
                     f,
                     "{} contains no counter: its creation was interrupted",
@@ -113,7 +113,7 @@ impl fmt::Display for ObeliskError {
             }
             Self::Exhausted => f.write_str("the counter has used up all 64-bit numbers"),
             Self::Refused(error) => write!(f, "{error}; nothing has changed"),
-            Self::Unopened(error) => error.fmt(f),
+            Self::OpenFailed(error) => error.fmt(f),
             Self::Unsynced(error) => write!(f, "{error}; the counter's durable value is unknown"),
             Self::Broken(panicked) => {
                 write!(f, "{panicked}; the counter's durable value is unknown")
@@ -134,7 +134,7 @@ impl fmt::Display for ObeliskError {
 impl Error for ObeliskError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
-            Self::Refused(error) | Self::Unopened(error) | Self::Unsynced(error) => Some(error),
+            Self::Refused(error) | Self::OpenFailed(error) | Self::Unsynced(error) => Some(error),
             Self::Broken(panicked) => Some(panicked),
             _ => None,
         }

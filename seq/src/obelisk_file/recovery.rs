@@ -25,13 +25,13 @@ pub(crate) enum Decision {
     /// The obelisk has never issued a number, so it starts at zero.
     Create,
     /// The obelisk resumes at `value`.
-    GoOn { value: u64, sidecar: Sidecar },
+    Resume { value: u64, sidecar: Sidecar },
     /// The obelisk's value is lower than it was before.
-    CameBackShorter { found: u64, at_least: u64 },
+    RolledBack { found: u64, at_least: u64 },
     /// The value cannot be verified, because the sidecar is missing or corrupt.
-    Unattested,
+    Unverifiable,
     /// A newer release wrote the sidecar.
-    Newer { version: u16 },
+    NewerVersion { version: u16 },
 }
 
 impl DirectoryContents {
@@ -39,13 +39,13 @@ impl DirectoryContents {
     ///
     /// | generation files | sidecar | cause | decision |
     /// |---|---|---|---|
-    /// | any | newer | an older release is reading the files | `Newer` |
-    /// | any | corrupt | a disk fault or tampering; never a crash, because replacement is atomic | `Unattested` |
+    /// | any | newer | an older release is reading the files | `NewerVersion` |
+    /// | any | corrupt | a disk fault or tampering; never a crash, because replacement is atomic | `Unverifiable` |
     /// | none, or only an empty first one | missing | a new obelisk, or an interrupted creation | `Create` |
-    /// | any others | missing | the sidecar was lost, so the stride is unknown | `Unattested` |
-    /// | none | valid | the generation file was lost: it is always created before the sidecar | `CameBackShorter` |
-    /// | value below the bound | valid | the file was truncated, or an old one was restored | `CameBackShorter` |
-    /// | value at or above the bound | valid | normal operation, or a crash at any point | `GoOn` |
+    /// | any others | missing | the sidecar was lost, so the stride is unknown | `Unverifiable` |
+    /// | none | valid | the generation file was lost: it is always created before the sidecar | `RolledBack` |
+    /// | value below the bound | valid | the file was truncated, or an old one was restored | `RolledBack` |
+    /// | value at or above the bound | valid | normal operation, or a crash at any point | `Resume` |
     pub(crate) fn decide(&self) -> Decision {
         let untouched = match self.generations[..] {
             [] => true,
@@ -53,15 +53,15 @@ impl DirectoryContents {
             _ => false,
         };
         match self.sidecar {
-            SidecarState::Newer { version } => Decision::Newer { version },
+            SidecarState::NewerVersion { version } => Decision::NewerVersion { version },
             SidecarState::Missing if untouched => Decision::Create,
-            SidecarState::Missing | SidecarState::Damaged => Decision::Unattested,
-            SidecarState::Sound(sidecar) => {
+            SidecarState::Missing | SidecarState::Corrupt => Decision::Unverifiable,
+            SidecarState::Valid(sidecar) => {
                 let value = self.value(sidecar.stride);
                 if self.generations.is_empty() || value < sidecar.bound {
-                    Decision::CameBackShorter { found: value, at_least: sidecar.bound }
+                    Decision::RolledBack { found: value, at_least: sidecar.bound }
                 } else {
-                    Decision::GoOn { value, sidecar }
+                    Decision::Resume { value, sidecar }
                 }
             }
         }
@@ -71,7 +71,7 @@ impl DirectoryContents {
     /// a sidecar the stride is unknown, so this assumes the largest stride, which can only overestimate the value.
     pub(crate) fn value_at_least(&self) -> u64 {
         match self.sidecar {
-            SidecarState::Sound(sidecar) => self.value(sidecar.stride).max(sidecar.bound),
+            SidecarState::Valid(sidecar) => self.value(sidecar.stride).max(sidecar.bound),
             _ => self.value(STRIDE_MAX),
         }
     }
@@ -96,7 +96,7 @@ mod tests {
     type Row = (&'static [(u32, u64)], [Decision; 4]);
 
     fn sound(bound: u64) -> SidecarState {
-        SidecarState::Sound(Sidecar { stride: STRIDE, mode: Mode::Group, bound })
+        SidecarState::Valid(Sidecar { stride: STRIDE, mode: Mode::Group, bound })
     }
 
     fn files(files: &[(u32, u64)]) -> Vec<Generation> {
@@ -109,25 +109,25 @@ mod tests {
 
     #[test]
     fn every_combination_of_facts_selects_the_row_of_the_table() {
-        let newer = Decision::Newer { version: 9 };
-        let shorter = |found, at_least| Decision::CameBackShorter { found, at_least };
+        let newer = Decision::NewerVersion { version: 9 };
+        let shorter = |found, at_least| Decision::RolledBack { found, at_least };
         let on = |value, bound| match sound(bound) {
-            SidecarState::Sound(sidecar) => Decision::GoOn { value, sidecar },
+            SidecarState::Valid(sidecar) => Decision::Resume { value, sidecar },
             _ => unreachable!(),
         };
         let rows: [Row; 8] = [
             (&[], [Decision::Create, shorter(0, 0), shorter(0, 70), shorter(0, 200)]),
             (&[(0, 0)], [Decision::Create, on(0, 0), shorter(0, 70), shorter(0, 200)]),
-            (&[(0, 9)], [Decision::Unattested, on(9, 0), shorter(9, 70), shorter(9, 200)]),
-            (&[(1, 0)], [Decision::Unattested, on(64, 0), shorter(64, 70), shorter(64, 200)]),
-            (&[(1, 6)], [Decision::Unattested, on(70, 0), on(70, 70), shorter(70, 200)]),
+            (&[(0, 9)], [Decision::Unverifiable, on(9, 0), shorter(9, 70), shorter(9, 200)]),
+            (&[(1, 0)], [Decision::Unverifiable, on(64, 0), shorter(64, 70), shorter(64, 200)]),
+            (&[(1, 6)], [Decision::Unverifiable, on(70, 0), on(70, 70), shorter(70, 200)]),
             (
                 &[(0, 63), (1, 5)],
-                [Decision::Unattested, on(69, 0), shorter(69, 70), shorter(69, 200)],
+                [Decision::Unverifiable, on(69, 0), shorter(69, 70), shorter(69, 200)],
             ),
-            (&[(0, 63), (3, 8)], [Decision::Unattested, on(200, 0), on(200, 70), on(200, 200)]),
+            (&[(0, 63), (3, 8)], [Decision::Unverifiable, on(200, 0), on(200, 70), on(200, 200)]),
             // Another program extended the older file beyond the range of its generation. The highest value wins.
-            (&[(0, 90), (1, 1)], [Decision::Unattested, on(90, 0), on(90, 70), shorter(90, 200)]),
+            (&[(0, 90), (1, 1)], [Decision::Unverifiable, on(90, 0), on(90, 70), shorter(90, 200)]),
         ];
         for (generations, decisions) in rows {
             let sidecars = [SidecarState::Missing, sound(0), sound(70), sound(200)];
@@ -135,8 +135,11 @@ mod tests {
                 let facts = facts(generations, sidecar);
                 assert_eq!(facts.decide(), decision, "{facts:?}");
             }
-            assert_eq!(facts(generations, SidecarState::Damaged).decide(), Decision::Unattested);
-            assert_eq!(facts(generations, SidecarState::Newer { version: 9 }).decide(), newer);
+            assert_eq!(facts(generations, SidecarState::Corrupt).decide(), Decision::Unverifiable);
+            assert_eq!(
+                facts(generations, SidecarState::NewerVersion { version: 9 }).decide(),
+                newer
+            );
         }
     }
 
@@ -145,7 +148,7 @@ mod tests {
         assert_eq!(facts(&[], SidecarState::Missing).value_at_least(), 0);
         assert_eq!(facts(&[(1, 6)], sound(7)).value_at_least(), 70);
         assert_eq!(facts(&[(1, 6)], sound(700)).value_at_least(), 700);
-        assert_eq!(facts(&[(0, 6)], SidecarState::Damaged).value_at_least(), 6);
+        assert_eq!(facts(&[(0, 6)], SidecarState::Corrupt).value_at_least(), 6);
         assert_eq!(facts(&[(1, 6)], SidecarState::Missing).value_at_least(), STRIDE_MAX + 6);
         assert_eq!(facts(&[(u32::MAX, 6)], SidecarState::Missing).value_at_least(), u64::MAX);
     }

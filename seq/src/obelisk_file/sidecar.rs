@@ -52,11 +52,11 @@ pub(crate) enum SidecarState {
     /// The file does not exist.
     Missing,
     /// The length, the magic number, the checksum or a field is invalid.
-    Damaged,
+    Corrupt,
     /// The file is intact but has a newer version.
-    Newer { version: u16 },
+    NewerVersion { version: u16 },
     /// The file is intact and has the supported version.
-    Sound(Sidecar),
+    Valid(Sidecar),
 }
 
 impl Sidecar {
@@ -87,24 +87,24 @@ impl Sidecar {
         put(&mut bytes, BOUND, &self.bound.to_le_bytes());
         let crc = crc32c::crc32c(&bytes[VERSION_AT..]);
         put(&mut bytes, CRC, &crc.to_le_bytes());
-        debug_assert_eq!(Self::decode(&bytes), SidecarState::Sound(*self));
+        debug_assert_eq!(Self::decode(&bytes), SidecarState::Valid(*self));
         bytes
     }
 
     /// Decodes the whole content of a sidecar file.
     pub(crate) fn decode(bytes: &[u8]) -> SidecarState {
         let Ok(bytes) = <&[u8; SIDECAR_BYTES]>::try_from(bytes) else {
-            return SidecarState::Damaged;
+            return SidecarState::Corrupt;
         };
         let crc = u32::from_le_bytes(field(bytes, CRC));
         if bytes[..CRC] != MAGIC || crc != crc32c::crc32c(&bytes[VERSION_AT..]) {
-            return SidecarState::Damaged;
+            return SidecarState::Corrupt;
         }
         match u16::from_le_bytes(field(bytes, VERSION_AT)) {
             VERSION => {
-                Self::decode_fields(bytes).map_or(SidecarState::Damaged, SidecarState::Sound)
+                Self::decode_fields(bytes).map_or(SidecarState::Corrupt, SidecarState::Valid)
             }
-            version => SidecarState::Newer { version },
+            version => SidecarState::NewerVersion { version },
         }
     }
 
@@ -165,7 +165,7 @@ mod tests {
     fn a_sidecar_is_read_as_it_was_written() {
         for mode in MODES {
             let sidecar = sidecar(mode);
-            assert_eq!(Sidecar::decode(&sidecar.encode()), SidecarState::Sound(sidecar));
+            assert_eq!(Sidecar::decode(&sidecar.encode()), SidecarState::Valid(sidecar));
         }
     }
 
@@ -186,12 +186,12 @@ mod tests {
         for bit in 0..SIDECAR_BYTES * 8 {
             let mut bytes = sound;
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Sidecar::decode(&bytes), SidecarState::Damaged, "bit {bit}");
+            assert_eq!(Sidecar::decode(&bytes), SidecarState::Corrupt, "bit {bit}");
         }
         for len in 0..SIDECAR_BYTES {
-            assert_eq!(Sidecar::decode(&sound[..len]), SidecarState::Damaged, "{len} bytes");
+            assert_eq!(Sidecar::decode(&sound[..len]), SidecarState::Corrupt, "{len} bytes");
         }
-        assert_eq!(Sidecar::decode(&[&sound[..], &[0]].concat()), SidecarState::Damaged);
+        assert_eq!(Sidecar::decode(&[&sound[..], &[0]].concat()), SidecarState::Corrupt);
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
             let mut bytes = sidecar(Mode::default()).encode();
             bytes[at] = value;
             seal(&mut bytes);
-            assert_eq!(Sidecar::decode(&bytes), SidecarState::Damaged, "{value} at {at}");
+            assert_eq!(Sidecar::decode(&bytes), SidecarState::Corrupt, "{value} at {at}");
         }
     }
 
@@ -219,6 +219,6 @@ mod tests {
         put(&mut bytes, VERSION_AT, &2_u16.to_le_bytes());
         put(&mut bytes, STRIDE, &[99, 99]);
         seal(&mut bytes);
-        assert_eq!(Sidecar::decode(&bytes), SidecarState::Newer { version: 2 });
+        assert_eq!(Sidecar::decode(&bytes), SidecarState::NewerVersion { version: 2 });
     }
 }

@@ -31,7 +31,7 @@ use pyralog_runtime::{IoError, IoErrorKind};
 use super::error::ObeliskError;
 use super::recovery::{Decision, DirectoryContents, Generation};
 use super::sidecar::{SIDECAR_BYTES, Sidecar, SidecarState};
-use super::{Options, Stat, Survey, is_name};
+use super::{ObeliskState, Options, Stat, is_name};
 use crate::limits::{EXTENSIONS_PER_NOTE, OPEN_TRIES_MAX, STRIDE_MIN, VALUE_MAX};
 use crate::obelisk::Mode;
 
@@ -54,7 +54,7 @@ pub(super) struct Store {
     /// The sidecar as it is stored on disk.
     sidecar: Sidecar,
     /// The number of extensions until the next sidecar update. The first extension after opening always updates it.
-    until_note: u32,
+    until_sidecar_update: u32,
     /// Whether an extension has been synced since the obelisk was opened.
     is_extended: bool,
     is_poisoned: bool,
@@ -77,21 +77,21 @@ impl Store {
     ) -> Result<Self, ObeliskError> {
         let directory = parent.join(name);
         if options.is_none() && is_name(name) && !directory_exists(&directory)? {
-            return Err(ObeliskError::NotMade { directory });
+            return Err(ObeliskError::NotCreated { directory });
         }
         let mut stock = LockedFiles::lock_and_read(parent, name)?;
         match stock.facts.decide() {
             Decision::Create => match options {
                 Some(options) => stock.create(parent, options),
-                None => Err(ObeliskError::NotMade { directory: stock.directory }),
+                None => Err(ObeliskError::NotCreated { directory: stock.directory }),
             },
-            Decision::GoOn { value, sidecar } => {
+            Decision::Resume { value, sidecar } => {
                 let (generation, mut newest) =
                     stock.files.pop().expect("a recovered value comes from a generation file");
                 // The sidecar's bound is always durable. A value above the bound may have been left by a process that
                 // died before syncing it, so sync the file before reporting the value as durable.
                 if value > sidecar.bound {
-                    newest.sync().map_err(ObeliskError::Unopened)?;
+                    newest.sync().map_err(ObeliskError::OpenFailed)?;
                 }
                 // Sync the directory for two reasons. The newest file's directory entry may not be durable yet, and
                 // older files must not be removed until it is. The first sidecar's entry may not be durable either, and
@@ -121,16 +121,16 @@ impl Store {
         }
         let mut stock = LockedFiles::lock_and_read(parent, name)?;
         let sidecar = match stock.facts.sidecar {
-            SidecarState::Newer { version } => {
-                return Err(decision_error(stock.directory, Decision::Newer { version }));
+            SidecarState::NewerVersion { version } => {
+                return Err(decision_error(stock.directory, Decision::NewerVersion { version }));
             }
             // Probe the file size limit again, because the obelisk may be on a different file system now. The stride
             // may shrink but must not grow, or generation numbers would go backwards.
-            SidecarState::Sound(found) => Sidecar {
+            SidecarState::Valid(found) => Sidecar {
                 stride: found.stride.min(probe_stride(&stock.directory, options)?),
                 ..found
             },
-            SidecarState::Missing | SidecarState::Damaged => {
+            SidecarState::Missing | SidecarState::Corrupt => {
                 let stride = probe_stride(&stock.directory, options)?;
                 Sidecar { stride, mode: options.mode, bound: 0 }
             }
@@ -140,7 +140,7 @@ impl Store {
         let (number, len) = generation_and_len(target, sidecar.stride)?;
         let newest = match stock.files.pop_if(|(newest, _)| *newest == number) {
             Some((_, newest)) => newest,
-            None => open_or_create(&stock.path_of(number)).map_err(ObeliskError::Unopened)?,
+            None => open_or_create(&stock.path_of(number)).map_err(ObeliskError::OpenFailed)?,
         };
         let mut store = Self::new(stock.directory, number, newest, target, sidecar);
         store.lengthen(len)?;
@@ -149,7 +149,7 @@ impl Store {
         for directory in [&*store.directory, parent] {
             blocking::sync_dir(directory).map_err(|error| unopened("sync", directory, error))?;
         }
-        store.record_bound().map_err(ObeliskError::Unopened)?;
+        store.record_bound().map_err(ObeliskError::OpenFailed)?;
         remove_all(stock.files);
         Ok(store)
     }
@@ -161,8 +161,17 @@ impl Store {
         value: u64,
         sidecar: Sidecar,
     ) -> Self {
-        let (until_note, is_extended, is_poisoned) = (1, false, false);
-        Self { directory, newest, generation, value, sidecar, until_note, is_extended, is_poisoned }
+        let (until_sidecar_update, is_extended, is_poisoned) = (1, false, false);
+        Self {
+            directory,
+            newest,
+            generation,
+            value,
+            sidecar,
+            until_sidecar_update,
+            is_extended,
+            is_poisoned,
+        }
     }
 
     /// Makes `value` durable.
@@ -182,9 +191,9 @@ impl Store {
         } else {
             self.lengthen(len)?;
         }
-        self.until_note -= 1;
-        if self.until_note == 0 {
-            self.until_note = EXTENSIONS_PER_NOTE;
+        self.until_sidecar_update -= 1;
+        if self.until_sidecar_update == 0 {
+            self.until_sidecar_update = EXTENSIONS_PER_NOTE;
             if let Err(error) = self.record_bound() {
                 // The counter stays correct without the sidecar update. A truncated file is just less likely to be
                 // detected.
@@ -217,7 +226,7 @@ impl Store {
         let old = (std::mem::replace(&mut self.generation, number), old);
         remove_all(vec![old]);
         self.is_extended = true;
-        self.until_note = 1;
+        self.until_sidecar_update = 1;
         self.value = u64::from(number) * self.sidecar.stride + len;
         Ok(())
     }
@@ -322,12 +331,12 @@ impl LockedFiles {
                 Err(error) if is_owned_elsewhere(&error) => {
                     return Err(ObeliskError::AlreadyOpen { directory: self.directory });
                 }
-                Err(error) => return Err(ObeliskError::Unopened(error)),
+                Err(error) => return Err(ObeliskError::OpenFailed(error)),
             },
         };
         first.extend(0).map_err(|error| match error {
             ExtendError::Refused(error) | ExtendError::Unsynced(error) => {
-                ObeliskError::Unopened(error)
+                ObeliskError::OpenFailed(error)
             }
         })?;
         for directory in [&*self.directory, parent] {
@@ -335,7 +344,7 @@ impl LockedFiles {
             synced.map_err(|error| unopened("sync", directory, error))?;
         }
         let mut store = Store::new(self.directory, 0, first, 0, sidecar);
-        store.write_sidecar(sidecar).map_err(ObeliskError::Unopened)?;
+        store.write_sidecar(sidecar).map_err(ObeliskError::OpenFailed)?;
         Ok(store)
     }
 
@@ -352,7 +361,7 @@ pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
     loop {
         match read_directory(&directory)?.decide() {
             Decision::Create => return Ok(0),
-            Decision::GoOn { value, .. } => return Ok(value),
+            Decision::Resume { value, .. } => return Ok(value),
             // The files can briefly look invalid while the owner creates the obelisk or rolls it over.
             _ if tries < OPEN_TRIES_MAX => tries += 1,
             refused => return Err(decision_error(directory, refused)),
@@ -361,20 +370,20 @@ pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
 }
 
 /// Inspects the files of an obelisk that is not open. Returns `None` if its creation was interrupted.
-pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<Survey>, ObeliskError> {
+pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<ObeliskState>, ObeliskError> {
     let directory = parent.join(name);
     let facts = read_directory(&directory)?;
     let is_behind = match facts.decide() {
         Decision::Create => return Ok(None),
-        Decision::GoOn { .. } => false,
-        Decision::CameBackShorter { .. } | Decision::Unattested => true,
-        refused @ Decision::Newer { .. } => return Err(decision_error(directory, refused)),
+        Decision::Resume { .. } => false,
+        Decision::RolledBack { .. } | Decision::Unverifiable => true,
+        refused @ Decision::NewerVersion { .. } => return Err(decision_error(directory, refused)),
     };
     let mode = match facts.sidecar {
-        SidecarState::Sound(sidecar) => sidecar.mode,
+        SidecarState::Valid(sidecar) => sidecar.mode,
         _ => Mode::default(),
     };
-    Ok(Some(Survey { mode, value: facts.value_at_least(), is_behind }))
+    Ok(Some(ObeliskState { mode, value: facts.value_at_least(), is_behind }))
 }
 
 /// Reads the state of an obelisk's files without locking them.
@@ -393,12 +402,12 @@ fn read_directory(directory: &Path) -> Result<DirectoryContents, ObeliskError> {
 
 fn decision_error(directory: PathBuf, decision: Decision) -> ObeliskError {
     match decision {
-        Decision::CameBackShorter { found, at_least } => {
-            ObeliskError::CameBackShorter { directory, found, at_least }
+        Decision::RolledBack { found, at_least } => {
+            ObeliskError::RolledBack { directory, found, at_least }
         }
-        Decision::Unattested => ObeliskError::Unattested { directory },
-        Decision::Newer { version } => ObeliskError::Newer { directory, version },
-        Decision::Create | Decision::GoOn { .. } => {
+        Decision::Unverifiable => ObeliskError::Unverifiable { directory },
+        Decision::NewerVersion { version } => ObeliskError::NewerVersion { directory, version },
+        Decision::Create | Decision::Resume { .. } => {
             unreachable!("{decision:?} is not an error")
         }
     }
@@ -443,7 +452,7 @@ fn lock_all(
             Err(error) if is_owned_elsewhere(&error) => {
                 return Err(ObeliskError::AlreadyOpen { directory: directory.to_owned() });
             }
-            Err(error) => return Err(ObeliskError::Unopened(error)),
+            Err(error) => return Err(ObeliskError::OpenFailed(error)),
         }
     }
     Ok(Some(files))
@@ -477,7 +486,7 @@ fn read_sidecar(path: &Path) -> Result<SidecarState, ObeliskError> {
 fn probe_stride(directory: &Path, options: Options) -> Result<u64, ObeliskError> {
     let least = options.stride_max.min(STRIDE_MIN);
     let found = SparseFile::len_max(directory, options.stride_max);
-    let found = found.map_err(ObeliskError::Unopened)?;
+    let found = found.map_err(ObeliskError::OpenFailed)?;
     if found < least {
         let text = format!("files are limited to {found} bytes, but a counter needs {least}");
         let error = io::Error::new(io::ErrorKind::FileTooLarge, text);
@@ -497,5 +506,5 @@ fn remove_all(files: Vec<(u32, SparseFile)>) {
 }
 
 fn unopened(operation: &'static str, path: &Path, error: io::Error) -> ObeliskError {
-    ObeliskError::Unopened(IoError::new(operation, Some(path), error))
+    ObeliskError::OpenFailed(IoError::new(operation, Some(path), error))
 }

@@ -85,7 +85,7 @@ fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
             assert!(matches!(refused, CounterError::Failed(_)), "{refused}");
             assert!(next > (1 << 20) - 3000, "the counter keeps working up to the limit: {next}");
             let new = ObeliskFile::open(&place, "new", options(mode, 1 << 43)).await.unwrap_err();
-            let ObeliskError::Unopened(why) = &new else { panic!("{new}") };
+            let ObeliskError::OpenFailed(why) = &new else { panic!("{new}") };
             assert_eq!(why.kind(), IoErrorKind::FileTooLarge, "{why}");
             counter.close().await.unwrap();
         }

@@ -95,14 +95,14 @@ fn a_file_cut_by_somebody_else_is_refused_and_one_grown_meanwhile_is_not_cut() {
         drop(obelisk);
         other.set_len(999).unwrap();
         let error = ObeliskFile::open(&directory, "c", options).await.unwrap_err();
-        let ObeliskError::CameBackShorter { found: 999, at_least: 1000, .. } = error else {
+        let ObeliskError::RolledBack { found: 999, at_least: 1000, .. } = error else {
             panic!("{error}")
         };
     });
 }
 
 #[test]
-fn every_mode_deals_every_number_once_in_order() {
+fn every_mode_issues_every_number_once_in_order() {
     run_in(|directory| async move {
         for (name, mode) in
             [("always", Mode::Always), ("group", Mode::Group), ("reserve", Mode::reserve(100))]

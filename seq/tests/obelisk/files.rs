@@ -342,7 +342,7 @@ fn a_generation_goes_only_when_the_name_of_the_next_is_durable() {
         on_core(&world, node, move || async move {
             match open().await {
                 Ok((_, value)) => assert_eq!((value, sync_error), (4096, 0)),
-                Err(ObeliskError::Unopened(_)) => assert!(sync_error > 0),
+                Err(ObeliskError::OpenFailed(_)) => assert!(sync_error > 0),
                 Err(error) => panic!("{error}"),
             }
         });
@@ -360,7 +360,9 @@ fn a_full_disk_keeps_no_counter_from_counting() {
     world.set_disk_capacity(node, Some(4096));
     let (value, bound) = on_core(&world, node, || async {
         let other = ObeliskFile::open(DIRECTORY, "other", small()).await;
-        let ObeliskError::Unopened(error) = other.unwrap_err() else { panic!("there is no room") };
+        let ObeliskError::OpenFailed(error) = other.unwrap_err() else {
+            panic!("there is no room")
+        };
         assert_eq!(error.kind(), IoErrorKind::NoSpace, "{error}");
         let (mut obelisk, _) = open().await.unwrap();
         for value in 2..50 {
@@ -391,7 +393,7 @@ fn the_stride_is_what_the_file_system_allows() {
     world.set_file_size_limit(node, Some((1 << 32) - 4096));
     on_core(&world, node, || async {
         let fat = ObeliskFile::open(DIRECTORY, "fat", Options::default()).await;
-        let ObeliskError::Unopened(error) = fat.unwrap_err() else { panic!("it has no holes") };
+        let ObeliskError::OpenFailed(error) = fat.unwrap_err() else { panic!("it has no holes") };
         assert_eq!(error.kind(), IoErrorKind::FileTooLarge, "{error}");
         // On a file system with a lower file size limit, a raise reduces the stride so that new generation files fit.
         let (obelisk, value) = ObeliskFile::raise_to(DIRECTORY, NAME, small(), 1000).await.unwrap();
@@ -430,7 +432,7 @@ fn tampered<F: Future<Output = ()> + 'static>(
 fn a_file_that_came_back_shorter_is_refused_until_it_is_raised() {
     let shorter = |found| {
         move |error: &ObeliskError| match error {
-            ObeliskError::CameBackShorter { found: it, at_least: 39, .. } => *it == found,
+            ObeliskError::RolledBack { found: it, at_least: 39, .. } => *it == found,
             _ => false,
         }
     };
@@ -449,7 +451,7 @@ fn a_file_that_came_back_shorter_is_refused_until_it_is_raised() {
 
 #[test]
 fn an_obelisk_without_a_sound_sidecar_is_refused_until_it_is_raised() {
-    let unattested = |error: &ObeliskError| matches!(error, ObeliskError::Unattested { .. });
+    let unattested = |error: &ObeliskError| matches!(error, ObeliskError::Unverifiable { .. });
     // Without a sidecar the largest stride is assumed, which gives 2 * 2^43 + 8. The raise adds one.
     let above = (2 << 43) + 9;
     let lost = || async { file::remove_file(path("sidecar")).await.unwrap() };
@@ -538,7 +540,7 @@ fn a_creation_that_was_cut_short_is_taken_up_by_the_next_and_by_nobody_who_only_
     let (world, node) = world(11);
     on_core(&world, node, || async {
         let not_made = |opened: Result<(ObeliskFile, u64), ObeliskError>| {
-            matches!(opened, Err(ObeliskError::NotMade { .. }))
+            matches!(opened, Err(ObeliskError::NotCreated { .. }))
         };
         assert!(not_made(ObeliskFile::open_existing(DIRECTORY, NAME).await));
         assert_eq!(

@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use pyralog_formats::moment::rfc3339;
+use pyralog_formats::time_spec::rfc3339;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::pki_types::pem::PemObject;
@@ -27,18 +27,18 @@ use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATE_PERIOD, EXPIRY_WARNING_DA
 pub use x509::Subject;
 
 /// The directory that `pyralog tls init` creates in a data directory.
-pub const FOLDER: &str = "tls";
-/// The file name of the CA certificate in [`FOLDER`].
+pub const DIRECTORY: &str = "tls";
+/// The file name of the CA certificate in [`DIRECTORY`].
 pub const AUTHORITY_FILE: &str = "ca.pem";
-/// The file name of the server certificate in [`FOLDER`].
+/// The file name of the server certificate in [`DIRECTORY`].
 pub const CERTIFICATE_FILE: &str = "server.pem";
-/// The file name of the server's private key in [`FOLDER`].
+/// The file name of the server's private key in [`DIRECTORY`].
 pub const KEY_FILE: &str = "server.key";
 
 /// The number of seconds in a day.
 pub const DAY_SECONDS: u64 = 86_400;
 
-/// The `tls.*` settings, which are paths of PEM files. If `certificate` and `key` are unset, the files in [`FOLDER`]
+/// The `tls.*` settings, which are paths of PEM files. If `certificate` and `key` are unset, the files in [`DIRECTORY`]
 /// are used once they exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsConfig {
@@ -46,7 +46,7 @@ pub struct TlsConfig {
     pub certificate: Option<PathBuf>,
     /// The private key of the server certificate.
     pub key: Option<PathBuf>,
-    /// The CAs that are trusted to sign client certificates. The CA in [`FOLDER`] is deliberately not the default,
+    /// The CAs that are trusted to sign client certificates. The CA in [`DIRECTORY`] is deliberately not the default,
     /// because its private key is stored in the same directory. Anyone with a copy of the data directory could then
     /// issue a client certificate and gain access.
     pub client_ca: Option<PathBuf>,
@@ -148,7 +148,7 @@ struct Watched {
 struct State {
     current: Option<Arc<Certificate>>,
     /// The error that prevents the current files from being used.
-    refused: Option<TlsError>,
+    error: Option<TlsError>,
 }
 
 impl Certificates {
@@ -162,7 +162,7 @@ impl Certificates {
         let mut seen = Files::read(config, data);
         let current = seen.clone()?.as_ref().map(Files::parse).transpose()?.map(Arc::new);
         let Some(place) = config.certificate.as_deref().or(data) else { return Ok(Self(None)) };
-        let (sender, state) = watch::channel(State { current, refused: None });
+        let (sender, state) = watch::channel(State { current, error: None });
         let (alive, dropped) = mpsc::channel();
         let (config, data) = (config.clone(), data.map(Path::to_owned));
         let follow = move || {
@@ -219,14 +219,14 @@ impl State {
             Ok(Some(new)) => {
                 let (file, expires) = (new.file.display(), date(new.expires));
                 tracing::info!(%file, expires, "loaded a certificate for new connections");
-                Self { current: Some(Arc::new(new)), refused: None }
+                Self { current: Some(Arc::new(new)), error: None }
             }
             // Keep the current certificate, because deleting a file must not open the server to plaintext connections.
             Ok(None) => {
                 let gone = |old: &Certificate| tls_error(&old.file, "the file no longer exists");
-                Self { refused: current.as_deref().map(gone), current }
+                Self { error: current.as_deref().map(gone), current }
             }
-            Err(error) => Self { current, refused: Some(error) },
+            Err(error) => Self { current, error: Some(error) },
         }
     }
 
@@ -236,7 +236,7 @@ impl State {
             Some(_) => "the previous certificate stays in use",
             None => "TLS stays off",
         };
-        warnings.extend(self.refused.iter().map(|error| format!("{error}; {meanwhile}")));
+        warnings.extend(self.error.iter().map(|error| format!("{error}; {meanwhile}")));
         warnings
     }
 }
@@ -266,7 +266,7 @@ impl Files {
             }
             (None, None, None) => return Ok(None),
             (None, None, Some(data)) => {
-                let file = |name| data.join(FOLDER).join(name);
+                let file = |name| data.join(DIRECTORY).join(name);
                 let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
                 if file(CERTIFICATE_FILE).metadata().is_err_and(|it| absent.contains(&it.kind())) {
                     return Ok(None);

@@ -24,8 +24,8 @@ use pyralog_wire::{LogConfig, limits as wire};
 use crate::limits::{CATALOG_BYTES_MAX, LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
 pub mod limits;
-mod saved;
 mod size;
+mod snapshot;
 mod spaces;
 mod stored;
 
@@ -138,7 +138,7 @@ pub enum Applied {
 
 /// The reason why the catalog rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum CatalogError {
     /// The name is invalid.
     Name(NameError),
     /// The configuration is invalid.
@@ -155,7 +155,7 @@ pub enum Refusal {
     },
     /// The command alters a field that cannot be changed this way. The storage and integrity settings are fixed at
     /// creation, and partitions are added with a separate command.
-    Fixed {
+    Immutable {
         /// The field that would change.
         field: &'static str,
     },
@@ -166,12 +166,12 @@ pub enum Refusal {
     },
     /// Partitions cannot be added, because the log indexes or compacts by key. Both features require all records of a
     /// key to be in one partition.
-    KeysWouldPart {
+    WouldSplitKeys {
         /// The feature of the log that prevents the change.
         feature: &'static str,
     },
     /// A key-based feature cannot be enabled, because partitions were added and a key may have records in two of them.
-    KeysParted {
+    KeysSplit {
         /// The feature that requires all records of a key in one partition.
         feature: &'static str,
     },
@@ -190,7 +190,7 @@ pub enum Refusal {
     },
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for CatalogError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(error) => error.fmt(formatter),
@@ -199,7 +199,7 @@ impl fmt::Display for Refusal {
                 write!(formatter, "a log with this name already exists (id {id})")
             }
             Self::UnknownLog { id } => write!(formatter, "there is no log with id {id}"),
-            Self::Fixed { field } => {
+            Self::Immutable { field } => {
                 write!(formatter, "{field} is fixed at creation: create another log")
             }
             Self::FewerPartitions { now } => write!(
@@ -207,13 +207,13 @@ impl fmt::Display for Refusal {
                 "the log has {now} partitions, and none can be removed: create a log with fewer \
                  partitions and copy the records"
             ),
-            Self::KeysWouldPart { feature } => write!(
+            Self::WouldSplitKeys { feature } => write!(
                 formatter,
                 "cannot add partitions to a log with {feature}, because keys would move to other \
                  partitions, away from their earlier records. Create a log with more partitions \
                  and copy the records"
             ),
-            Self::KeysParted { feature } => write!(
+            Self::KeysSplit { feature } => write!(
                 formatter,
                 "partitions were added to the log, so a key may have records in two of them, and \
                  {feature} would give wrong results: create another log with {feature} and copy \
@@ -238,7 +238,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for CatalogError {}
 
 /// The catalog's entry for a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -256,13 +256,13 @@ pub struct LogEntry {
 /// The logs of the cluster. Every core holds a replica, and the replica on shard 0 is updated first.
 ///
 /// Invariant: `names` and `logs` describe the same logs, all ids are below `next_id`, `partitions` is the sum over
-/// `logs`, and `parted` is a subset of `logs`.
+/// `logs`, and `repartitioned` is a subset of `logs`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Catalog {
     logs: BTreeMap<LogId, LogEntry>,
     names: BTreeMap<String, LogId>,
     /// The logs whose partition count was increased. In these logs, a key may have records in two partitions.
-    parted: BTreeSet<LogId>,
+    repartitioned: BTreeSet<LogId>,
     /// The wrapped keys of the encrypted logs.
     keys: BTreeMap<LogId, WrappedKey>,
     spaces: BTreeMap<LogId, SpaceConfig>,
@@ -277,7 +277,7 @@ impl Default for Catalog {
         Self {
             logs: BTreeMap::new(),
             names: BTreeMap::new(),
-            parted: BTreeSet::new(),
+            repartitioned: BTreeSet::new(),
             keys: BTreeMap::new(),
             spaces: BTreeMap::new(),
             accounts: Accounts::default(),
@@ -292,12 +292,12 @@ impl Catalog {
     /// Applies the next command. The same commands produce the same state and the same results on every core.
     ///
     /// # Errors
-    /// Returns a [`Refusal`] if the command is invalid in the current state. In that case only [`Catalog::version`]
+    /// Returns a [`CatalogError`] if the command is invalid in the current state. In that case only [`Catalog::version`]
     /// changes.
     ///
     /// # Panics
     /// Panics only if the catalog's invariant is broken.
-    pub fn apply(&mut self, command: &Command) -> Result<Applied, Refusal> {
+    pub fn apply(&mut self, command: &Command) -> Result<Applied, CatalogError> {
         self.version += 1;
         self.check(command)?;
         let mut command = command;
@@ -332,7 +332,7 @@ impl Catalog {
                 let added = partitions - entry.config.partitions;
                 if added > 0 {
                     self.partitions += u64::from(added);
-                    self.parted.insert(*id);
+                    self.repartitioned.insert(*id);
                     entry.config.partitions = *partitions;
                 }
                 Applied::Extended(entry.clone())
@@ -343,7 +343,7 @@ impl Catalog {
                     .remove(&entry.name)
                     .expect("`names` and `logs` must describe the same logs");
                 self.partitions -= u64::from(entry.config.partitions);
-                self.parted.remove(id);
+                self.repartitioned.remove(id);
                 self.keys.remove(id);
                 self.spaces.remove(id);
                 Applied::Deleted(entry)
@@ -364,36 +364,36 @@ impl Catalog {
     /// Checks whether a command would be accepted now. The proposer calls this before it persists the command.
     ///
     /// # Errors
-    /// Returns the [`Refusal`] that [`Catalog::apply`] would return.
-    pub fn check(&self, command: &Command) -> Result<(), Refusal> {
+    /// Returns the [`CatalogError`] that [`Catalog::apply`] would return.
+    pub fn check(&self, command: &Command) -> Result<(), CatalogError> {
         match command {
             Command::Create { name, config, .. }
             | Command::CreateEncrypted { name, config, .. } => self.check_create(name, config),
             Command::Rewrap { id, .. } => {
-                self.key(*id).map(drop).ok_or(Refusal::UnknownLog { id: *id })
+                self.key(*id).map(drop).ok_or(CatalogError::UnknownLog { id: *id })
             }
             Command::CreateSpace(creation, config) => self.check_new_space(creation, config),
             Command::AlterSpace(id, config) => self.check_space(self.known(*id)?, config, false),
             Command::Alter { id, .. } | Command::AddPartitions { id, .. }
                 if self.spaces.contains_key(id) =>
             {
-                Err(Refusal::Space(
+                Err(CatalogError::Space(
                     "the log is a key-value space: use `pyralog kv alter` to change it".into(),
                 ))
             }
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),
             Command::Delete { id } => self.known(*id).map(drop),
-            Command::Account(change) => self.accounts.check(change).map_err(Refusal::Account),
+            Command::Account(change) => self.accounts.check(change).map_err(CatalogError::Account),
         }
     }
 
-    fn known(&self, id: LogId) -> Result<&LogEntry, Refusal> {
-        self.get(id).ok_or(Refusal::UnknownLog { id })
+    fn known(&self, id: LogId) -> Result<&LogEntry, CatalogError> {
+        self.get(id).ok_or(CatalogError::UnknownLog { id })
     }
 
-    fn check_alter(&self, id: LogId, config: &LogConfig) -> Result<(), Refusal> {
-        config.check().map_err(Refusal::Config)?;
+    fn check_alter(&self, id: LogId, config: &LogConfig) -> Result<(), CatalogError> {
+        config.check().map_err(CatalogError::Config)?;
         let now = self.known(id)?.config;
         let fixed = [
             ("partitions", now.partitions != config.partitions),
@@ -401,41 +401,43 @@ impl Catalog {
             ("integrity", now.integrity != config.integrity),
         ];
         if let Some((field, _)) = fixed.into_iter().find(|(_, changes)| *changes) {
-            return Err(Refusal::Fixed { field });
+            return Err(CatalogError::Immutable { field });
         }
         match key_based_feature(config) {
-            Some(feature) if self.parted.contains(&id) => Err(Refusal::KeysParted { feature }),
+            Some(feature) if self.repartitioned.contains(&id) => {
+                Err(CatalogError::KeysSplit { feature })
+            }
             _ => Ok(()),
         }
     }
 
-    fn check_add(&self, id: LogId, partitions: u32) -> Result<(), Refusal> {
+    fn check_add(&self, id: LogId, partitions: u32) -> Result<(), CatalogError> {
         let now = self.known(id)?.config;
-        LogConfig { partitions, ..now }.check().map_err(Refusal::Config)?;
+        LogConfig { partitions, ..now }.check().map_err(CatalogError::Config)?;
         if partitions < now.partitions {
-            return Err(Refusal::FewerPartitions { now: now.partitions });
+            return Err(CatalogError::FewerPartitions { now: now.partitions });
         }
         let added = partitions - now.partitions;
         match key_based_feature(&now) {
-            Some(feature) if added > 0 => Err(Refusal::KeysWouldPart { feature }),
+            Some(feature) if added > 0 => Err(CatalogError::WouldSplitKeys { feature }),
             _ => self.check_room(added),
         }
     }
 
     /// Checks that `added` more partitions stay within the node's limit.
-    fn check_room(&self, added: u32) -> Result<(), Refusal> {
+    fn check_room(&self, added: u32) -> Result<(), CatalogError> {
         let free = PARTITIONS_TOTAL_MAX - self.partitions;
-        if u64::from(added) > free { Err(Refusal::TooManyPartitions { free }) } else { Ok(()) }
+        if u64::from(added) > free { Err(CatalogError::TooManyPartitions { free }) } else { Ok(()) }
     }
 
-    fn check_create(&self, name: &str, config: &LogConfig) -> Result<(), Refusal> {
-        name::check_new(name).map_err(Refusal::Name)?;
-        config.check().map_err(Refusal::Config)?;
+    fn check_create(&self, name: &str, config: &LogConfig) -> Result<(), CatalogError> {
+        name::check_new(name).map_err(CatalogError::Name)?;
+        config.check().map_err(CatalogError::Config)?;
         if let Some(id) = self.names.get(name) {
-            return Err(Refusal::NameTaken { id: *id });
+            return Err(CatalogError::NameTaken { id: *id });
         }
         if self.logs.len() >= LOGS_MAX {
-            return Err(Refusal::TooManyLogs);
+            return Err(CatalogError::TooManyLogs);
         }
         self.check_room(config.partitions)
     }

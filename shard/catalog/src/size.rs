@@ -8,7 +8,7 @@
 use pyralog_wire::message::{Account, ChangeAccount, WrappedKey};
 use pyralog_wire::rights::Grant;
 
-use super::{Catalog, Command, Refusal};
+use super::{Catalog, CatalogError, Command};
 use crate::limits::CATALOG_BYTES_MAX;
 
 /// Upper bounds on the bytes that [`Catalog::save`] writes for each item, excluding the item's strings. A test checks
@@ -23,11 +23,11 @@ impl Catalog {
     /// Checks that the catalog has room for what a command adds.
     ///
     /// # Errors
-    /// Returns [`Refusal::TooLarge`] if the catalog would exceed [`CATALOG_BYTES_MAX`].
-    pub fn check_size(&self, command: &Command) -> Result<(), Refusal> {
+    /// Returns [`CatalogError::TooLarge`] if the catalog would exceed [`CATALOG_BYTES_MAX`].
+    pub fn check_size(&self, command: &Command) -> Result<(), CatalogError> {
         match self.added_bytes(command) {
             added @ 1.. if self.saved_bytes_max() + added > CATALOG_BYTES_MAX => {
-                Err(Refusal::TooLarge)
+                Err(CatalogError::TooLarge)
             }
             _ => Ok(()),
         }
@@ -127,7 +127,7 @@ mod tests {
         for number in 0..=CATALOG_BYTES_MAX / catalog.added_bytes(&largest_role(0)) {
             catalog.apply(&largest_role(number)).unwrap();
         }
-        assert_eq!(catalog.check_size(&log("b", None)), Err(Refusal::TooLarge));
+        assert_eq!(catalog.check_size(&log("b", None)), Err(CatalogError::TooLarge));
         assert_eq!(catalog.check_size(&Command::Delete { id: LogId::new(1) }), Ok(()));
         assert!(Catalog::restore(&catalog.save().unwrap()).unwrap() == catalog);
         for role in ["r0", "r1"] {

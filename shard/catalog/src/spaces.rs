@@ -3,7 +3,7 @@
 use pyralog_formats::ids::LogId;
 use pyralog_wire::message::{SpaceConfig, SpaceInfo};
 
-use super::{Catalog, Command, LogEntry, Refusal};
+use super::{Catalog, CatalogError, Command, LogEntry};
 
 /// The maximum number of key-value spaces, so that one response can list all of them.
 const SPACES_MAX: usize = 1024;
@@ -39,13 +39,13 @@ impl Catalog {
         &self,
         creation: &Command,
         config: &SpaceConfig,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CatalogError> {
         let is_log = matches!(creation, Command::Create { .. } | Command::CreateEncrypted { .. });
         let entry = creation
             .creation(LogId::new(self.next_id))
             .filter(|_| is_log && self.spaces.len() < SPACES_MAX);
         let (entry, _) = entry.ok_or_else(|| {
-            Refusal::Space(format!(
+            CatalogError::Space(format!(
                 "the limit of {SPACES_MAX} key-value spaces is reached: delete some first"
             ))
         })?;
@@ -58,16 +58,19 @@ impl Catalog {
         entry: &LogEntry,
         config: &SpaceConfig,
         is_new: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), CatalogError> {
         if !is_new && self.space(entry.id).is_none() {
-            return Err(Refusal::Space(format!("{} is a log, not a key-value space", entry.name)));
+            return Err(CatalogError::Space(format!(
+                "{} is a log, not a key-value space",
+                entry.name
+            )));
         }
-        config.check(entry.config.partitions).map_err(Refusal::Config)?;
+        config.check(entry.config.partitions).map_err(CatalogError::Config)?;
         let has_number = |other: &SpaceInfo| {
             config.database.is_some() && other.config.database == config.database
         };
         match self.spaces().find(|other| other.log != entry.id && has_number(other)) {
-            Some(other) => Err(Refusal::Space(format!(
+            Some(other) => Err(CatalogError::Space(format!(
                 "the key-value space {} already has this database number: choose another",
                 other.name
             ))),

@@ -24,7 +24,7 @@ fn a_deleted_name_comes_back_with_another_id() {
     let mut catalog = Catalog::default();
     let first = created_log(&mut catalog, "a");
     assert_eq!(first, LogId::new(1), "0 is the catalog itself");
-    assert_eq!(catalog.apply(&create("a")), Err(Refusal::NameTaken { id: first }));
+    assert_eq!(catalog.apply(&create("a")), Err(CatalogError::NameTaken { id: first }));
     assert!(matches!(catalog.apply(&Command::Delete { id: first }), Ok(Applied::Deleted(_))));
     assert_eq!(catalog.by_name("a"), None);
     assert_eq!(created_log(&mut catalog, "a"), LogId::new(2));
@@ -37,7 +37,7 @@ fn partitions_and_storage_are_fixed() {
     let id = created_log(&mut catalog, "a");
     let alter = |config| Command::Alter { id, config };
     let more = LogConfig { partitions: 2, ..LogConfig::default() };
-    let fixed = |field| Err(Refusal::Fixed { field });
+    let fixed = |field| Err(CatalogError::Immutable { field });
     assert_eq!(catalog.apply(&alter(more)), fixed("partitions"));
     assert_eq!(catalog.apply(&alter(LogConfig::memory())), fixed("storage"));
     let written = LogConfig { durability: Durability::Written, ..LogConfig::default() };
@@ -68,8 +68,8 @@ fn partitions_are_added_and_never_removed() {
     let Ok(Applied::Extended(entry)) = catalog.apply(&add(3)) else { panic!("not extended") };
     assert_eq!((entry.config.partitions, catalog.partitions()), (3, 3));
     assert!(catalog.apply(&add(3)).is_ok(), "a repeated request changes nothing");
-    assert_eq!(catalog.apply(&add(2)), Err(Refusal::FewerPartitions { now: 3 }));
-    assert!(matches!(catalog.apply(&add(wire::PARTITIONS_MAX + 1)), Err(Refusal::Config(_))));
+    assert_eq!(catalog.apply(&add(2)), Err(CatalogError::FewerPartitions { now: 3 }));
+    assert!(matches!(catalog.apply(&add(wire::PARTITIONS_MAX + 1)), Err(CatalogError::Config(_))));
     assert_eq!(catalog.partitions(), 3);
 }
 
@@ -86,27 +86,27 @@ fn all_records_of_a_key_stay_in_one_partition_where_that_matters() {
         catalog.apply(&Command::Create { name, config, created }).unwrap();
         let add = |id, partitions| Command::AddPartitions { id, partitions };
         let keyed = LogId::new(1);
-        assert!(matches!(catalog.apply(&add(keyed, 2)), Err(Refusal::KeysWouldPart { .. })));
+        assert!(matches!(catalog.apply(&add(keyed, 2)), Err(CatalogError::WouldSplitKeys { .. })));
         // Conversely, a log to which partitions were added cannot enable a key-based feature.
         let plain = created_log(&mut catalog, "plain");
         catalog.apply(&add(plain, 2)).unwrap();
         let config = LogConfig { partitions: 2, ..config };
         let alter = Command::Alter { id: plain, config };
-        assert!(matches!(catalog.apply(&alter), Err(Refusal::KeysParted { .. })));
+        assert!(matches!(catalog.apply(&alter), Err(CatalogError::KeysSplit { .. })));
     }
 }
 
 #[test]
 fn bad_names_and_configurations_are_refused() {
     let mut catalog = Catalog::default();
-    assert!(matches!(catalog.apply(&create("../etc")), Err(Refusal::Name(_))));
+    assert!(matches!(catalog.apply(&create("../etc")), Err(CatalogError::Name(_))));
     let config = LogConfig { partitions: 0, ..LogConfig::default() };
     let command = Command::Create { name: "a".into(), config, created: Timestamp::ZERO };
-    assert!(matches!(catalog.apply(&command), Err(Refusal::Config(_))));
+    assert!(matches!(catalog.apply(&command), Err(CatalogError::Config(_))));
     let unknown = LogId::new(5);
     assert_eq!(
         catalog.apply(&Command::Delete { id: unknown }),
-        Err(Refusal::UnknownLog { id: unknown })
+        Err(CatalogError::UnknownLog { id: unknown })
     );
     assert!(catalog.is_empty());
 }
@@ -122,7 +122,7 @@ fn the_node_does_not_take_more_partitions_than_it_may() {
     }
     let free = PARTITIONS_TOTAL_MAX - catalog.partitions();
     let last = Command::Create { name: "last".into(), config, created: Timestamp::ZERO };
-    assert_eq!(catalog.apply(&last), Err(Refusal::TooManyPartitions { free }));
+    assert_eq!(catalog.apply(&last), Err(CatalogError::TooManyPartitions { free }));
 }
 
 #[test]

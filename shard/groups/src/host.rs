@@ -11,13 +11,13 @@ use pyralog_wire::{ErrorReply, Request, Response};
 use crate::{PartitionKey, producer_id};
 
 /// A future for the response to a [`Request`] and its record payload.
-pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
+pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
 
 /// A core of the server, which executes requests with the rights of one client or of the server itself.
 pub trait Host {
     /// Submits a request, which is ordered after earlier requests. The returned future resolves once the core has
     /// accepted the request. Its output is a second future, which resolves to the response.
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer>;
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture>;
 
     /// Returns a random number that clients cannot guess.
     fn random(&self) -> u64;
@@ -36,7 +36,7 @@ pub trait Host {
     }
 
     /// Logs that a client sent unacceptable input. A client can trigger this call continuously.
-    fn complain(&self, _client: &str, _problem: &str) {}
+    fn log_client_error(&self, _client: &str, _problem: &str) {}
 }
 
 /// Sends a request to a [`Host`], and returns the response of the same kind with its payload.

@@ -19,7 +19,7 @@ pub mod transactions;
 use pyralog_formats::ids::{LogId, SessionId};
 
 pub use error::{CoordinatorError, Rejection};
-pub use host::{Answer, Host};
+pub use host::{Host, ResponseFuture};
 
 /// A partition, identified by its log and its index.
 pub type PartitionKey = (LogId, u32);

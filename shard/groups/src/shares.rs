@@ -44,7 +44,7 @@ use crate::offsets::offset_key;
 use crate::offsets_log::{Journal, OffsetsLog};
 use crate::{CoordinatorError, Host, PartitionKey};
 pub use queue::{Acknowledgement, Disposition, Queue};
-use queue::{Holder, Lock, ResponseCapacity};
+use queue::{Lock, LockHolder, ResponseCapacity};
 use settings::{AutoOffsetReset, Settings};
 pub use settings::{DEFAULTS, LOCK_MS_DEFAULT, SettingOverrides};
 
@@ -54,7 +54,7 @@ pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"P
 /// A member's request. It lists the records that the member has finished, and the partitions from which it wants more
 /// records. The fields are applied in order.
 #[derive(Debug, Default)]
-pub struct Exchange {
+pub struct ShareFetch {
     /// The group id.
     pub group: String,
     /// The member id.
@@ -75,9 +75,9 @@ pub struct Exchange {
     pub wanted: Vec<(PartitionKey, Range<u64>)>,
 }
 
-/// The response to an [`Exchange`].
+/// The response to an [`ShareFetch`].
 #[derive(Debug, Default)]
-pub struct Exchanged {
+pub struct ShareFetchResponse {
     /// The duration of the new locks.
     pub lock: Duration,
     /// The partitions whose acknowledgements were rejected.
@@ -97,7 +97,7 @@ pub struct Shares {
     /// The records for the next write, by key.
     unwritten: RefCell<BTreeMap<Vec<u8>, StateRecord>>,
     /// Whether a task holds the [`OffsetsLogGuard`].
-    is_taken: Cell<bool>,
+    is_locked: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
     dropped: Cell<u64>,
 }
@@ -118,7 +118,7 @@ struct OffsetsLogGuard<'a>(&'a Shares);
 
 impl Drop for OffsetsLogGuard<'_> {
     fn drop(&mut self) {
-        self.0.is_taken.set(false);
+        self.0.is_locked.set(false);
         self.0.waiting.take().into_iter().for_each(Waker::wake);
     }
 }
@@ -135,8 +135,8 @@ impl Shares {
     pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
         let journal =
             Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, settings::key_of(""));
-        let (groups, unwritten, is_taken, waiting, dropped) = Default::default();
-        Self { host, log, journal, groups, unwritten, is_taken, waiting, dropped }
+        let (groups, unwritten, is_locked, waiting, dropped) = Default::default();
+        Self { host, log, journal, groups, unwritten, is_locked, waiting, dropped }
     }
 
     /// Returns whether this coordinator must be replaced, because a newer one exists or a write has failed.
@@ -176,10 +176,10 @@ impl Shares {
     /// Fails if the changes cannot be written. The acknowledged records may then be delivered again.
     pub async fn exchange(
         &self,
-        request: &Exchange,
+        request: &ShareFetch,
         members: &RefCell<Groups>,
         now: Duration,
-    ) -> Result<Exchanged, CoordinatorError> {
+    ) -> Result<ShareFetchResponse, CoordinatorError> {
         if !self.missing(request, &members.borrow()).is_empty() {
             let _turn = self.lock_and_flush().await?;
             if let Err(refused) = self.load(request, members).await {
@@ -197,22 +197,22 @@ impl Shares {
         Ok(answer)
     }
 
-    /// Applies an `Exchange` request to the in-memory state. Also returns whether changes must be written before the
+    /// Applies an `ShareFetch` request to the in-memory state. Also returns whether changes must be written before the
     /// response is sent.
     fn apply_exchange(
         &self,
-        request: &Exchange,
+        request: &ShareFetch,
         members: &Groups,
         now: Duration,
-    ) -> (Exchanged, bool) {
+    ) -> (ShareFetchResponse, bool) {
         let (name, mut groups) = (&request.group, self.groups.borrow_mut());
         let mut unknown =
             Group { incarnation: 0, settings: Settings::default(), queues: BTreeMap::new() };
         let group = groups.get_mut(name).unwrap_or(&mut unknown);
         let (settings, member) = (group.settings, &request.member);
-        let holder = Rc::new(Holder { member: member.clone(), broker: request.broker });
+        let holder = Rc::new(LockHolder { member: member.clone(), broker: request.broker });
         let lock = Lock { holder, until: now + settings.lock };
-        let mut answer = Exchanged { lock: settings.lock, ..Default::default() };
+        let mut answer = ShareFetchResponse { lock: settings.lock, ..Default::default() };
 
         let ranges = request.gaps.iter().chain(&request.unsent).chain(&request.wanted);
         let named = request.acknowledged.iter().map(|it| it.0).chain(ranges.map(|it| it.0));
@@ -287,7 +287,7 @@ impl Shares {
     }
 
     /// Returns the requested partitions whose queues are not loaded, each with its topic name.
-    fn missing(&self, request: &Exchange, members: &Groups) -> BTreeMap<PartitionKey, String> {
+    fn missing(&self, request: &ShareFetch, members: &Groups) -> BTreeMap<PartitionKey, String> {
         let present =
             members.share_group(&request.group).filter(|it| it.has_member(&request.member));
         let Some(present) = present else { return BTreeMap::new() };
@@ -300,7 +300,11 @@ impl Shares {
     }
 
     /// Loads the missing queues, or creates them. The caller must hold the `OffsetsLogGuard`.
-    async fn load(&self, request: &Exchange, members: &RefCell<Groups>) -> Result<(), ErrorReply> {
+    async fn load(
+        &self,
+        request: &ShareFetch,
+        members: &RefCell<Groups>,
+    ) -> Result<(), ErrorReply> {
         let name = &request.group;
         let Some(incarnation) =
             members.borrow().share_group(name).map(ServerAssignedGroup::incarnation)
@@ -318,7 +322,7 @@ impl Shares {
             if self.groups.borrow().values().map(|it| it.queues.len()).sum::<usize>()
                 >= SHARE_QUEUES_MAX
             {
-                self.host.complain(name, &format!(
+                self.host.log_client_error(name, &format!(
                     "share groups have reached the limit of {SHARE_QUEUES_MAX} partitions: {name} \
                      must wait"
                 ));
@@ -356,7 +360,7 @@ impl Shares {
     /// Acquires the `OffsetsLogGuard`. Resolves once all previously staged records are durable.
     async fn lock_and_flush(&self) -> Result<OffsetsLogGuard<'_>, CoordinatorError> {
         let turn = poll_fn(|context| {
-            if self.is_taken.replace(true) {
+            if self.is_locked.replace(true) {
                 self.waiting.borrow_mut().push(context.waker().clone());
                 return Poll::Pending;
             }

@@ -10,13 +10,13 @@ use std::time::Duration;
 use pyralog_wire::message::SpaceAnswered;
 use pyralog_wire::resp::write_command;
 
+use crate::arguments::{
+    Args, CommandError, SYNTAX, check_names, check_value, lower, matches, pattern,
+};
 use crate::commands::{Command, CommandResult, CommandRouting, Keys, reads, writes};
 use crate::limits::{MAILBOX_BYTES_MAX, MAILBOX_TIME_MAX};
 use crate::owner::{CommandContext, PartitionResponse, Ticket};
 use crate::reply::ReplyWriter;
-use crate::words::{
-    CommandError, SYNTAX, Words, check_names, check_value, lower, matches, pattern,
-};
 
 pub(crate) const COMMANDS: &[Command] = &[
     writes("publish", 3, Keys::None, |call, words| publish(call, words, false)),
@@ -41,7 +41,7 @@ struct Mailbox {
     names: BTreeSet<(usize, Box<[u8]>)>,
     listener: Option<(Ticket, SpaceAnswered)>,
     /// The last time at which the subscriber was known to be listening, in milliseconds.
-    heard: u64,
+    last_listened_ms: u64,
 }
 
 #[derive(Default)]
@@ -55,12 +55,12 @@ pub(crate) struct Channels {
     ended: Vec<PartitionResponse>,
     pub(crate) outbox: Vec<u8>,
     /// The deferred messages, while a transaction or script is running.
-    pub(crate) deferred: Option<Deferred>,
+    pub(crate) deferred: Option<DeferredMessages>,
 }
 
 /// Messages that are published only if their transaction or script commits.
 #[derive(Default)]
-pub(crate) struct Deferred {
+pub(crate) struct DeferredMessages {
     /// The channel, the message and whether the channel is sharded.
     messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
     pub(crate) bytes: usize,
@@ -174,8 +174,8 @@ impl Channels {
         let mut gone = Vec::new();
         for (client, mailbox) in &mut self.mailboxes {
             match mailbox.listener {
-                Some((ticket, _)) if !has_gone(ticket) => mailbox.heard = now,
-                None if Duration::from_millis(now.saturating_sub(mailbox.heard))
+                Some((ticket, _)) if !has_gone(ticket) => mailbox.last_listened_ms = now,
+                None if Duration::from_millis(now.saturating_sub(mailbox.last_listened_ms))
                     < MAILBOX_TIME_MAX => {}
                 _ => gone.push(*client),
             }
@@ -190,7 +190,7 @@ impl Channels {
 ///
 /// # Errors
 /// Fails if a name or pattern is too long.
-pub fn check(kind: usize, names: Words<'_>) -> CommandResult {
+pub fn check(kind: usize, names: Args<'_>) -> CommandResult {
     if kind == 1 {
         names.iter().try_for_each(|name| pattern(name).map(drop))
     } else {
@@ -198,7 +198,7 @@ pub fn check(kind: usize, names: Words<'_>) -> CommandResult {
     }
 }
 
-fn publish(call: &mut CommandContext<'_>, words: Words<'_>, is_spread: bool) -> CommandResult {
+fn publish(call: &mut CommandContext<'_>, words: Args<'_>, is_spread: bool) -> CommandResult {
     check_names([&words[1]])?;
     check_value(words[1].len() + words[2].len())?;
     call.out.integer(call.channels.publish(words[1], words[2], is_spread));
@@ -207,7 +207,7 @@ fn publish(call: &mut CommandContext<'_>, words: Words<'_>, is_spread: bool) -> 
 
 /// Handles `JOIN kind first|again name…`, and `LEAVE` with the same arguments. Both commands complete the client's
 /// pending `LISTEN`. Their reply contains any earlier messages that have not been sent yet.
-fn subscribe(call: &mut CommandContext<'_>, words: Words<'_>, joins: bool) -> CommandResult {
+fn subscribe(call: &mut CommandContext<'_>, words: Args<'_>, joins: bool) -> CommandResult {
     let (client, channels) = (call.asked.client, &mut *call.channels);
     let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;
     check(kind, &words[3..])?;
@@ -215,7 +215,7 @@ fn subscribe(call: &mut CommandContext<'_>, words: Words<'_>, joins: bool) -> Co
         return Err(LOST);
     }
     let mailbox = channels.mailboxes.entry(client).or_default();
-    (mailbox.mail.is_resp3, mailbox.heard) = (call.out.is_resp3, call.table.now());
+    (mailbox.mail.is_resp3, mailbox.last_listened_ms) = (call.out.is_resp3, call.table.now());
     call.answers.extend(mailbox.answer());
     call.out.bulk(std::mem::take(&mut mailbox.mail.bytes));
     for name in &words[3..] {
@@ -235,14 +235,14 @@ fn subscribe(call: &mut CommandContext<'_>, words: Words<'_>, joins: bool) -> Co
     Ok(())
 }
 
-fn listen(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn listen(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     call.channels.mailboxes.get(&call.asked.client).ok_or(LOST)?;
     call.wait(&[], None, 0);
     call.out.bulk("");
     Ok(())
 }
 
-fn describe(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn describe(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (name, subscribers, out) = (lower(words[1]), &call.channels.subscribers, &mut *call.out);
     let (of_kind, name) = name
         .strip_prefix(b"shard")

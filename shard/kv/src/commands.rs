@@ -20,13 +20,13 @@ use std::sync::LazyLock;
 use hashbrown::HashMap;
 use pyralog_wire::resp::{self, partition_of};
 
+use crate::arguments::{Args, CommandError, check_names, printable_argument};
 use crate::owner::CommandContext;
-use crate::words::{CommandError, Words, check_names, printable_argument};
 
 /// The result of a command. On `Ok`, the command has written its reply.
 pub type CommandResult = Result<(), CommandError>;
 
-pub(crate) type Run = fn(&mut CommandContext<'_>, Words<'_>) -> CommandResult;
+pub(crate) type CommandFn = fn(&mut CommandContext<'_>, Args<'_>) -> CommandResult;
 
 /// An entry of the command table.
 pub struct Command {
@@ -41,7 +41,7 @@ pub struct Command {
     /// The way in which a connection routes the command.
     pub routing: CommandRouting,
     /// The handler, or `None` if only a connection can execute the command.
-    pub(crate) run: Option<Run>,
+    pub(crate) run: Option<CommandFn>,
 }
 
 /// The effect of a command on the data.
@@ -86,7 +86,7 @@ pub enum CommandRouting {
     /// Runs once per key, on that key's partition.
     Split(Merge),
     /// Runs on every partition.
-    Everywhere(Merge),
+    AllPartitions(Merge),
     /// Runs on the connection. In a transaction or script, a command that has a handler runs on the partition instead.
     Session,
     /// An internal command that only the server sends.
@@ -104,7 +104,7 @@ pub enum Merge {
     Any,
 }
 
-pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: CommandFn) -> Command {
     Command {
         name,
         arity,
@@ -115,11 +115,11 @@ pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: Run) -
     }
 }
 
-pub(crate) const fn writes(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+pub(crate) const fn writes(name: &'static str, arity: i8, keys: Keys, run: CommandFn) -> Command {
     Command { effect: Effect::Writes, ..reads(name, arity, keys, run) }
 }
 
-pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
+pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: CommandFn) -> Command {
     Command { effect: Effect::Grows, ..reads(name, arity, keys, run) }
 }
 
@@ -182,7 +182,7 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
 ///
 /// # Errors
 /// Fails if the command is unknown or has the wrong number of arguments.
-pub fn find(words: Words<'_>, is_from_server: bool) -> Result<&'static Command, CommandError> {
+pub fn find(words: Args<'_>, is_from_server: bool) -> Result<&'static Command, CommandError> {
     let found = named(words[0])
         .filter(|command| is_from_server || command.routing != CommandRouting::Internal);
     let command = found.ok_or_else(|| unknown(words))?;
@@ -193,7 +193,7 @@ pub fn find(words: Words<'_>, is_from_server: bool) -> Result<&'static Command, 
     Ok(command)
 }
 
-fn unknown(words: Words<'_>) -> CommandError {
+fn unknown(words: Args<'_>) -> CommandError {
     let (name, is_it) =
         (printable_argument(words[0]), |name: &str| name.as_bytes().eq_ignore_ascii_case(words[0]));
     if let Some((_, advice)) = MISSING.iter().find(|(names, _)| names.split(' ').any(is_it)) {
@@ -259,11 +259,7 @@ impl Command {
     ///
     /// # Errors
     /// Fails if a key is too long, or if the keys belong to different partitions.
-    pub fn partition(
-        &self,
-        words: Words<'_>,
-        partitions: u32,
-    ) -> Result<Option<u32>, CommandError> {
+    pub fn partition(&self, words: Args<'_>, partitions: u32) -> Result<Option<u32>, CommandError> {
         let mut found = None;
         for key in self.keys(words) {
             check_names([key])?;
@@ -278,7 +274,7 @@ impl Command {
     /// Returns whether the command concerns all keys of a key-value space.
     #[must_use]
     pub fn is_about_all(&self) -> bool {
-        matches!(self.routing, CommandRouting::Everywhere(_))
+        matches!(self.routing, CommandRouting::AllPartitions(_))
             || matches!(self.name, "keys" | "scan")
     }
 }
@@ -290,7 +286,7 @@ pub const CROSS_SLOT_ERROR: CommandError = CommandError::limit(
 
 /// Parses a blocking command's timeout in seconds, and returns it in milliseconds. 0 means no timeout.
 fn timeout(word: &[u8]) -> Result<u64, CommandError> {
-    let seconds = crate::words::float(word)
+    let seconds = crate::arguments::float(word)
         .ok_or(CommandError::of("ERR timeout is not a float or out of range"))?;
     if seconds < 0.0 {
         return Err(CommandError::of("ERR timeout is negative"));

@@ -1,11 +1,12 @@
 //! Key-value spaces: their tables, commands and scripts.
 //!
-//! The core that owns a partition of a key-value space keeps an [`Owner`], which holds the keys in memory and executes
-//! commands on them. The core appends the [changes](Owner::changes) to the partition's log, and replays the log at the
+//! The core that owns a partition of a key-value space keeps an [`SpacePartition`], which holds the keys in memory and executes
+//! commands on them. The core appends the [changes](SpacePartition::changes) to the partition's log, and replays the log at the
 //! next start. Commands and replies are encoded in RESP, whichever protocol the client uses.
 
 #![forbid(unsafe_code)]
 
+pub mod arguments;
 pub mod channels;
 pub mod commands;
 pub mod limits;
@@ -14,7 +15,6 @@ pub mod reply;
 pub mod request;
 mod scripts;
 mod table;
-pub mod words;
 
-pub use owner::{LEASE_LAPSED, Owner, PartitionPosition, PartitionResponse, Ticket};
+pub use owner::{LEASE_LAPSED, PartitionPosition, PartitionResponse, SpacePartition, Ticket};
 pub use table::{Changes, HASH_BITS, UnrecognizedRecordError};

@@ -10,6 +10,7 @@ use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{AskSpace, Eviction, SpaceAnswered, SpaceConfig, SpaceStats};
 use pyralog_wire::resp::write_command;
 
+use crate::arguments::{Args, CommandError, check_value, exceed, printable_argument};
 use crate::channels::Channels;
 use crate::commands::{
     self, CROSS_SLOT_ERROR, Command, CommandResult, Effect, Keys, server::Settings,
@@ -19,7 +20,6 @@ use crate::reply::ReplyWriter;
 use crate::request;
 use crate::scripts::Scripts;
 use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
-use crate::words::{CommandError, Words, check_value, exceed, printable_argument};
 
 /// The size limit for the replies to one request. Once the replies reach this size, or the request has run for
 /// `STEP_TIME`, the remaining commands are deferred to the next request.
@@ -107,7 +107,7 @@ pub(crate) struct CommandContext<'c> {
 }
 
 /// The state of one partition of a key-value space.
-pub struct Owner {
+pub struct SpacePartition {
     table: Table,
     channels: Channels,
     scripts: Scripts,
@@ -118,7 +118,7 @@ pub struct Owner {
     answers: Vec<PartitionResponse>,
 }
 
-impl std::fmt::Debug for Owner {
+impl std::fmt::Debug for SpacePartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.stats().fmt(f)
     }
@@ -172,7 +172,7 @@ impl Waiters {
 
 impl CommandContext<'_> {
     /// Executes a command and writes its reply or its error. Returns the limit that the command exceeded, if any.
-    pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) -> Option<CommandError> {
+    pub(crate) fn run(&mut self, words: Args<'_>, is_inner: bool) -> Option<CommandError> {
         let start = self.out.bytes.len();
         let done = commands::find(words, !is_inner)
             .and_then(|command| self.try_run(command, words, is_inner));
@@ -184,7 +184,7 @@ impl CommandContext<'_> {
         refusal.is_limit().then_some(refusal)
     }
 
-    fn try_run(&mut self, command: &Command, words: Words<'_>, is_inner: bool) -> CommandResult {
+    fn try_run(&mut self, command: &Command, words: Args<'_>, is_inner: bool) -> CommandResult {
         let PartitionPosition { partition, partitions } = self.place;
         let Some(run) =
             command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
@@ -240,7 +240,7 @@ impl CommandContext<'_> {
     pub(crate) fn notify_key_event(&mut self, class: u8, event: &str, key: &[u8]) {
         let is_emptied = self
             .table
-            .fates
+            .implicit_events
             .as_mut()
             .and_then(|it| it.pop_if(|(fate, _)| *fate == ImplicitKeyEvent::Emptied));
         self.notify_implicit_events();
@@ -251,7 +251,7 @@ impl CommandContext<'_> {
     }
 
     fn notify_implicit_events(&mut self) {
-        let Some(fates) = self.table.fates.as_mut().map(std::mem::take) else { return };
+        let Some(fates) = self.table.implicit_events.as_mut().map(std::mem::take) else { return };
         for (fate, key) in fates {
             let (class, event) = match fate {
                 ImplicitKeyEvent::New => (b'n', "new"),
@@ -288,19 +288,19 @@ impl CommandContext<'_> {
 
     /// Blocks the command for up to `ms` milliseconds (0 means forever), and retries it whenever one of `keys` changes.
     /// Where blocking is not allowed, the client instead gets the reply that the command has already written.
-    pub(crate) fn wait(&mut self, keys: Words<'_>, kind: Option<&'static str>, ms: u64) {
+    pub(crate) fn wait(&mut self, keys: Args<'_>, kind: Option<&'static str>, ms: u64) {
         let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
         self.wait = Some(BlockCondition { keys, kind, deadline, command: Vec::new() });
     }
 
     /// Makes the retries of the blocked command use `words` instead of the original arguments.
-    pub(crate) fn wait_as(&mut self, words: Words<'_>) {
+    pub(crate) fn wait_as(&mut self, words: Args<'_>) {
         self.wait.iter_mut().for_each(|wait| write_command(&mut wait.command, words));
     }
 }
 
-impl Owner {
+impl SpacePartition {
     /// Creates an empty partition. If `is_lasting` is set, the records of its log must be [replayed](Self::replay)
     /// first. `clock` enforces the time limit of scripts.
     #[must_use]
@@ -341,7 +341,7 @@ impl Owner {
         scripts.budget.reset();
         // Track implicit key events if notifications are enabled or clients are blocked. A client that waits for any
         // change of a key must also be woken when the key expires.
-        table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
+        table.implicit_events = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         CommandContext {
             table,
             out,
@@ -526,8 +526,8 @@ impl Owner {
     /// Enables change tracking, which is needed once a client reads the log. From then on, an in-memory key-value space
     /// writes the names of changed keys to its log.
     pub fn enable_change_tracking(&mut self) {
-        if self.table.journal.keeps == JournalMode::Nothing {
-            self.table.journal.keeps = JournalMode::Keys;
+        if self.table.journal.mode == JournalMode::Nothing {
+            self.table.journal.mode = JournalMode::Keys;
         }
     }
 

@@ -15,9 +15,9 @@ const WORD_BYTES_MIN: usize = 6;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandParseError {
     /// The command is incomplete. It needs at least this many bytes in total.
-    Short(usize),
+    Incomplete(usize),
     /// The input violates the protocol for the given reason, so the connection is unusable.
-    Broken(String),
+    Protocol(String),
 }
 
 /// Parses the command at the start of `input`, which is encoded as a RESP array. Returns its length in bytes. The
@@ -59,7 +59,7 @@ fn read_appending<'i>(
     words: &mut Vec<&'i [u8]>,
     is_stranger: bool,
 ) -> Result<usize, CommandParseError> {
-    let broken = |problem: &str| Err(CommandParseError::Broken(problem.to_owned()));
+    let broken = |problem: &str| Err(CommandParseError::Protocol(problem.to_owned()));
     let (count, mut at) = length(input, 0, b'*')?;
     let count = match count.map(|count| usize::try_from(count).unwrap_or(0)) {
         Some(count) if is_stranger && count > UNAUTHENTICATED_WORDS_MAX => {
@@ -69,10 +69,10 @@ fn read_appending<'i>(
         _ => return broken("invalid multibulk length"),
     };
     for left in (0..count).rev() {
-        let short = |len: usize| CommandParseError::Short(len + left * WORD_BYTES_MIN);
+        let short = |len: usize| CommandParseError::Incomplete(len + left * WORD_BYTES_MIN);
         let (len, start) = length(input, at, b'$').map_err(|unread| match unread {
-            CommandParseError::Short(len) => short(len),
-            broken @ CommandParseError::Broken(_) => broken,
+            CommandParseError::Incomplete(len) => short(len),
+            broken @ CommandParseError::Protocol(_) => broken,
         })?;
         let Some(len) = len.and_then(|len| usize::try_from(len).ok()) else {
             return broken("invalid bulk length");
@@ -119,13 +119,13 @@ fn any_length(
     let line = &input[at..];
     if let Some(found) = line.first().filter(|found| **found != kind) {
         let (kind, found) = (char::from(kind), found.escape_ascii());
-        return Err(CommandParseError::Broken(format!("expected '{kind}', got '{found}'")));
+        return Err(CommandParseError::Protocol(format!("expected '{kind}', got '{found}'")));
     }
     // The line of a valid number is never longer than 24 bytes.
     match line.iter().take(24).position(|byte| *byte == b'\r') {
         Some(end) if end + 2 <= line.len() => Ok((integer(&line[1..end]), at + end + 2)),
         None if line.len() >= 24 => Ok((None, at)),
-        _ => Err(CommandParseError::Short(input.len() + 1)),
+        _ => Err(CommandParseError::Incomplete(input.len() + 1)),
     }
 }
 
@@ -138,7 +138,8 @@ mod tests {
         let command = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\r\nb\r\n";
         let mut words = Vec::new();
         for len in 0..command.len() {
-            let Err(CommandParseError::Short(least)) = read(&command[..len], &mut words, false)
+            let Err(CommandParseError::Incomplete(least)) =
+                read(&command[..len], &mut words, false)
             else {
                 panic!("{len}")
             };

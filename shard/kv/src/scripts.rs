@@ -16,11 +16,11 @@ use pyralog_formats::hex::to_hex;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
+use crate::arguments::{Args, CommandError, integer, lower, refuse};
 use crate::commands::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
 use crate::limits::{COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_MAX};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
-use crate::words::{CommandError, Words, integer, lower, refuse};
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
 /// The scripting commands. They require only the read permission, because each command that a script calls is
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     }),
     reads("eval_ro", -3, Keys::Counted(2), |call, words| run(call, words, false, false)),
     reads("evalsha_ro", -3, Keys::Counted(2), |call, words| run(call, words, true, false)),
-    reads("script", -2, Keys::None, manage).with_routing(CommandRouting::Everywhere(Merge::Any)),
+    reads("script", -2, Keys::None, manage).with_routing(CommandRouting::AllPartitions(Merge::Any)),
 ];
 
 const NESTED: CommandError = CommandError::of("ERR This command is not allowed from script");
@@ -159,7 +159,7 @@ impl Interpreter {
     }
 }
 
-fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn manage(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let scripts = call.scripts.as_deref_mut().ok_or(NESTED)?;
     match (&*lower(words[1]), &words[2..]) {
         (b"load", [text]) => call.out.bulk(scripts.load(text)?),
@@ -183,7 +183,7 @@ fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 
 fn run(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     is_named: bool,
     may_write: bool,
 ) -> CommandResult {
@@ -233,7 +233,7 @@ fn run(
         answers,
         wait: None,
     };
-    let list = |words: Words<'_>| {
+    let list = |words: Args<'_>| {
         lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
     };
     let ended = lua.scope(|scope| {

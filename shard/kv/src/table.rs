@@ -49,9 +49,9 @@ pub(crate) struct WrongType;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
     /// The key expires after the default TTL of the key-value space, if one is set.
-    Usual,
+    Default,
     /// The key keeps its current expiry.
-    Kept,
+    Keep,
     /// The key expires at this time, in milliseconds since the Unix epoch.
     At(u64),
 }
@@ -83,8 +83,8 @@ pub(crate) struct KeyMetadata {
 pub(crate) struct Table {
     store: Store,
     pub(crate) journal: Journal,
-    room: eviction::ReclamationState,
-    loading: Option<load::Loading>,
+    reclamation: eviction::ReclamationState,
+    loading: Option<load::LoadState>,
     /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
     pub(crate) budget: usize,
@@ -93,7 +93,7 @@ pub(crate) struct Table {
     /// Whether all writes are suspended, including the removal of expired keys.
     pub(crate) is_frozen: bool,
     /// The implicit key events not yet reported, or `None` if no client needs them.
-    pub(crate) fates: Option<Vec<(ImplicitKeyEvent, Box<[u8]>)>>,
+    pub(crate) implicit_events: Option<Vec<(ImplicitKeyEvent, Box<[u8]>)>>,
     pub(crate) stats: SpaceStats,
     pub(crate) random: fastrand::Rng,
     /// The current time in milliseconds since the Unix epoch.
@@ -112,14 +112,14 @@ impl Table {
         let mut table = Self {
             store: Store::new(random.u64(..)),
             journal: Journal::new(keeps, first, random.u64(1..)),
-            room: eviction::ReclamationState::default(),
-            loading: (keeps == JournalMode::Everything).then(|| load::Loading::new(first)),
+            reclamation: eviction::ReclamationState::default(),
+            loading: (keeps == JournalMode::Everything).then(|| load::LoadState::new(first)),
             undo: None,
             budget: usize::MAX,
             evict: Eviction::Refuse,
             ttl_ms: 0,
             is_frozen: false,
-            fates: None,
+            implicit_events: None,
             stats: SpaceStats::default(),
             random,
             now: 0,
@@ -169,7 +169,7 @@ impl Table {
     }
 
     fn note(&mut self, fate: ImplicitKeyEvent, key: &[u8]) {
-        if let Some(fates) = &mut self.fates {
+        if let Some(fates) = &mut self.implicit_events {
             fates.push((fate, key.into()));
         }
     }
@@ -227,7 +227,7 @@ impl Table {
         let old = self.find(key);
         let expiry = match (expiry, old) {
             (Expiry::At(time), _) => time,
-            (Expiry::Kept, Some((_, head))) => head.expiry,
+            (Expiry::Keep, Some((_, head))) => head.expiry,
             _ => self.default_expiry(),
         };
         self.put(old, key, NewValue::Text(value), expiry);
@@ -424,7 +424,7 @@ fn write_collection(
     expiry: u64,
 ) -> u64 {
     let id =
-        if journal.keeps == JournalMode::Everything { format!("{id:016x}") } else { String::new() };
+        if journal.mode == JournalMode::Everything { format!("{id:016x}") } else { String::new() };
     journal.key(key, Some((id.as_bytes(), Some(value.name()))), expiry)
 }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::error::IoError;
-use crate::glommio_backend::Frozen;
+use crate::glommio_backend::FrozenBuffer;
 use crate::net::{ListenOptions, StreamOptions};
 use crate::sim::is_simulated;
 use crate::task::Class;
@@ -257,7 +257,7 @@ impl DirectFile {
     pub(crate) async fn write_once(
         &self,
         position: u64,
-        frozen: &Frozen,
+        frozen: &FrozenBuffer,
         skip: usize,
         sync: bool,
     ) -> io::Result<usize> {

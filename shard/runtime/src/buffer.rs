@@ -11,7 +11,7 @@ mod lent;
 mod pages;
 
 use crate::backend::ReadBytes;
-use crate::glommio_backend::{Frozen, Memory};
+use crate::glommio_backend::{FrozenBuffer, Memory};
 use crate::limits::ALIGNMENT_BYTES;
 use std::cell::Cell;
 use std::fmt;
@@ -173,7 +173,7 @@ impl fmt::Debug for BufferMut {
 /// An immutable buffer. Clones share the memory.
 #[derive(Clone)]
 pub struct Buffer {
-    memory: Frozen,
+    memory: FrozenBuffer,
     charge: Rc<Charge>,
 }
 
@@ -184,11 +184,11 @@ impl Buffer {
     /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        let whole = Slice { keeper: SliceOwner::Buffer(self.clone()), range: 0..self.len() };
+        let whole = Slice { owner: SliceOwner::Buffer(self.clone()), range: 0..self.len() };
         whole.slice(range)
     }
 
-    pub(crate) fn memory(&self) -> &Frozen {
+    pub(crate) fn memory(&self) -> &FrozenBuffer {
         &self.memory
     }
 }
@@ -213,7 +213,7 @@ impl fmt::Debug for Buffer {
 /// If the slice was read from a file, its memory address and its file position are equal modulo 4096.
 #[derive(Clone)]
 pub struct Slice {
-    keeper: SliceOwner,
+    owner: SliceOwner,
     range: Range<usize>,
 }
 
@@ -229,7 +229,7 @@ impl Slice {
     /// Returns an empty slice.
     #[must_use]
     pub fn empty() -> Self {
-        Self { keeper: SliceOwner::Nothing, range: 0..0 }
+        Self { owner: SliceOwner::Nothing, range: 0..0 }
     }
 
     /// Returns the subslice `range`, relative to this slice.
@@ -241,7 +241,7 @@ impl Slice {
         assert!(range.start <= range.end, "the range {range:?} ends before it starts");
         assert!(range.end <= self.range.len(), "{range:?} of {}", self.range.len());
         let start = self.range.start;
-        Self { keeper: self.keeper.clone(), range: start + range.start..start + range.end }
+        Self { owner: self.owner.clone(), range: start + range.start..start + range.end }
     }
 
     /// Creates a slice for `range` of `bytes`, which are shared with another owner, such as a cache. While the slice
@@ -255,14 +255,14 @@ impl Slice {
         assert!(range.start <= range.end, "the range {range:?} ends before it starts");
         assert!(range.end <= bytes.len(), "{range:?} of {}", bytes.len());
         let charge = Rc::new(Charge::new(rounded(range.len())));
-        Self { keeper: SliceOwner::Shared(bytes, charge), range }
+        Self { owner: SliceOwner::Shared(bytes, charge), range }
     }
 
     /// Creates a slice of the requested `range` within the result of a read.
     pub(crate) fn of_read(bytes: ReadBytes, range: Range<usize>) -> Self {
         assert!(range.end <= bytes.bytes().len(), "{range:?} of {}", bytes.bytes().len());
         let charge = Rc::new(Charge::new(rounded(bytes.bytes().len())));
-        Self { keeper: SliceOwner::Read(bytes, charge), range }
+        Self { owner: SliceOwner::Read(bytes, charge), range }
     }
 }
 
@@ -270,7 +270,7 @@ impl Deref for Slice {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        match &self.keeper {
+        match &self.owner {
             SliceOwner::Nothing => &[],
             SliceOwner::Buffer(buffer) => &buffer[self.range.clone()],
             SliceOwner::Read(bytes, _charge) => &bytes.bytes()[self.range.clone()],
@@ -282,7 +282,7 @@ impl Deref for Slice {
 impl From<Buffer> for Slice {
     fn from(buffer: Buffer) -> Self {
         let range = 0..buffer.len();
-        Self { keeper: SliceOwner::Buffer(buffer), range }
+        Self { owner: SliceOwner::Buffer(buffer), range }
     }
 }
 

@@ -3,16 +3,16 @@
 //! They only depend on [`std::task::Waker`], so both runtime backends share them.
 
 mod event;
+mod fair_lock;
 mod gate;
 mod once;
 mod queue;
-mod turns;
 
 pub use event::{Event, Listener};
-pub use gate::{Gate, Pass};
+pub use fair_lock::{FairLock, FairLockGuard};
+pub use gate::{Gate, GateGuard};
 pub use once::{Dropped, OnceReceiver, OnceSender, oneshot};
 pub use queue::{Closed, Receiver, Sender, TrySendError, bounded};
-pub use turns::{Turn, Turns};
 
 use std::collections::VecDeque;
 use std::task::Waker;

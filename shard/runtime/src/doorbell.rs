@@ -16,7 +16,7 @@ use std::task::{Context, Waker};
 
 /// The wake-up signal of a core. The core polls it, and other threads ring it.
 #[derive(Debug)]
-pub(crate) struct Bell {
+pub(crate) struct Doorbell {
     /// Whether the bell has been rung since the last poll.
     rung: AtomicBool,
     /// The waker of the bell's task. It is empty between a ring and the task's next run.
@@ -26,7 +26,7 @@ pub(crate) struct Bell {
     pulse: ArrayQueue<Waker>,
     /// Whether `pulse` has been filled, so that `retire` has a waker to remove.
     armed: AtomicBool,
-    stirred: ActivityFlag,
+    activity: ActivityFlag,
 }
 
 /// Whether a task of the core has run since the pulse thread last checked. The flag has its own cache lines, because
@@ -35,14 +35,14 @@ pub(crate) struct Bell {
 #[repr(align(128))]
 struct ActivityFlag(AtomicBool);
 
-impl Bell {
+impl Doorbell {
     pub(crate) fn new() -> Self {
         Self {
             rung: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             pulse: ArrayQueue::new(1),
             armed: AtomicBool::new(false),
-            stirred: ActivityFlag::default(),
+            activity: ActivityFlag::default(),
         }
     }
 
@@ -76,14 +76,14 @@ impl Bell {
     pub(crate) fn record_activity(&self) {
         // Skip the write if the flag is already set. Without writes, the cache line stays in the core's cache until the
         // pulse thread checks the flag again.
-        if !self.stirred.0.load(Ordering::Relaxed) {
-            self.stirred.0.store(true, Ordering::Relaxed);
+        if !self.activity.0.load(Ordering::Relaxed) {
+            self.activity.0.store(true, Ordering::Relaxed);
         }
     }
 
     /// Returns whether a task of the core has run since the last call. Call only on the pulse thread.
     pub(crate) fn take_activity(&self) -> bool {
-        self.stirred.0.swap(false, Ordering::Relaxed)
+        self.activity.0.swap(false, Ordering::Relaxed)
     }
 
     /// Wakes the core even if it has no work. Call only on the pulse thread.

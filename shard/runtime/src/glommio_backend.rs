@@ -14,7 +14,7 @@ mod socket;
 pub(crate) use direct::DirectFile;
 pub(crate) use executor::{Core, CoreLaunchConfig, CoreThread, Handle, Timer, blocking, launch};
 pub(crate) use executor::{StartDecision, wait_until_started, yield_to_reactor};
-pub(crate) use memory::{Frozen, Memory, ReadBytes};
+pub(crate) use memory::{FrozenBuffer, Memory, ReadBytes};
 pub(crate) use placement::{assign_cpus, find_spare_cpus};
 pub(crate) use pulse::Pulse;
 pub(crate) use socket::{Listener, Stream};

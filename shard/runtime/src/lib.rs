@@ -52,12 +52,12 @@ pub mod time;
 
 mod backend;
 mod clock;
+mod core_context;
 mod doorbell;
 mod error;
 mod glommio_backend;
 mod machine;
 mod task;
-mod world;
 
 pub use error::{IoError, IoErrorKind};
 pub use machine::{

@@ -24,11 +24,11 @@ pub const PULSE_PERIOD: Duration = Duration::from_millis(10);
 ///
 /// On an idle core, glommio's parking defect (sleeping despite runnable tasks) can only delay the first request that
 /// arrives, and only if the core then gets no CPU time for [`PREEMPT_TIMER`].
-pub const PULSE_PERIOD_AT_REST: Duration = PULSE_PERIOD.saturating_mul(PULSES_AT_REST);
+pub const PULSE_PERIOD_IDLE: Duration = PULSE_PERIOD.saturating_mul(PULSES_UNTIL_IDLE);
 
 /// A core counts as idle once no task has run for this many pulse periods. It is also the number of periods between two
 /// wake-ups of an idle core.
-pub(crate) const PULSES_AT_REST: u32 = 10;
+pub(crate) const PULSES_UNTIL_IDLE: u32 = 10;
 
 /// Preemption timer of every executor. With a timer below 2 ms, executors hung within seconds in tests. With 2 ms or
 /// more, none hung in minutes of testing. This value is five times that threshold.
@@ -45,7 +45,7 @@ pub const BACKGROUND_RUN_TIME_MAX: Duration = Duration::from_micros(200);
 
 /// Ratio of a background task's pause to its preceding run time. The pause applies only while other tasks have work, so
 /// the task gets at most 1/21 of a busy core and all of an idle core.
-pub const BACKGROUND_REST_FACTOR: u32 = 20;
+pub const BACKGROUND_PAUSE_FACTOR: u32 = 20;
 
 /// Number of blocking pool threads per core. Most blocking calls wait for a sync, and the disk executes concurrent
 /// syncs together: eight threads create 1,000 partitions in a third of the time that two need. Several threads also
@@ -133,7 +133,7 @@ pub fn limits() -> Vec<Limit> {
         ),
         ms(
             "runtime.pulse_period_at_rest",
-            PULSE_PERIOD_AT_REST,
+            PULSE_PERIOD_IDLE,
             "bounds the delay from the parking defect on an idle core",
         ),
         ms("runtime.preempt_timer", PREEMPT_TIMER, "a shorter timer triggers the parking defect"),
@@ -143,7 +143,7 @@ pub fn limits() -> Vec<Limit> {
             BACKGROUND_RUN_TIME_MAX,
             "background work delays a request by at most this long",
         ),
-        row("runtime.background_rest_factor", BACKGROUND_REST_FACTOR as usize, "times", "1 in 21"),
+        row("runtime.background_rest_factor", BACKGROUND_PAUSE_FACTOR as usize, "times", "1 in 21"),
         row(
             "runtime.blocking_threads",
             BLOCKING_THREADS,

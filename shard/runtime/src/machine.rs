@@ -1,10 +1,10 @@
 //! Starting, stopping and joining a `Machine`: the cores of one node in this process.
 
-use crate::doorbell::Bell;
+use crate::doorbell::Doorbell;
 use crate::file::descriptors;
 use crate::glommio_backend::{self, CoreLaunchConfig, CoreThread, Pulse, StartDecision};
 use crate::limits::{MEMLOCK_BYTES_MIN, SHARDS_MAX};
-use crate::{probe, rng, world};
+use crate::{core_context, probe, rng};
 use rustix::process::{Resource, Rlimit};
 use std::fmt;
 use std::future::Future;
@@ -168,15 +168,15 @@ impl MemlockReport {
     }
 }
 
-/// The stop flag, and every core's `Bell`, which wakes that core when the flag is set.
+/// The stop flag, and every core's `Doorbell`, which wakes that core when the flag is set.
 #[derive(Debug)]
 pub(crate) struct Stop {
     requested: AtomicBool,
-    bells: Vec<Arc<Bell>>,
+    bells: Vec<Arc<Doorbell>>,
 }
 
 impl Stop {
-    pub(crate) fn new(bells: Vec<Arc<Bell>>) -> Self {
+    pub(crate) fn new(bells: Vec<Arc<Doorbell>>) -> Self {
         Self { requested: AtomicBool::new(false), bells }
     }
 
@@ -222,7 +222,7 @@ pub struct Core {
     /// The random seed shared by all cores.
     pub seed: u64,
     stopper: Stopper,
-    bell: Arc<Bell>,
+    bell: Arc<Doorbell>,
 }
 
 impl Core {
@@ -231,7 +231,7 @@ impl Core {
         shards: usize,
         seed: u64,
         stopper: Stopper,
-        bell: Arc<Bell>,
+        bell: Arc<Doorbell>,
     ) -> Self {
         Self { shard, shards, seed, stopper, bell }
     }
@@ -241,7 +241,7 @@ impl Core {
     /// # Panics
     /// Panics if called outside a core.
     pub async fn stopping(&self) {
-        let world = world::current();
+        let world = core_context::current();
         loop {
             let rung = world.rung.listen();
             if self.stopper.is_stopping() {
@@ -257,7 +257,7 @@ impl Core {
         self.stopper.clone()
     }
 
-    pub(crate) fn bell(&self) -> &Arc<Bell> {
+    pub(crate) fn bell(&self) -> &Arc<Doorbell> {
         &self.bell
     }
 }
@@ -371,21 +371,21 @@ fn start_cores(
     let seats = glommio_backend::assign_cpus(&config.pin, config.shards, &cpus, config.spin)
         .map_err(StartError::Pin)?;
 
-    let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Bell::new())).collect();
+    let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Doorbell::new())).collect();
     let stop = Arc::new(Stop::new(bells.clone()));
     let stopper = Stopper::new(Arc::clone(&stop));
     let seed = config.seed.unwrap_or_else(rng::entropy_u64);
     let verdict = Arc::new(StartDecision::default());
     let mut cores = Vec::with_capacity(config.shards);
     let spare_cpus = glommio_backend::find_spare_cpus(&seats, &cpus);
-    for (shard, seat) in seats.into_iter().enumerate() {
+    for (shard, affinity) in seats.into_iter().enumerate() {
         let bell = Arc::clone(&bells[shard]);
         let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);
         let launch = CoreLaunchConfig {
             name: format!("{}-{shard}", config.name),
             shard,
             seed,
-            seat,
+            affinity,
             spin: config.spin,
             buffer_bytes: config.buffer_bytes,
             open_files_max,

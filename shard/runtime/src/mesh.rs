@@ -2,14 +2,14 @@
 //! lane is full, the sender gets its message back.
 //!
 //! There is one lock-free queue per ordered pair of cores, plus one per core for all other threads. A message wakes the
-//! receiving core through its `Bell`. Wake-ups are coalesced, so a burst causes only one, and the receiver takes
+//! receiving core through its `Doorbell`. Wake-ups are coalesced, so a burst causes only one, and the receiver takes
 //! messages in batches. Sending does not allocate. glommio's shared channels are not used, because they panic if the
 //! peer is gone and corrupt the heap if an endpoint is cloned.
 
-use crate::doorbell::Bell;
+use crate::core_context;
+use crate::doorbell::Doorbell;
 use crate::limits::{RECEIVE_BATCH_MAX, SHARDS_MAX};
 use crate::machine::Core;
-use crate::world;
 use crossbeam_queue::ArrayQueue;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,14 +17,14 @@ use std::sync::{Arc, OnceLock};
 
 /// The reason why a message was not sent, together with the message.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub enum Refused<M> {
+pub enum SendError<M> {
     /// The lane is full because the receiver is not keeping up.
     Full(M),
     /// The receiver was dropped.
     Closed(M),
 }
 
-impl<M> Refused<M> {
+impl<M> SendError<M> {
     /// Returns the unsent message.
     pub fn into_message(self) -> M {
         match self {
@@ -39,19 +39,19 @@ impl<M> Refused<M> {
     }
 }
 
-impl<M> fmt::Debug for Refused<M> {
+impl<M> fmt::Debug for SendError<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_full() { "Full(..)" } else { "Closed(..)" })
     }
 }
 
-impl<M> fmt::Display for Refused<M> {
+impl<M> fmt::Display for SendError<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_full() { "the lane is full" } else { "the receiver is closed" })
     }
 }
 
-impl<M> std::error::Error for Refused<M> {}
+impl<M> std::error::Error for SendError<M> {}
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -59,7 +59,7 @@ pub enum Origin {
     /// The core with this index, which may be the receiver itself.
     Shard(usize),
     /// A thread that is not a core.
-    Outside,
+    External,
 }
 
 /// The queue from one sender to one receiver.
@@ -74,7 +74,7 @@ struct Port<M> {
     /// The lanes, indexed by sending core. The last lane is shared by all threads that are not cores.
     lanes: Vec<Lane<M>>,
     /// The handle that wakes the core. It is set when the core joins.
-    bell: OnceLock<Arc<Bell>>,
+    bell: OnceLock<Arc<Doorbell>>,
     closed: AtomicBool,
 }
 
@@ -83,13 +83,13 @@ struct Shared<M> {
 }
 
 impl<M> Shared<M> {
-    fn push(&self, origin: usize, to: usize, message: M) -> Result<(), Refused<M>> {
+    fn push(&self, origin: usize, to: usize, message: M) -> Result<(), SendError<M>> {
         let port = &self.ports[to];
         if port.closed.load(Ordering::Acquire) {
-            return Err(Refused::Closed(message));
+            return Err(SendError::Closed(message));
         }
-        port.lanes[origin].queue.push(message).map_err(Refused::Full)?;
-        // A core that has not joined the mesh yet has no `Bell` to ring. It checks its lanes after setting its `Bell`,
+        port.lanes[origin].queue.push(message).map_err(SendError::Full)?;
+        // A core that has not joined the mesh yet has no `Doorbell` to ring. It checks its lanes after setting its `Doorbell`,
         // so it cannot miss this message.
         std::sync::atomic::fence(Ordering::SeqCst);
         if let Some(bell) = port.bell.get() {
@@ -174,7 +174,7 @@ impl<M: Send + 'static> Lanes<M> {
     ///
     /// # Panics
     /// Panics if shard `to` does not exist.
-    pub fn try_send(&self, to: usize, message: M) -> Result<(), Refused<M>> {
+    pub fn try_send(&self, to: usize, message: M) -> Result<(), SendError<M>> {
         self.shared.push(self.shard, to, message)
     }
 
@@ -186,19 +186,19 @@ impl<M: Send + 'static> Lanes<M> {
     ///
     /// # Panics
     /// Panics if shard `to` does not exist, or if called outside this core.
-    pub async fn send(&self, to: usize, message: M) -> Result<(), Refused<M>> {
+    pub async fn send(&self, to: usize, message: M) -> Result<(), SendError<M>> {
         let mut unsent = match self.try_send(to, message) {
-            Err(Refused::Full(message)) => message,
+            Err(SendError::Full(message)) => message,
             done => return done,
         };
-        let world = world::current();
+        let world = core_context::current();
         loop {
             // Set the `starved` flag, then retry. The receiver checks the flag after taking messages, so either the
             // retry finds room, or the receiver sees the flag and wakes this core.
             let rung = world.rung.listen();
             self.shared.ports[to].lanes[self.shard].starved.store(true, Ordering::SeqCst);
             match self.try_send(to, unsent) {
-                Err(Refused::Full(message)) => unsent = message,
+                Err(SendError::Full(message)) => unsent = message,
                 done => return done,
             }
             rung.await;
@@ -249,7 +249,7 @@ impl<M: Send + 'static> Inbox<M> {
         if self.try_recv_many(messages) > 0 {
             return;
         }
-        let world = world::current();
+        let world = core_context::current();
         loop {
             let rung = world.rung.listen();
             if self.try_recv_many(messages) > 0 {
@@ -266,7 +266,7 @@ impl<M: Send + 'static> Inbox<M> {
         let mut taken = 0;
         for step in 0..lanes {
             let from = (self.next + step) % lanes;
-            let origin = if from + 1 == lanes { Origin::Outside } else { Origin::Shard(from) };
+            let origin = if from + 1 == lanes { Origin::External } else { Origin::Shard(from) };
             let before = taken;
             while taken < RECEIVE_BATCH_MAX
                 && let Some(message) = port.lanes[from].queue.pop()
@@ -329,7 +329,7 @@ impl<M: Send + 'static> ExternalSender<M> {
     ///
     /// # Panics
     /// Panics if shard `to` does not exist.
-    pub fn post(&self, to: usize, message: M) -> Result<(), Refused<M>> {
+    pub fn post(&self, to: usize, message: M) -> Result<(), SendError<M>> {
         self.shared.push(self.shared.ports.len(), to, message)
     }
 

@@ -7,8 +7,8 @@
 
 use crate::buffer::{Slice, lend};
 use crate::channel;
+use crate::core_context;
 use crate::task::{Panicked, spawn_blocking};
-use crate::world;
 
 /// Returns whether this process may use more CPUs than it has cores (shard threads).
 ///
@@ -16,23 +16,23 @@ use crate::world;
 /// Panics if called outside a core.
 #[must_use]
 pub fn has_spare_cpu() -> bool {
-    world::current().has_spare_cpu
+    core_context::current().has_spare_cpu
 }
 
 /// The permit to offload one job at a time to the thread pool. It is released when dropped.
-pub struct Turn {
-    _turn: channel::Turn,
+pub struct OffloadPermit {
+    _turn: channel::FairLockGuard,
 }
 
 /// Waits for this core's offload permit. The future may be dropped.
 ///
 /// # Panics
 /// Panics if called outside a core.
-pub async fn turn() -> Turn {
-    Turn { _turn: world::current().away.take().await }
+pub async fn turn() -> OffloadPermit {
+    OffloadPermit { _turn: core_context::current().offload_lock.take().await }
 }
 
-impl Turn {
+impl OffloadPermit {
     /// Runs `call` with the bytes of `slices` on a pool thread, and waits for the result.
     ///
     /// The call starts when the future is first polled. Dropping the future after that does not stop it.
@@ -50,7 +50,7 @@ impl Turn {
         let lent = lend(slices, ());
         let read = move || call(&lent.iter().map(|bytes| &**bytes).collect::<Vec<_>>());
         let outcome = spawn_blocking(read).await;
-        world::current().loans.release_returned(); // Release the lent slices now, instead of waiting for the core's wake-up task to do so.
+        core_context::current().loans.release_returned(); // Release the lent slices now, instead of waiting for the core's wake-up task to do so.
         outcome
     }
 }

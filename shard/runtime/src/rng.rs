@@ -3,7 +3,7 @@
 //! A stream depends only on the node's seed, the shard and a name. Two runs with the same seed produce the same
 //! numbers, and adding a consumer does not change the numbers of other consumers.
 
-use crate::{sim, world};
+use crate::{core_context, sim};
 
 /// A pseudo-random stream. It is not cryptographically secure.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl Rng {
 /// On a thread that is not a core, entropy replaces the node's seed.
 #[must_use]
 pub fn stream(name: &str) -> Rng {
-    let (seed, shard) = world::try_current()
+    let (seed, shard) = core_context::try_current()
         .map_or_else(|| (entropy_u64(), 0), |world| (world.seed, world.shard as u64));
     let mut state = mix(seed ^ mix(shard.wrapping_add(1)));
     for byte in name.bytes() {

@@ -33,14 +33,14 @@ mod faults;
 pub(crate) mod files;
 mod net;
 mod simulation;
+mod state;
 mod trace;
-mod universe;
 
 pub use disk::{Crash, FaultFilter};
-pub use faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
+pub use faults::{DiskFault, DiskFaults, MisdirectedWrite, NetFault, NetFaults};
 pub use simulation::{Simulation, elapsed, note};
 pub use trace::{NodeId, TraceEvent, TraceKind};
 
 pub(crate) use backend::{Core, DirectFile, Handle, Listener, ReadBytes, Stream, Timer};
 pub(crate) use backend::{blocking, yield_to_reactor};
-pub(crate) use universe::{entropy, is_simulated, monotonic, report_task_panic, wall};
+pub(crate) use state::{entropy, is_simulated, monotonic, report_task_panic, wall};

@@ -4,7 +4,7 @@
 //! aborts the process, because the state on disk is then unknown and it is unsafe to continue.
 
 use crate::channel::oneshot;
-use crate::world::{self, CoreContext};
+use crate::core_context::{self, CoreContext};
 use crate::{backend, limits, sim, time};
 use std::any::Any;
 use std::cell::RefCell;
@@ -168,7 +168,7 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 type AnyValue = Box<dyn Any + Send>;
 
 /// A wrapper that catches the panics of a task's future. Invariant: `future` is `None` once the outcome is set.
-struct Contained<T> {
+struct CatchUnwind<T> {
     /// The future, type-erased so that the executor's code is compiled once per output type instead of once per future.
     future: Option<Boxed<T>>,
     outcome: Rc<Outcome<T>>,
@@ -178,7 +178,7 @@ struct Contained<T> {
     durable: Option<&'static str>,
 }
 
-impl<T> Contained<T> {
+impl<T> CatchUnwind<T> {
     /// Drops the future and catches any panic in its destructor, because such a panic would make glommio abort the
     /// process.
     fn discard(&mut self) -> Result<(), Panicked> {
@@ -211,7 +211,7 @@ impl<T> Contained<T> {
     }
 }
 
-impl<T> Future for Contained<T> {
+impl<T> Future for CatchUnwind<T> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -232,7 +232,7 @@ impl<T> Future for Contained<T> {
     }
 }
 
-impl<T> Drop for Contained<T> {
+impl<T> Drop for CatchUnwind<T> {
     fn drop(&mut self) {
         if self.future.is_none() {
             return;
@@ -263,12 +263,12 @@ fn spawn_contained<T: 'static>(
     durable: Option<&'static str>,
     future: Boxed<T>,
 ) -> Task<T> {
-    let world = world::current();
+    let world = core_context::current();
     let number = world.tasks.number();
     let class = class.unwrap_or(world.class.get());
     let outcome =
         Rc::new(Outcome { value: RefCell::new(Progress::Running), awaiter: RefCell::new(None) });
-    let contained = Contained {
+    let contained = CatchUnwind {
         future: Some(future),
         outcome: Rc::clone(&outcome),
         world: Rc::clone(&world),
@@ -320,21 +320,21 @@ where
 /// Yields to all other runnable tasks *and to the reactor*, so completed I/O and due timers are processed before this
 /// returns.
 ///
-/// A background task yields for longer while other classes have work; see [`limits::BACKGROUND_REST_FACTOR`].
+/// A background task yields for longer while other classes have work; see [`limits::BACKGROUND_PAUSE_FACTOR`].
 ///
 /// # Panics
 /// Panics if called outside a core.
 pub async fn yield_now() {
-    let world = world::current();
+    let world = core_context::current();
     let background = world.class.get() == Class::Background;
     let started = time::now();
-    let rest = started.since(world.run_started.get()) * limits::BACKGROUND_REST_FACTOR;
+    let rest = started.since(world.run_started.get()) * limits::BACKGROUND_PAUSE_FACTOR;
     loop {
-        let before = world.runs_of_others.get();
+        let before = world.foreground_polls.get();
         backend::yield_to_reactor().await;
         // Throttle background tasks here, because glommio's queue shares cannot throttle them. A task that waits for
         // the reactor leaves its queue, and glommio resets the accounting of an empty queue.
-        let others_ran = world.runs_of_others.get() != before;
+        let others_ran = world.foreground_polls.get() != before;
         if !background || !others_ran || time::now().since(started) >= rest {
             return;
         }
@@ -349,7 +349,7 @@ pub async fn yield_now() {
 /// Panics if called outside a core.
 pub async fn yield_if_needed() {
     let (started, max) = {
-        let world = world::current();
+        let world = core_context::current();
         let background = world.class.get() == Class::Background;
         let max = if background { limits::BACKGROUND_RUN_TIME_MAX } else { limits::RUN_TIME_MAX };
         (world.run_started.get(), max)
@@ -382,7 +382,7 @@ fn spawn_blocking_erased(
     call: Box<dyn FnOnce() -> AnyValue + Send>,
 ) -> Boxed<Result<AnyValue, Panicked>> {
     Box::pin(async move {
-        let world = world::current();
+        let world = core_context::current();
         let Some(pass) = world.blocking.enter() else { return Err(Panicked::cancelled()) };
         let (sender, receiver) = oneshot();
         // Wait in a separate task that outlives the caller, because the pool thread sends its result to this core even

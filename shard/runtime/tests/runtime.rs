@@ -1,9 +1,6 @@
 //! Tests of the runtime's public API on real cores, files and sockets.
 
 #[cfg(test)]
-#[path = "runtime/away.rs"]
-mod away;
-#[cfg(test)]
 #[path = "runtime/blocking.rs"]
 mod blocking;
 #[cfg(test)]
@@ -15,6 +12,9 @@ mod child;
 #[cfg(test)]
 #[path = "runtime/file.rs"]
 mod file;
+#[cfg(test)]
+#[path = "runtime/glommio_pitfalls.rs"]
+mod glommio_pitfalls;
 #[cfg(test)]
 #[path = "runtime/harness.rs"]
 mod harness;
@@ -34,14 +34,14 @@ mod mesh;
 #[path = "runtime/net.rs"]
 mod net;
 #[cfg(test)]
-#[path = "runtime/short.rs"]
-mod short;
+#[path = "runtime/offload.rs"]
+mod offload;
+#[cfg(test)]
+#[path = "runtime/short_io.rs"]
+mod short_io;
 #[cfg(test)]
 #[path = "runtime/sparse.rs"]
 mod sparse;
 #[cfg(test)]
 #[path = "runtime/task.rs"]
 mod task;
-#[cfg(test)]
-#[path = "runtime/traps.rs"]
-mod traps;

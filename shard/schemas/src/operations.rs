@@ -31,7 +31,7 @@ pub enum Outcome {
 #[derive(Debug)]
 pub enum AfterCheck {
     /// Returns the result of the check to the client.
-    Answer,
+    Respond,
     /// Writes the change and sends the response, if the check found no problem.
     Change(Change, Value),
 }
@@ -111,12 +111,12 @@ impl AfterCheck {
     ) -> Result<(Vec<Change>, Value), RegistryError> {
         let problems = problems.map_err(invalid)?;
         match self {
-            Self::Answer if asked.is_option_set("verbose") => {
+            Self::Respond if asked.is_option_set("verbose") => {
                 let document =
                     json!({ "is_compatible": problems.is_empty(), "messages": problems });
                 Ok((Vec::new(), document))
             }
-            Self::Answer => Ok((Vec::new(), json!({ "is_compatible": problems.is_empty() }))),
+            Self::Respond => Ok((Vec::new(), json!({ "is_compatible": problems.is_empty() }))),
             Self::Change(change, document) if problems.is_empty() => Ok((vec![change], document)),
             Self::Change(..) => {
                 let text = format!(
@@ -245,7 +245,7 @@ fn compare(
     });
     let others = others.collect::<Result<_, _>>()?;
     let new = resolve_references(state, &Arc::new(schema))?;
-    Ok(Outcome::Compared(CompatibilityCheck { new, others, level }, AfterCheck::Answer))
+    Ok(Outcome::Compared(CompatibilityCheck { new, others, level }, AfterCheck::Respond))
 }
 
 /// Soft-deletes all versions of a subject. With `permanent=true`, permanently deletes a subject that is already

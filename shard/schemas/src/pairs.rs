@@ -13,7 +13,7 @@ use crate::limits::{SCHEMA_NESTING_MAX, SCHEMA_STEPS_MAX};
 pub(crate) struct ComparedPairs {
     assumed: HashSet<(usize, usize)>,
     /// The incompatible pairs, each with the reason.
-    refused: HashMap<(usize, usize), String>,
+    incompatible: HashMap<(usize, usize), String>,
     steps: usize,
 }
 
@@ -24,10 +24,10 @@ impl ComparedPairs {
     ) -> Result<(), String> {
         let mut pairs = Self::default();
         loop {
-            let refused = pairs.refused.len();
+            let refused = pairs.incompatible.len();
             pairs.assumed.clear();
             compare(&mut pairs)?;
-            if pairs.refused.len() == refused {
+            if pairs.incompatible.len() == refused {
                 return Ok(());
             }
         }
@@ -50,7 +50,7 @@ impl ComparedPairs {
     /// Returns the known or assumed result for a pair. On `None`, the caller must compare the pair and then [record the
     /// result](Self::record_result).
     pub(crate) fn cached_result(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
-        match self.refused.get(&pair) {
+        match self.incompatible.get(&pair) {
             Some(why) => Some(Err(why.clone())),
             None => (!self.assumed.insert(pair)).then_some(Ok(())),
         }
@@ -58,7 +58,7 @@ impl ComparedPairs {
 
     pub(crate) fn record_result(&mut self, pair: (usize, usize), outcome: &Result<(), String>) {
         if let Err(why) = outcome {
-            self.refused.insert(pair, why.clone());
+            self.incompatible.insert(pair, why.clone());
         }
     }
 }

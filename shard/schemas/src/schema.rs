@@ -36,7 +36,7 @@ pub(crate) enum CompatibilityLevel {
 }
 
 /// A hash of a schema. Schemas with the same hash get the same id.
-pub(crate) type Identity = [u8; 32];
+pub(crate) type SchemaHash = [u8; 32];
 
 /// A schema that is registered or is about to be registered.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub(crate) struct Schema {
     /// The text as it was first registered.
     pub(crate) text: String,
     pub(crate) references: Vec<Reference>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: SchemaHash,
 }
 
 /// A schema and all the schemas that it references, each with its reference name. They are in dependency order, so the

@@ -19,7 +19,7 @@ use pyralog_state::StateRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::schema::{CompatibilityLevel, Format, Identity, Schema};
+use crate::schema::{CompatibilityLevel, Format, Schema, SchemaHash};
 
 /// A reference from one schema to a version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -100,7 +100,7 @@ pub struct State {
     pub(crate) subjects: BTreeMap<String, Versions>,
     /// The schemas that at least one subject uses, by id.
     pub(crate) schemas: BTreeMap<u32, SchemaEntry>,
-    ids: HashMap<Identity, u32>,
+    ids: HashMap<SchemaHash, u32>,
     /// The compatibility level by subject. The key `None` holds the global level.
     pub(crate) levels: BTreeMap<Option<String>, CompatibilityLevel>,
     pub(crate) modes: BTreeMap<Option<String>, Mode>,

@@ -78,11 +78,11 @@ pub(crate) async fn admit(
     };
     let shard = Rc::clone(pending.shard());
     match authorize_request(&shard, &visitor, request, payload).await {
-        Ok(AccessDecision::CarryOut(afterwards)) => {
-            pending.afterwards = afterwards;
+        Ok(AccessDecision::Execute(afterwards)) => {
+            pending.on_completion = afterwards;
             return Some(pending);
         }
-        Ok(AccessDecision::Answer(response)) => pending.answer(Ok((*response).into())),
+        Ok(AccessDecision::Respond(response)) => pending.answer(Ok((*response).into())),
         Ok(AccessDecision::Filter(rights)) => {
             let listing = list_visible_entries(shard, rights, request.clone());
             spawn(async move { pending.answer(listing.await) }).detach(); // The task owns the pending request.
@@ -96,8 +96,8 @@ pub(crate) async fn admit(
 }
 
 enum AccessDecision {
-    CarryOut(CompletionAction),
-    Answer(Box<Response>),
+    Execute(CompletionAction),
+    Respond(Box<Response>),
     /// The request is a listing, whose entries must be filtered by these rights.
     Filter(Rc<Rights>),
 }
@@ -108,7 +108,7 @@ async fn authorize_request(
     request: &Request,
     payload: &[u8],
 ) -> Result<AccessDecision, ErrorReply> {
-    let answer = |response| Ok(AccessDecision::Answer(Box::new(response)));
+    let answer = |response| Ok(AccessDecision::Respond(Box::new(response)));
     if shard.is_catching_up() {
         Box::pin(until_joined(shard, request.kind())).await?;
     }
@@ -135,29 +135,29 @@ async fn authorize_request(
             Some(rights),
         ) => Ok(AccessDecision::Filter(Rc::clone(rights))),
         (Request::Fetch(fetch), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+            Ok(AccessDecision::Execute(CompletionAction::Deliver(fetch.log)))
         }
         (Request::FetchEncrypted(fetch), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+            Ok(AccessDecision::Execute(CompletionAction::Deliver(fetch.log)))
         }
         (Request::FetchBatch(fetch), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+            Ok(AccessDecision::Execute(CompletionAction::Deliver(fetch.log)))
         }
         (Request::FetchKey(fetch), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+            Ok(AccessDecision::Execute(CompletionAction::Deliver(fetch.log)))
         }
         (Request::AskSpace(asked), _) if asked.may_write => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Charge))
+            Ok(AccessDecision::Execute(CompletionAction::Charge))
         }
         (Request::AskSpace(asked), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(asked.log)))
+            Ok(AccessDecision::Execute(CompletionAction::Deliver(asked.log)))
         }
         (Request::Append(_) | Request::AppendIf(_) | Request::AppendInTransaction(_), _) => {
-            Ok(AccessDecision::CarryOut(CompletionAction::Nothing))
+            Ok(AccessDecision::Execute(CompletionAction::Nothing))
         }
         _ => {
             let change = audit::AuditedChange::of(shard, visitor, request);
-            Ok(AccessDecision::CarryOut(change.map(CompletionAction::Record).unwrap_or_default()))
+            Ok(AccessDecision::Execute(change.map(CompletionAction::Record).unwrap_or_default()))
         }
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! | replicated state | Raft group | effect |
 //! |---|---|---|
-//! | logs, members, partition placement | the global group: [`machine::GlobalStateMachine`] | applied on every core, like a catalog change on a standalone server |
-//! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`counting`] |
-//! | the leader of each epoch | the copyset's group: [`machine::CopysetStateMachine`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
+//! | logs, members, partition placement | the global group: [`state_machine::GlobalStateMachine`] | applied on every core, like a catalog change on a standalone server |
+//! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`sequences`] |
+//! | the leader of each epoch | the copyset's group: [`state_machine::CopysetStateMachine`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
 //!
 //! The Raft leader of a copyset assigns leaders to its partitions ([`coordinator`]). The leader of the global Raft
 //! group chooses the voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
@@ -12,7 +12,6 @@
 
 mod checkpoints;
 mod coordinator;
-mod counting;
 mod directory;
 mod disk;
 pub(crate) mod endpoints;
@@ -21,13 +20,14 @@ mod health;
 mod internal_logs;
 mod isolated;
 mod leading;
-mod machine;
 mod members;
 mod objects;
 mod requests;
 pub(crate) mod restored;
 mod rollback;
 mod seeds;
+mod sequences;
+mod state_machine;
 mod view;
 
 use std::cell::{Cell, RefCell};
@@ -41,7 +41,7 @@ use pyralog_replication::failover::Failover;
 use pyralog_replication::ids::{GroupId, NodeId};
 use pyralog_replication::raft::{Group, Host, RaftStore, Timing, Transport, Unreachable};
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::{spawn, time};
 use pyralog_wire::message::Consensus;
 
@@ -49,18 +49,18 @@ use crate::catalog::Catalog;
 use crate::config::DataConfig;
 use crate::data_dir::membership::{self, BootstrapInfo};
 use crate::limits::CALL_WAIT;
-use crate::partitions::recycle_folder;
+use crate::partitions::recycle_directory;
 use crate::shard::{Phase, Shard};
 
 pub(crate) use checkpoints::spawn_tree_copy;
 pub(crate) use directory::{Directory, LeadershipUpdates, ServingNode};
 pub(crate) use global_state::GlobalState;
 pub(crate) use leading::LeaderEpoch;
-use machine::Copyset;
 pub(crate) use objects::key_of;
 pub(crate) use requests::answer;
 use rollback::DiskClocks;
 pub(crate) use rollback::OUTDATED;
+use state_machine::Copyset;
 pub(crate) use view::HealthView;
 
 /// The Raft groups of a node. Owned by core 0.
@@ -73,14 +73,14 @@ pub(crate) struct Cluster {
     /// The members that were found at a seed address, each with that address. The seed address overrides the address
     /// that the cluster has committed for the member.
     moved: RefCell<BTreeMap<NodeId, String>>,
-    global: Group<machine::GlobalStateMachine>,
-    machine: Rc<machine::GlobalStateMachine>,
+    global: Group<state_machine::GlobalStateMachine>,
+    machine: Rc<state_machine::GlobalStateMachine>,
     copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
     reports: leading::PendingEpochReports,
     disk: RefCell<disk::DiskHealth>,
-    assessment: RefCell<health::Assessment>,
+    assessment: RefCell<health::HealthAssessment>,
     /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
-    placing: Turns,
+    placement_lock: FairLock,
     /// Notified when there is a change to the cluster state that this node's decisions depend on.
     changed: Event,
     clocks: RefCell<DiskClocks>,
@@ -111,7 +111,7 @@ impl Transport for LinkTransport {
         let links = self.0.clone();
         let is_muted = self.1.upgrade().is_some_and(|shard| {
             let view = shard.directory().view();
-            !view.is_confirmed || view.muted.contains(&group)
+            !view.is_confirmed || view.must_not_lead.contains(&group)
         });
         Box::pin(async move {
             if is_muted {
@@ -140,16 +140,20 @@ impl Cluster {
         let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
         let clocks = clocks.map_err(|error| error.to_string())?;
         let folder = membership::raft_directory(data);
-        let store = RaftStore::open(&folder, &recycle_folder(data)).await;
+        let store = RaftStore::open(&folder, &recycle_directory(data)).await;
         let config = &shard.config.cluster;
         let host = Host {
-            node: shard.directory().me,
+            node: shard.directory().local_node,
             store: store.map_err(|error| error.to_string())?,
             transport: Rc::new(LinkTransport(links.clone(), Rc::downgrade(shard))),
-            timing: Timing { heartbeat: config.beat, silence: config.silence, ..Timing::default() },
+            timing: Timing {
+                heartbeat: config.beat,
+                election_timeout: config.silence,
+                ..Timing::default()
+            },
         };
         let changed = Event::new();
-        let machine = Rc::new(machine::GlobalStateMachine::new(shard, &changed));
+        let machine = Rc::new(state_machine::GlobalStateMachine::new(shard, &changed));
         let global = Group::open(GroupId::GLOBAL, &host, Rc::clone(&machine)).await;
         let cluster = Rc::new(Self {
             shard: Rc::clone(shard),
@@ -163,7 +167,7 @@ impl Cluster {
             reports: leading::PendingEpochReports::default(),
             disk: RefCell::new(disk::DiskHealth::new(config.silence)),
             assessment: RefCell::default(),
-            placing: Turns::default(),
+            placement_lock: FairLock::default(),
             changed,
             clocks: RefCell::new(clocks),
             witnesses: RefCell::default(),
@@ -188,7 +192,7 @@ impl Cluster {
         let deadline = time::now() + CALL_WAIT;
         while time::now() < deadline {
             let woken = select(self.changed.listen(), self.shard.phase_changed());
-            if is_so() || self.shard.phase() >= Phase::Quiet {
+            if is_so() || self.shard.phase() >= Phase::Quiesced {
                 return;
             }
             time::timeout_at(deadline, woken).await.ok(); // On timeout, the caller continues without waiting.
@@ -270,7 +274,8 @@ impl Cluster {
             if self.copysets.borrow().contains_key(&id) {
                 continue;
             }
-            let machine = Rc::new(machine::CopysetStateMachine::new(&self.shard, &self.changed));
+            let machine =
+                Rc::new(state_machine::CopysetStateMachine::new(&self.shard, &self.changed));
             let group = match Group::open(id, &self.host, Rc::clone(&machine)).await {
                 Ok(group) => group,
                 Err(error) => {

@@ -102,7 +102,7 @@ pub struct ClusterConfig {
     pub silence: Duration,
     /// The limits on the data that this node accepts from other nodes. They are fixed by its release, except that tests
     /// may lower them.
-    pub takes: NodeLimits,
+    pub abilities: NodeLimits,
 }
 
 /// The schedule and the rate limits of background maintenance on a core's partitions.
@@ -294,7 +294,7 @@ impl Default for ClusterConfig {
             rack: String::new(),
             beat: limits::BEAT,
             silence: limits::SILENCE,
-            takes: NodeLimits {
+            abilities: NodeLimits {
                 batch_bytes: u32::try_from(wire::BATCH_BYTES_MAX).unwrap_or(u32::MAX),
                 partitions: wire::PARTITIONS_MAX,
             },

@@ -23,7 +23,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pyralog_links::Links;
-use pyralog_links::outbox::{Outbox, Piece};
+use pyralog_links::outbox::{Outbox, OutboxChunk};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time::{self, Monotonic};
@@ -46,9 +46,9 @@ pub(crate) enum CloseState {
     /// The connection is open.
     Open,
     /// The connection closes once all outstanding responses are sent.
-    Finishing,
+    Draining,
     /// The connection closes immediately.
-    Cut,
+    Aborted,
 }
 
 /// The kind of peer that a listener and its connections serve.
@@ -69,7 +69,7 @@ pub(crate) enum ListenerKind {
 pub(crate) struct Connection {
     peer: Option<SocketAddr>,
     port: ListenerKind,
-    pub(crate) visitor: Rc<Principal>,
+    pub(crate) principal: Rc<Principal>,
     /// The key with which the peer node authenticated, and the `Links` that can check whether this key belongs to a
     /// member.
     node: OnceCell<(Links, PeerKey)>,
@@ -79,9 +79,9 @@ pub(crate) struct Connection {
     /// Notified when there is data to send, or when the connection ends.
     outgoing: Event,
     /// Notified when a request is completed or data is sent, which may free credit or outbox room.
-    relief: Event,
+    capacity_freed: Event,
     /// Notified when `end` or `shrink` has changed.
-    nudge: Event,
+    wake: Event,
     end: Cell<CloseState>,
     accepted: Monotonic,
     received: Cell<Monotonic>,
@@ -121,13 +121,13 @@ impl Connection {
         Self {
             peer,
             port,
-            visitor: Principal::new("native", peer),
+            principal: Principal::new("native", peer),
             node: OnceCell::new(),
             relay: Cell::new(None),
             protocol: RefCell::new(Protocol { machine, outbox: Outbox::default() }),
             outgoing: Event::new(),
-            relief: Event::new(),
-            nudge: Event::new(),
+            capacity_freed: Event::new(),
+            wake: Event::new(),
             end: Cell::new(CloseState::Open),
             accepted: now,
             received: Cell::new(now),
@@ -169,15 +169,15 @@ impl Connection {
     }
 
     /// Returns the error for a client that is not logged in to a server with accounts.
-    pub(crate) fn lacks_login(&self, shard: &Shard) -> Option<ErrorReply> {
-        (!self.is_member()).then(|| self.visitor.rights(shard).err()).flatten()
+    pub(crate) fn needs_login(&self, shard: &Shard) -> Option<ErrorReply> {
+        (!self.is_member()).then(|| self.principal.rights(shard).err()).flatten()
     }
 
     /// Returns an error if the client is still not logged in after the handshake timeout.
     pub(crate) fn is_late_for_login(&self, shard: &Shard, now: Monotonic) -> Option<ErrorReply> {
         let since = self.accepted.max(shard.access.open_until.get());
         let is_late = now.since(since) > shard.config.limits.handshake_timeout;
-        (is_late && self.port == ListenerKind::Clients).then(|| self.lacks_login(shard)).flatten()
+        (is_late && self.port == ListenerKind::Clients).then(|| self.needs_login(shard)).flatten()
     }
 
     /// Returns the client's address for log messages.
@@ -233,22 +233,22 @@ impl Connection {
     /// Closes the connection once all outstanding responses are sent.
     pub(crate) fn finish(&self) {
         if self.end.get() == CloseState::Open {
-            self.end.set(CloseState::Finishing);
+            self.end.set(CloseState::Draining);
         }
         self.wake_all();
     }
 
     /// Closes the connection immediately.
     pub(crate) fn close_immediately(&self) {
-        self.end.set(CloseState::Cut);
+        self.end.set(CloseState::Aborted);
         self.protocol.borrow_mut().outbox.clear();
         self.wake_all();
     }
 
     fn wake_all(&self) {
         self.outgoing.notify_all();
-        self.relief.notify_all();
-        self.nudge.notify_all();
+        self.capacity_freed.notify_all();
+        self.wake.notify_all();
     }
 
     pub(crate) fn end(&self) -> CloseState {
@@ -259,8 +259,8 @@ impl Connection {
     pub(crate) fn is_over(&self) -> bool {
         match self.end.get() {
             CloseState::Open => false,
-            CloseState::Finishing => self.protocol.borrow().machine.is_drained(),
-            CloseState::Cut => true,
+            CloseState::Draining => self.protocol.borrow().machine.is_drained(),
+            CloseState::Aborted => true,
         }
     }
 
@@ -269,11 +269,11 @@ impl Connection {
     }
 
     pub(crate) fn relief(&self) -> Listener {
-        self.relief.listen()
+        self.capacity_freed.listen()
     }
 
     pub(crate) fn nudged(&self) -> Listener {
-        self.nudge.listen()
+        self.wake.listen()
     }
 
     pub(crate) fn outgoing(&self) -> Listener {
@@ -281,20 +281,20 @@ impl Connection {
     }
 
     /// Moves the next pieces to send into `pieces`.
-    pub(crate) fn take_pieces(&self, pieces: &mut Vec<Piece>) {
+    pub(crate) fn take_pieces(&self, pieces: &mut Vec<OutboxChunk>) {
         self.protocol.borrow_mut().outbox.take(pieces);
     }
 
     /// Recycles the outbox pieces that were sent: keeps their buffers for later responses, and returns their memory
     /// budget to the core. Returns whether any budget was released.
-    pub(crate) fn recycle(&self, pieces: &mut Vec<Piece>) -> bool {
+    pub(crate) fn recycle(&self, pieces: &mut Vec<OutboxChunk>) -> bool {
         let mut protocol = self.protocol.borrow_mut();
         let mut released = false;
         for piece in pieces.drain(..) {
             match piece {
-                Piece::Bytes(bytes) => protocol.outbox.recycle(bytes),
-                Piece::Records(_) | Piece::Lent(_) => {}
-                Piece::Release { .. } => released = true,
+                OutboxChunk::Bytes(bytes) => protocol.outbox.recycle(bytes),
+                OutboxChunk::Records(_) | OutboxChunk::Lent(_) => {}
+                OutboxChunk::Release { .. } => released = true,
             }
         }
         released
@@ -308,7 +308,7 @@ impl Connection {
     /// Records that the socket has accepted `bytes` bytes.
     pub(crate) fn sent(&self, bytes: usize) {
         self.protocol.borrow_mut().machine.flushed(bytes as u64);
-        self.relief.notify_all();
+        self.capacity_freed.notify_all();
     }
 
     /// Records that bytes arrived from the client.
@@ -357,10 +357,10 @@ impl Connection {
     }
 
     /// If the connection has been idle for `silence`, requests that its enlarged receive buffer be shrunk.
-    pub(crate) fn shrink_if_silent(&self, now: Monotonic, silence: Duration) {
+    pub(crate) fn shrink_if_idle(&self, now: Monotonic, silence: Duration) {
         if self.grown.get() && now.since(self.received.get()) > silence {
             self.shrink.set(true);
-            self.nudge.notify_all();
+            self.wake.notify_all();
         }
     }
 }
@@ -373,7 +373,7 @@ impl Caller for Connection {
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
         match outcome {
-            Ok(CoreReply { response, payload, held }) => {
+            Ok(CoreReply { response, payload, reservation }) => {
                 // The encoder rejects a payload length that overflows 32 bits, like any other length above the limit.
                 let payload_len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
                 if machine.reply(token, &response, payload_len, outbox.tail()) == Ok(true) {
@@ -381,13 +381,13 @@ impl Caller for Connection {
                         Payload::Slices(slices) => outbox.push_slices(slices),
                         Payload::Bytes(pieces) => {
                             for piece in pieces {
-                                outbox.push(Piece::Lent(piece));
+                                outbox.push(OutboxChunk::Lent(piece));
                             }
                         }
                     }
                 }
-                if let Some(held) = held {
-                    outbox.push(Piece::Release { _held: held });
+                if let Some(reservation) = reservation {
+                    outbox.push(OutboxChunk::Release { _held: reservation });
                 }
             }
             Err(error) => {
@@ -397,20 +397,22 @@ impl Caller for Connection {
         }
         drop(protocol);
         self.outgoing.notify_all();
-        self.relief.notify_all();
+        self.capacity_freed.notify_all();
     }
 
     fn keep_room(&self, number: u64, bytes: u32) -> CallerCapacity {
         let token = RequestToken::new(number);
         match self.protocol.borrow_mut().machine.reserve_reply(token, bytes) {
-            Ok(true) => CallerCapacity::Kept,
-            Ok(false) if self.end.get() != CloseState::Cut => CallerCapacity::Full(self.relief()),
-            Ok(false) | Err(_) => CallerCapacity::Gone,
+            Ok(true) => CallerCapacity::Reserved,
+            Ok(false) if self.end.get() != CloseState::Aborted => {
+                CallerCapacity::Full(self.relief())
+            }
+            Ok(false) | Err(_) => CallerCapacity::Closed,
         }
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {
-        (!self.is_proxy() || !self.is_member()).then_some(&self.visitor)
+        (!self.is_proxy() || !self.is_member()).then_some(&self.principal)
     }
 
     fn is_node(&self) -> bool {

@@ -26,7 +26,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use pyralog_runtime::file::FileLock;
-use pyralog_runtime::file::blocking::{self, Locking};
+use pyralog_runtime::file::blocking::{self, LockOutcome};
 use serde::{Deserialize, Serialize};
 
 pub use self::error::DataDirError;
@@ -36,12 +36,12 @@ use crate::limits::{LOCK_FILE_BYTES_MAX, NODE_FILE_BYTES_MAX, NODE_ID_MAX};
 pub const FORMAT: u32 = 1;
 /// The format version of a cluster member's data directory. Releases without cluster support reject this version. If
 /// they opened the directory, they would serve an outdated catalog and treat replicas as the only copies.
-pub const FORMAT_OF_MEMBERS: u32 = 2;
+pub const MEMBER_FORMAT: u32 = 2;
 
 /// The subdirectory for the high-water marks of ids.
-pub const SCARAB_FOLDER: &str = "scarab";
+pub const SCARAB_DIR: &str = "scarab";
 /// The subdirectory for the counters.
-pub const OBELISK_FOLDER: &str = "obelisk";
+pub const OBELISK_DIR: &str = "obelisk";
 
 /// The subdirectory of `recycle` that all cores share.
 pub(crate) const RECYCLE_SHARED: &str = "0";
@@ -52,7 +52,7 @@ const LOCK_FILE: &str = "lock";
 
 /// The contents of `node.toml`. Ids are at most [`NODE_ID_MAX`], so that TOML and JSON represent them exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentityFile {
     /// The node's id, generated at its first start. Never zero.
     pub node_id: u64,
     /// The cluster's id, generated with its first node. Never zero.
@@ -61,14 +61,14 @@ pub struct Identity {
     pub created_us: i64,
 }
 
-impl Identity {
+impl NodeIdentityFile {
     fn check_owner(&self, path: &Path, asked: ExpectedOwner) -> Result<(), DataDirError> {
         if let Some(asked) = asked.node.filter(|node| *node != self.node_id) {
-            return Err(DataDirError::OtherNode { path: path.into(), found: self.node_id, asked });
+            return Err(DataDirError::WrongNode { path: path.into(), found: self.node_id, asked });
         }
         if let Some(asked) = asked.cluster.filter(|cluster| *cluster != self.cluster_id) {
             let found = self.cluster_id;
-            return Err(DataDirError::OtherCluster { path: path.into(), found, asked });
+            return Err(DataDirError::WrongCluster { path: path.into(), found, asked });
         }
         Ok(())
     }
@@ -96,8 +96,8 @@ struct NodeFile {
 }
 
 impl NodeFile {
-    fn new(identity: Identity, format: u32) -> Self {
-        let Identity { node_id, cluster_id, created_us } = identity;
+    fn new(identity: NodeIdentityFile, format: u32) -> Self {
+        let NodeIdentityFile { node_id, cluster_id, created_us } = identity;
         let mut file = Self { format, node_id, cluster_id, created_us, crc: None };
         file.crc = Some(file.checksum());
         file
@@ -123,7 +123,7 @@ struct AnyNodeFile {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    identity: Identity,
+    identity: NodeIdentityFile,
     is_member: bool,
     _lock: FileLock,
 }
@@ -134,7 +134,11 @@ impl DataDir {
     /// # Errors
     /// Returns a [`DataDirError`]. After an error, an existing directory is unchanged, except that an empty `lock` file
     /// may have been created.
-    pub fn open(path: &Path, asked: ExpectedOwner, fresh: Identity) -> Result<Self, DataDirError> {
+    pub fn open(
+        path: &Path,
+        asked: ExpectedOwner,
+        fresh: NodeIdentityFile,
+    ) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if !blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
             refuse_foreign(path)?;
@@ -146,12 +150,12 @@ impl DataDir {
         } else {
             let node_id = asked.node.unwrap_or(fresh.node_id);
             let cluster_id = asked.cluster.unwrap_or(fresh.cluster_id);
-            let identity = Identity { node_id, cluster_id, ..fresh };
+            let identity = NodeIdentityFile { node_id, cluster_id, ..fresh };
             write_node_file(path, identity, FORMAT)?;
             (identity, FORMAT)
         };
         identity.check_owner(path, asked)?;
-        let is_member = format == FORMAT_OF_MEMBERS;
+        let is_member = format == MEMBER_FORMAT;
         let directory = Self { path: path.into(), identity, is_member, _lock: lock };
         // Sync even if the subdirectories exist: an earlier start may have created them and crashed before the sync.
         create_subdirectories(path)?;
@@ -162,7 +166,7 @@ impl DataDir {
     /// Opens and locks an existing data directory.
     ///
     /// # Errors
-    /// Returns a [`DataDirError`]. If `path` is not a data directory, the error is `Damaged` and nothing is created.
+    /// Returns a [`DataDirError`]. If `path` is not a data directory, the error is `Corrupt` and nothing is created.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         let Some(identity) = identity_of(path)? else {
             return Err(damaged(path, "the file does not exist".to_owned()));
@@ -172,7 +176,7 @@ impl DataDir {
 
     /// Returns the node and the cluster that the directory belongs to.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NodeIdentityFile {
         self.identity
     }
 
@@ -187,7 +191,7 @@ impl DataDir {
     /// # Errors
     /// Fails on an I/O error. Nothing has changed in that case.
     pub(crate) fn become_member(&mut self) -> Result<(), DataDirError> {
-        write_node_file(&self.path, self.identity, FORMAT_OF_MEMBERS)?;
+        write_node_file(&self.path, self.identity, MEMBER_FORMAT)?;
         self.is_member = true;
         Ok(())
     }
@@ -211,12 +215,12 @@ impl PendingDataDir {
     /// Locks the directory at `path`, which must be missing or empty.
     ///
     /// # Errors
-    /// Returns [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if the directory is not empty. Also fails on an I/O
+    /// Returns [`DataDirError::NotADataDir`] or [`DataDirError::AlreadyExists`] if the directory is not empty. Also fails on an I/O
     /// error.
     pub fn prepare_directory(path: &Path) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
-            return Err(DataDirError::Taken { path: path.into() });
+            return Err(DataDirError::AlreadyExists { path: path.into() });
         }
         refuse_foreign(path)?;
         make_private(path);
@@ -228,7 +232,7 @@ impl PendingDataDir {
     ///
     /// # Errors
     /// Fails on an I/O error. In that case the directory has not become a data directory.
-    pub fn finish(self, identity: Identity) -> Result<DataDir, DataDirError> {
+    pub fn finish(self, identity: NodeIdentityFile) -> Result<DataDir, DataDirError> {
         create_subdirectories(&self.path)?;
         write_node_file(&self.path, identity, FORMAT)?;
         Ok(DataDir { path: self.path, identity, is_member: false, _lock: self.lock })
@@ -243,7 +247,7 @@ impl PendingDataDir {
 
 /// Durably creates the subdirectories of a data directory.
 fn create_subdirectories(path: &Path) -> Result<(), DataDirError> {
-    for folder in ["catalog", "logs", "recycle", SCARAB_FOLDER, OBELISK_FOLDER] {
+    for folder in ["catalog", "logs", "recycle", SCARAB_DIR, OBELISK_DIR] {
         create_directory(&path.join(folder))?;
     }
     blocking::sync_dir(path).map_err(|source| failed(path, source))
@@ -265,7 +269,7 @@ fn sync_folders(folder: &Path) -> Result<(), DataDirError> {
 ///
 /// # Errors
 /// Fails if `node.toml` cannot be read or is invalid.
-pub fn identity_of(path: &Path) -> Result<Option<Identity>, DataDirError> {
+pub fn identity_of(path: &Path) -> Result<Option<NodeIdentityFile>, DataDirError> {
     Ok(read_node_file(path)?.map(|(identity, _)| identity))
 }
 
@@ -301,9 +305,9 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
 /// Fails if the directory contains anything other than the files that an interrupted first start may leave.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(path).map_err(|source| failed(path, source))?;
-    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_auth::tls::FOLDER, "lost+found"];
+    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_auth::tls::DIRECTORY, "lost+found"];
     match entries.into_iter().find(|entry| !ours.contains(&entry.name.as_str())) {
-        Some(entry) => Err(DataDirError::NotOurs { path: path.into(), entry: entry.name }),
+        Some(entry) => Err(DataDirError::NotADataDir { path: path.into(), entry: entry.name }),
         None => Ok(()),
     }
 }
@@ -311,8 +315,8 @@ fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
 fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     let path = directory.join(LOCK_FILE);
     let lock = match blocking::lock(&path, LOCK_FILE_BYTES_MAX) {
-        Ok(Locking::Taken(lock)) => lock,
-        Ok(Locking::Held { content }) => {
+        Ok(LockOutcome::Acquired(lock)) => lock,
+        Ok(LockOutcome::Contended { content }) => {
             // Without a readable process id the error is still correct, only less helpful.
             let pid = String::from_utf8(content).ok().and_then(|text| text.trim().parse().ok());
             return Err(DataDirError::Locked { path: directory.into(), pid });
@@ -330,7 +334,7 @@ fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     }
 }
 
-fn read_node_file(directory: &Path) -> Result<Option<(Identity, u32)>, DataDirError> {
+fn read_node_file(directory: &Path) -> Result<Option<(NodeIdentityFile, u32)>, DataDirError> {
     let path = directory.join(NODE_FILE);
     let bytes = match blocking::read_start(&path, NODE_FILE_BYTES_MAX + 1) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -348,8 +352,8 @@ fn read_node_file(directory: &Path) -> Result<Option<(Identity, u32)>, DataDirEr
     })?;
     let any: AnyNodeFile =
         toml::from_str(&text).map_err(|error| damaged(directory, error.to_string()))?;
-    if ![FORMAT, FORMAT_OF_MEMBERS].contains(&any.format) {
-        return Err(DataDirError::OtherFormat { path: directory.into(), found: any.format });
+    if ![FORMAT, MEMBER_FORMAT].contains(&any.format) {
+        return Err(DataDirError::UnsupportedFormat { path: directory.into(), found: any.format });
     }
     let file: NodeFile =
         toml::from_str(&text).map_err(|error| damaged(directory, error.to_string()))?;
@@ -363,15 +367,19 @@ fn read_node_file(directory: &Path) -> Result<Option<(Identity, u32)>, DataDirEr
         }
     }
     let NodeFile { node_id, cluster_id, created_us, format, .. } = file;
-    Ok(Some((Identity { node_id, cluster_id, created_us }, format)))
+    Ok(Some((NodeIdentityFile { node_id, cluster_id, created_us }, format)))
 }
 
 fn damaged(directory: &Path, problem: String) -> DataDirError {
-    DataDirError::Damaged { path: directory.into(), problem }
+    DataDirError::Corrupt { path: directory.into(), problem }
 }
 
 /// Writes `node.toml` atomically: writes and syncs a temporary file, renames it, and syncs the directory.
-fn write_node_file(directory: &Path, identity: Identity, format: u32) -> Result<(), DataDirError> {
+fn write_node_file(
+    directory: &Path,
+    identity: NodeIdentityFile,
+    format: u32,
+) -> Result<(), DataDirError> {
     assert!(identity.node_id != 0 && identity.cluster_id != 0, "generated ids are never zero");
     let text = toml::to_string(&NodeFile::new(identity, format))
         .expect("TOML can represent numbers and short strings");

@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use pyralog_log::batch::{BatchError, BodyKind, Items, SecretKey, has_body};
 use pyralog_log::ids::LogId;
 use pyralog_log::partition::ReadError;
-use pyralog_runtime::channel::Turns;
+use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{rng, spawn_blocking, yield_if_needed};
@@ -44,13 +44,13 @@ pub struct EncryptionConfig {
 }
 
 /// A master key, or the reason why it is unavailable.
-type Master = Result<SecretKey, String>;
+type MasterKeyResult = Result<SecretKey, String>;
 
 /// A core's cache of recently read master keys, so that it does not read a key once per partition.
 #[derive(Debug, Default)]
 pub(crate) struct MasterKeyCache {
-    known: RefCell<BTreeMap<String, (Monotonic, Master)>>,
-    reading: Turns,
+    known: RefCell<BTreeMap<String, (Monotonic, MasterKeyResult)>>,
+    reading: FairLock,
 }
 
 impl EncryptionConfig {
@@ -225,7 +225,7 @@ pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreR
                 fetched.next_offset = offsets.start;
                 break;
             }
-            (Err(_), _) => return Err(read_error(&ReadError::Damaged { offsets })),
+            (Err(_), _) => return Err(read_error(&ReadError::Corrupt { offsets })),
         }
         yield_if_needed().await;
     }

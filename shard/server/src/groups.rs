@@ -22,7 +22,7 @@ use pyralog_groups::transactions::Transactions;
 use pyralog_kafka::Malformed;
 use pyralog_kafka::coordinator::{Destination, GroupDecision, GroupRequest};
 use pyralog_log::ids::{LogId, Timestamp};
-use pyralog_runtime::channel::{Event, OnceSender, Turns, oneshot};
+use pyralog_runtime::channel::{Event, FairLock, OnceSender, oneshot};
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
 use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered, MemberCount};
@@ -30,18 +30,18 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use self::host::LocalHost;
-use self::term::{Term, deposed};
+use self::term::{CoordinatorTerm, deposed};
 use crate::catalog::Catalog;
 use crate::connection::run_until_interrupted;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::complaints::ClientErrorLogLimiter;
+use crate::protocols::kafka::error_log_limiter::ClientErrorLogLimiter;
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 
 /// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership and native transactions.
-const LEVEL_OF_STORED_GROUPS: u32 = 6;
+const STORED_GROUPS_FEATURE_LEVEL: u32 = 6;
 
 /// The consumer groups of a core, and their members' requests that await a response.
 #[derive(Debug, Default)]
@@ -50,11 +50,11 @@ pub(crate) struct Coordinator {
     transactions: RefCell<Option<Rc<Transactions>>>,
     shares: RefCell<Option<Rc<Shares>>>,
     /// The coordinator term for which the consumer groups are loaded.
-    term: Cell<Option<Term>>,
+    term: Cell<Option<CoordinatorTerm>>,
     /// The lock that is held while groups are loaded or stored.
-    storage: Turns,
+    storage: FairLock,
     /// The lock that is held while an append is submitted to the offsets log.
-    appending: Turns,
+    appending: FairLock,
     waiting: RefCell<BTreeMap<Ticket, OnceSender<RebalanceResult>>>,
     /// The number of times that the coordinator's cached state was dropped. A request uses this count to detect whether
     /// the state that it saw is still loaded.
@@ -64,7 +64,7 @@ pub(crate) struct Coordinator {
     is_watched: Cell<bool>,
     has_watched_transactions: Cell<bool>,
     has_watched_shares: Cell<bool>,
-    pub(crate) complaints: ClientErrorLogLimiter,
+    pub(crate) error_log_limiter: ClientErrorLogLimiter,
     /// The number of open Kafka client connections.
     pub(crate) connections: Cell<usize>,
     /// Fires when the node loses contact with the majority of its cluster.
@@ -89,12 +89,12 @@ impl Coordinator {
     }
 
     /// Loads the groups, unless they are loaded for this term.
-    async fn load(&self, shard: &Rc<Shard>, term: Term) -> Result<(), ErrorReply> {
+    async fn load(&self, shard: &Rc<Shard>, term: CoordinatorTerm) -> Result<(), ErrorReply> {
         if self.term.get() == Some(term) {
             return Ok(());
         }
         let _turn = self.storage.take().await;
-        if Term::current(shard, term.positions) != term {
+        if CoordinatorTerm::current(shard, term.positions) != term {
             return Err(deposed());
         }
         if self.term.get() != Some(term) {
@@ -108,7 +108,7 @@ impl Coordinator {
     }
 
     /// Resolves when all membership changes so far are committed. Concurrent callers share one write.
-    async fn store(&self, shard: &Rc<Shard>, term: Term) -> Result<(), ErrorReply> {
+    async fn store(&self, shard: &Rc<Shard>, term: CoordinatorTerm) -> Result<(), ErrorReply> {
         let _turn = self.storage.take().await;
         if self.term.get() != Some(term) {
             return Err(deposed());
@@ -141,7 +141,7 @@ impl Coordinator {
 /// seen.
 struct ActiveCoordinator {
     shard: Rc<Shard>,
-    term: Term,
+    term: CoordinatorTerm,
     unloads: u64,
 }
 
@@ -180,13 +180,20 @@ pub(crate) fn handle_request(
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
     let shard = Rc::clone(pending.shard());
-    let term =
-        Term::current(&shard, AskCoordinator { log: owned.log(), partition: owned.number() });
+    let term = CoordinatorTerm::current(
+        &shard,
+        AskCoordinator { log: owned.log(), partition: owned.number() },
+    );
     let answering = async move { pending.answer(execute(shard, term, request, payload).await) };
     spawn(answering).detach(); // The task owns the request.
 }
 
-async fn execute(shard: Rc<Shard>, term: Term, request: Request, payload: Vec<u8>) -> Outcome {
+async fn execute(
+    shard: Rc<Shard>,
+    term: CoordinatorTerm,
+    request: Request,
+    payload: Vec<u8>,
+) -> Outcome {
     shard.coordinator.load(&shard, term).await?;
     start_watching(&shard);
     let active = ActiveCoordinator { unloads: shard.coordinator.unloads.get(), shard, term };
@@ -216,7 +223,7 @@ async fn execute(shard: Rc<Shard>, term: Term, request: Request, payload: Vec<u8
             return Ok(CoreReply {
                 response,
                 payload: Payload::Bytes(vec![frame.into()]),
-                held: None,
+                reservation: None,
             });
         }
     };
@@ -290,9 +297,9 @@ fn feature_level(shard: &Shard) -> u32 {
     shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
 }
 
-/// Returns whether all nodes support the feature level [`LEVEL_OF_STORED_GROUPS`].
+/// Returns whether all nodes support the feature level [`STORED_GROUPS_FEATURE_LEVEL`].
 fn is_upgraded(shard: &Shard) -> bool {
-    feature_level(shard) >= LEVEL_OF_STORED_GROUPS
+    feature_level(shard) >= STORED_GROUPS_FEATURE_LEVEL
 }
 
 fn session_timeout(shard: &Shard) -> Duration {
@@ -331,7 +338,9 @@ async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while let Some(term) = coordinator.term.get() {
         let (changed, stopping) = (coordinator.changed.listen(), shard.phase_changed());
-        if Term::current(&shard, term.positions) != term || shard.phase() >= Phase::Quiet {
+        if CoordinatorTerm::current(&shard, term.positions) != term
+            || shard.phase() >= Phase::Quiesced
+        {
             coordinator.unload();
             break;
         }

@@ -30,7 +30,7 @@ use pyralog_store::Store;
 use crate::config::{DataConfig, ServerConfig};
 use crate::data_dir::membership;
 use crate::data_dir::node_key;
-use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, identity_of};
+use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, NodeIdentityFile, identity_of};
 use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
@@ -67,7 +67,7 @@ pub type RemoteStoreFactory = fn(&Core) -> Rc<dyn RemoteStore>;
 
 /// The source of the cores' object store clients.
 #[derive(Debug, Clone)]
-enum Stores {
+enum StoreSource {
     Opened(Store),
     Given(RemoteStoreFactory),
 }
@@ -79,7 +79,7 @@ enum Stores {
 #[derive(Debug)]
 pub struct Node {
     config: ServerConfig,
-    identity: Identity,
+    identity: NodeIdentityFile,
     /// The signing key. A node that has just joined a cluster has none yet.
     key: Option<NodeKey>,
     /// The member state, if the node belongs to a cluster.
@@ -95,7 +95,7 @@ pub struct Node {
     )]
     report: Option<mpsc::Receiver<Outcome>>,
     data: Option<DataDir>,
-    stores: Option<Stores>,
+    stores: Option<StoreSource>,
     /// The TLS certificates. Only a node that runs in a [`Server`](crate::Server) has certificates, because a thread
     /// must watch their files.
     pub(crate) certificates: Certificates,
@@ -112,7 +112,7 @@ impl Node {
         config.validate().map_err(StartError::Config)?;
         let store = config.tier.as_ref().map(|tier| Store::open(&tier.store, config.shards));
         let store = store.transpose().map_err(StartError::Tier)?;
-        Self::open_in(config, store.map(Stores::Opened))
+        Self::open_in(config, store.map(StoreSource::Opened))
     }
 
     /// Opens a node like [`Node::open`], with an object store that the caller provides. `config.tier` still enables the
@@ -122,17 +122,19 @@ impl Node {
     /// Fails in the same cases as [`Node::open`].
     pub fn open_with(config: ServerConfig, given: RemoteStoreFactory) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
-        let stores = config.tier.is_some().then_some(Stores::Given(given));
+        let stores = config.tier.is_some().then_some(StoreSource::Given(given));
         Self::open_in(config, stores)
     }
 
-    fn open_in(mut config: ServerConfig, stores: Option<Stores>) -> Result<Self, StartError> {
+    fn open_in(mut config: ServerConfig, stores: Option<StoreSource>) -> Result<Self, StartError> {
         if config.memory.unwritten_bytes_max == 0 {
             let share = unwritten_share(memory::limit_bytes(), config.shards);
             config.memory.unwritten_bytes_max = share;
         }
         let data = open_data(&config)?;
-        if let (Some(data), Some(tier), Some(Stores::Opened(_))) = (&data, &config.tier, &stores) {
+        if let (Some(data), Some(tier), Some(StoreSource::Opened(_))) =
+            (&data, &config.tier, &stores)
+        {
             tier_owner::claim_object_ownership(data.path(), tier.accept_copy)
                 .map_err(StartError::DataDir)?;
         }
@@ -169,7 +171,7 @@ impl Node {
 
     /// Returns the identity of the node.
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NodeIdentityFile {
         self.identity
     }
 
@@ -327,9 +329,9 @@ fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
 }
 
 /// Generates the identity of a new node.
-fn new_identity(config: &ServerConfig) -> Identity {
+fn new_identity(config: &ServerConfig) -> NodeIdentityFile {
     let draw = || rng::entropy_u64() % NODE_ID_MAX + 1;
-    Identity {
+    NodeIdentityFile {
         node_id: config.node_id.unwrap_or_else(draw),
         cluster_id: config.cluster_id.unwrap_or_else(draw),
         created_us: time::unix_us(),
@@ -339,14 +341,14 @@ fn new_identity(config: &ServerConfig) -> Identity {
 /// Returns the core's client for the object store, if one is configured.
 fn tier_of(
     core: &Core,
-    stores: Option<&Stores>,
+    stores: Option<&StoreSource>,
     config: &ServerConfig,
-    identity: Identity,
+    identity: NodeIdentityFile,
 ) -> Option<Tier> {
     let tier = config.tier.as_ref()?;
     let store: Rc<dyn RemoteStore> = match stores? {
-        Stores::Opened(store) => Rc::new(store.join(core)),
-        Stores::Given(given) => given(core),
+        StoreSource::Opened(store) => Rc::new(store.join(core)),
+        StoreSource::Given(given) => given(core),
     };
     Some(Tier::new(store, identity.cluster_id, tier.cache_bytes))
 }
@@ -384,7 +386,7 @@ struct ShardCleanupGuard(Rc<Shard>);
 impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
-        drop((shard.flights.take(), shard.connections.take(), shard.changes.take()));
+        drop((shard.operations.take(), shard.connections.take(), shard.changes.take()));
         shard.coordinator.unload();
         shard.spaces.clear();
         shard.partitions.clear();

@@ -6,7 +6,6 @@
 
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
-mod figures;
 pub(crate) mod growth;
 pub(crate) mod housekeeping;
 mod leaving;
@@ -14,6 +13,7 @@ mod reopening;
 pub(crate) mod scrubber;
 pub(crate) mod tier_owner;
 pub(crate) mod tiering;
+mod wire_stats;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use pyralog_log::partition_file::{Partition, RecordCount};
 use pyralog_log::proof::NodeKey;
 use pyralog_log::recovery::RecoveryReport;
 use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
-use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{PartitionInfo, PartitionUsage};
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig, LogStorage};
@@ -43,11 +43,11 @@ use crate::limits::{OPENING_AT_ONCE, TAIL_BYTES_MAX, TAIL_BYTES_MIN};
 use crate::metrics::{Counter, PartitionSnapshot};
 use crate::ownership;
 use crate::partitions::disk_space::DiskSpaceMonitor;
-use crate::partitions::growth::{Growth, GrowthSample};
-use crate::service::waiting::LeaderWaitQueue;
+use crate::partitions::growth::{GrowthRate, GrowthSample};
+use crate::service::leader_wait::LeaderWaitQueue;
 use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
-use figures::{compaction_info, store_info, tree_info};
+use wire_stats::{compaction_info, store_info, tree_info};
 
 type Key = (LogId, PartitionId);
 
@@ -56,9 +56,9 @@ type Key = (LogId, PartitionId);
 pub(crate) struct Partitions {
     pub(crate) space: Rc<DiskSpaceMonitor>,
     /// Notified when a reader finds corrupt records of which another replica has a copy.
-    pub(crate) damaged: Event,
+    pub(crate) corruption_found: Event,
     /// Serializes the opening of partitions, so that a partition is opened only once even if two tasks find it missing.
-    opening: Turns,
+    opening: FairLock,
     owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
 }
 
@@ -69,19 +69,19 @@ pub(crate) struct OwnedPartition {
     partition: PartitionId,
     name: String,
     config: Cell<LogConfig>,
-    growth: Cell<Growth>,
+    growth: Cell<GrowthRate>,
     space: Rc<DiskSpaceMonitor>,
     state: RefCell<State>,
     /// The epoch that this node leads, if the log is replicated.
-    reign: RefCell<Option<LeaderEpoch>>,
+    leader_epoch: RefCell<Option<LeaderEpoch>>,
     /// The appends that wait for the partition's leader.
     pub(crate) waiting: LeaderWaitQueue,
     /// Ensures that only one task at a time closes and reopens the partition.
-    opening: Turns,
+    opening: FairLock,
     /// The earliest time of the next attempt to reopen the partition.
     reopen_after: Cell<Monotonic>,
     /// The earliest time of the next attempt to repair the partition.
-    pub(crate) heal_after: Cell<Monotonic>,
+    pub(crate) repair_after: Cell<Monotonic>,
 }
 
 #[derive(Debug, Clone)]
@@ -103,12 +103,12 @@ impl OwnedPartition {
 
     /// Returns the epoch that this node leads, if any.
     pub(crate) fn led_epoch(&self) -> Ref<'_, Option<LeaderEpoch>> {
-        self.reign.borrow()
+        self.leader_epoch.borrow()
     }
 
     /// Replaces the epoch that this node leads. `None` ends its leadership.
     pub(crate) fn set_led_epoch(&self, reign: Option<LeaderEpoch>) {
-        let before = self.reign.replace(reign);
+        let before = self.leader_epoch.replace(reign);
         drop(before);
     }
 
@@ -203,7 +203,7 @@ impl OwnedPartition {
             high: snapshot.high,
             end: snapshot.end,
             bytes: snapshot.bytes,
-            damaged_ranges: u32::try_from(snapshot.damaged.len()).unwrap_or(u32::MAX),
+            damaged_ranges: u32::try_from(snapshot.corrupt_ranges.len()).unwrap_or(u32::MAX),
             compaction: compaction_info(&snapshot.compaction),
             store: store_info(&snapshot.tier),
             tree: snapshot.tree.as_ref().map(tree_info),
@@ -234,7 +234,7 @@ impl OwnedPartition {
             evicted: stats.evicted_records,
             removed: stats.removed_records,
             removed_bytes: stats.removed_bytes,
-            damaged: partition
+            corrupt_ranges: partition
                 .damaged_ranges()
                 .into_iter()
                 .map(|offsets| (offsets.start.get(), offsets.end.get()))
@@ -294,7 +294,7 @@ impl Partitions {
 /// Summarizes a recovery in one line. Returns `None` after a clean open.
 pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     let mut parts = Vec::new();
-    if let Some(cut) = &report.cut {
+    if let Some(cut) = &report.truncation {
         parts.push(format!("unfinished writes were truncated at offset {}", cut.offset));
         if cut.dropped_below > cut.offset {
             parts.push(format!(
@@ -303,7 +303,7 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
             ));
         }
     }
-    parts.extend(report.damaged.iter().map(|damage| format!("damaged: {damage}")));
+    parts.extend(report.corrupt_ranges.iter().map(|damage| format!("damaged: {damage}")));
     if parts.is_empty() && !report.clean && report.end > report.low {
         let bytes = report.scanned_bytes;
         parts.push(format!("not closed cleanly: {bytes} bytes were scanned, nothing is missing"));
@@ -316,7 +316,7 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
 
 /// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
 /// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
-pub(crate) fn recycle_folder(data: &Path) -> PathBuf {
+pub(crate) fn recycle_directory(data: &Path) -> PathBuf {
     data.join("recycle").join(RECYCLE_SHARED)
 }
 
@@ -346,7 +346,7 @@ pub(crate) fn partition_config(
         durability: entry.config.durability,
         segment_bytes: entry.config.segment_bytes,
         key_index: entry.config.key_index,
-        life: lifecycle_of(&entry.config),
+        lifecycle: lifecycle_of(&entry.config),
         tiering: tiering(&entry.config),
         ..PartitionConfig::new(entry.id, partition, storage)
     }
@@ -368,7 +368,7 @@ pub(crate) fn proofs(
 }
 
 /// Returns the directory that holds a log's partitions.
-pub(crate) fn log_folder(data: &Path, log: LogId) -> PathBuf {
+pub(crate) fn log_directory(data: &Path, log: LogId) -> PathBuf {
     data.join("logs").join(log.to_string())
 }
 
@@ -418,14 +418,14 @@ impl Shard {
             partition,
             name: entry.name.clone(),
             config: Cell::new(entry.config),
-            growth: Cell::new(Growth::new(time::now())),
+            growth: Cell::new(GrowthRate::new(time::now())),
             space: Rc::clone(&self.partitions.space),
             state: RefCell::new(state),
-            reign: RefCell::default(),
+            leader_epoch: RefCell::default(),
             waiting: LeaderWaitQueue::default(),
-            opening: Turns::default(),
+            opening: FairLock::default(),
             reopen_after: Cell::default(),
-            heal_after: Cell::default(),
+            repair_after: Cell::default(),
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {
             self.update_leadership(&owned);
@@ -481,8 +481,8 @@ impl Shard {
     fn storage(&self, entry: &LogEntry, partition: PartitionId) -> Storage {
         match (&self.config.data, entry.config.storage) {
             (DataConfig::Dir(data), LogStorage::Durable) => Storage::Durable {
-                dir: log_folder(data, entry.id).join(partition.to_string()),
-                recycle: recycle_folder(data),
+                dir: log_directory(data, entry.id).join(partition.to_string()),
+                recycle: recycle_directory(data),
             },
             _ => Storage::Memory {
                 bytes_max: entry.config.memory_bytes_max,
@@ -493,10 +493,10 @@ impl Shard {
 
     /// Adds the results of a recovery to the metrics.
     fn count_recovery(&self, report: &RecoveryReport) {
-        if report.cut.is_some() {
+        if report.truncation.is_some() {
             self.metrics.add(Counter::TornTails, 1);
         }
-        self.metrics.add(Counter::DamagedRanges, report.damaged.len() as u64);
+        self.metrics.add(Counter::DamagedRanges, report.corrupt_ranges.len() as u64);
     }
 
     /// Applies a log's new configuration to its partitions, and tries again to open the partitions that failed to open.
@@ -508,8 +508,9 @@ impl Shard {
             LogStorage::Memory => Some((entry.config.memory_bytes_max, ttl(&entry.config))),
         };
         let LogConfig { durability, segment_bytes, .. } = entry.config;
-        let (life, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
-        let changes = PartitionConfigChanges { durability, segment_bytes, memory, life, tiering };
+        let (lifecycle, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
+        let changes =
+            PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering };
         for owned in self.partitions.of_log(entry.id) {
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state {
@@ -578,7 +579,7 @@ impl Shard {
 /// Returns the tiering settings of a log.
 const fn tiering(config: &LogConfig) -> Tiering {
     Tiering {
-        is_on: config.is_tiered,
+        is_enabled: config.is_tiered,
         local_age: Duration::from_millis(config.retention.local_age_ms),
         local_bytes: config.retention.local_bytes,
     }

@@ -14,12 +14,12 @@
 //! allocation. Any other request that must wait gets its own task, so that a fetch at the tail never delays the next
 //! request on its connection. Each caller is responsible for limiting the number of such tasks.
 
+pub(crate) mod leader_wait;
 pub(crate) mod local_requests;
 mod nodes;
 mod pending;
 pub(crate) mod relay;
 pub(crate) mod threads;
-pub(crate) mod waiting;
 
 use std::rc::Rc;
 
@@ -78,18 +78,18 @@ enum RequestRoute {
     /// This core owns the request's partition and executes the request.
     Partition(Rc<OwnedPartition>),
     /// This core executes the request.
-    Here,
+    Local,
     /// Another core of this node executes the request.
-    There(usize),
+    OtherCore(usize),
     /// Another node executes the request.
-    Node(NodeId),
+    OtherNode(NodeId),
     /// The given proxy node routes the request, because this node is on standby and its view of the cluster may be
     /// stale.
     Proxy(NodeId),
     /// The request cannot be routed yet, for the given reason.
-    Later(&'static str),
+    Deferred(&'static str),
     /// The request is rejected with this error.
-    Nowhere(ErrorReply),
+    Rejected(ErrorReply),
 }
 
 impl<'r> RequestTarget<'r> {
@@ -305,8 +305,8 @@ fn try_append(
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
     let location = pending.shard().leader(append.log, append.partition);
-    match waiting::queue(pending.shard(), &append, &location) {
-        Some(owned) => waiting::wait(pending, &owned, append, payload),
+    match leader_wait::queue(pending.shard(), &append, &location) {
+        Some(owned) => leader_wait::wait(pending, &owned, append, payload),
         None => dispatch_append(pending, location, append, payload),
     }
 }
@@ -319,11 +319,11 @@ fn dispatch_append(
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
     match location {
-        RequestRoute::Nowhere(error) => {
+        RequestRoute::Rejected(error) => {
             pending.refuse(error);
             return Ok(());
         }
-        RequestRoute::Later(reason) => return Err(DeferredAppend { pending, reason }),
+        RequestRoute::Deferred(reason) => return Err(DeferredAppend { pending, reason }),
         _ => {}
     }
     if !pending.hold(payload.len()) {
@@ -333,11 +333,11 @@ fn dispatch_append(
         RequestRoute::Partition(owned) => {
             return request::append::submit_to_partition(pending, &owned, append, None, payload);
         }
-        RequestRoute::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
-        RequestRoute::Node(_) | RequestRoute::Proxy(_) => {
+        RequestRoute::OtherCore(owner) => forward(pending, owner, append.into(), payload.to_vec()),
+        RequestRoute::OtherNode(_) | RequestRoute::Proxy(_) => {
             forward_to_node(pending, location, append.into(), payload.to_vec());
         }
-        RequestRoute::Here | RequestRoute::Later(_) | RequestRoute::Nowhere(_) => {
+        RequestRoute::Local | RequestRoute::Deferred(_) | RequestRoute::Rejected(_) => {
             unreachable!("an append is routed to a partition, a core or a node")
         }
     }
@@ -353,13 +353,13 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
     }
     let shard = Rc::clone(pending.shard());
     match shard.locate(&pending, &request) {
-        RequestRoute::Nowhere(error) => pending.refuse(error),
-        RequestRoute::Later(_) => {
+        RequestRoute::Rejected(error) => pending.refuse(error),
+        RequestRoute::Deferred(_) => {
             let waiting = start_later(pending, request, payload.to_vec());
             spawn(waiting).detach(); // The task owns the request.
         }
-        RequestRoute::There(owner) => forward(pending, owner, request, payload.to_vec()),
-        to @ (RequestRoute::Node(_) | RequestRoute::Proxy(_)) => {
+        RequestRoute::OtherCore(owner) => forward(pending, owner, request, payload.to_vec()),
+        to @ (RequestRoute::OtherNode(_) | RequestRoute::Proxy(_)) => {
             forward_to_node(pending, to, request, payload.to_vec());
         }
         RequestRoute::Partition(owned) => {
@@ -392,7 +392,7 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             };
             spawn_into(class, task).detach(); // The task owns the request.
         }
-        RequestRoute::Here => {
+        RequestRoute::Local => {
             if let Some(answer) = request::try_execute_immediately(&shard, &request) {
                 return pending.answer(answer.map(CoreReply::from));
             }
@@ -418,7 +418,7 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
 async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let deadline = time::now() + LEADER_WAIT;
-    while let RequestRoute::Later(reason) = shard.locate(&pending, &request) {
+    while let RequestRoute::Deferred(reason) = shard.locate(&pending, &request) {
         if time::now() >= deadline || shard.phase() >= Phase::Draining {
             return pending.refuse(busy(reason));
         }
@@ -464,7 +464,7 @@ fn forward_to_node(
             return pending.refuse(error);
         }
         let outcome = match to {
-            RequestRoute::Node(node) => links.call(node, request, slices(payload)).await,
+            RequestRoute::OtherNode(node) => links.call(node, request, slices(payload)).await,
             RequestRoute::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
@@ -521,7 +521,7 @@ pub(crate) struct OtherCore(pub(crate) usize);
 impl Caller for OtherCore {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
         let outcome = outcome.map(|reply| reply.into_sendable(shard));
-        shard.post(self.0, Message::Replied(ForwardedReply { number, outcome }));
+        shard.post(self.0, Message::ForwardReply(ForwardedReply { number, outcome }));
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {
@@ -542,11 +542,11 @@ impl Shard {
         let permitted =
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
         if let Err(error) = permitted {
-            return RequestRoute::Nowhere(error);
+            return RequestRoute::Rejected(error);
         }
         if subject == RequestTarget::Coordinator {
             let log = groups::offsets_log(self);
-            return log.map_or(RequestRoute::Here, |log| self.leader(log, PartitionId::ZERO));
+            return log.map_or(RequestRoute::Local, |log| self.leader(log, PartitionId::ZERO));
         }
         let RequestTarget::Partition(log, partition) = subject else {
             if !pending.is_from_node()
@@ -557,8 +557,8 @@ impl Shard {
             let is_for_leader = is_member && self.needs_current_catalog(request);
             let owner = subject.owner(self.shards);
             return match owner.or(is_for_leader.then_some(CATALOG_SHARD)) {
-                Some(owner) if owner != self.index => RequestRoute::There(owner),
-                _ => self.node_for(request, pending.is_from_node()).unwrap_or(RequestRoute::Here),
+                Some(owner) if owner != self.index => RequestRoute::OtherCore(owner),
+                _ => self.node_for(request, pending.is_from_node()).unwrap_or(RequestRoute::Local),
             };
         };
         let is_for_this_replica = (request.level().is_for_replicas()
@@ -585,18 +585,18 @@ impl Shard {
         let catalog = self.catalog.borrow();
         let Some(entry) = catalog.get(log) else {
             if self.links.is_some() && !catalog.has_allocated_id(log) {
-                return RequestRoute::Later("the node does not know this log yet");
+                return RequestRoute::Deferred("the node does not know this log yet");
             }
-            return RequestRoute::Nowhere(unknown_id(log));
+            return RequestRoute::Rejected(unknown_id(log));
         };
         if partition.get() >= entry.config.partitions {
-            return RequestRoute::Nowhere(unknown_partition(entry, partition));
+            return RequestRoute::Rejected(unknown_partition(entry, partition));
         }
         match ownership::owner(log, partition, self.shards) {
             owner if owner == self.index => {
-                RequestRoute::Nowhere(busy("the partition is being opened"))
+                RequestRoute::Rejected(busy("the partition is being opened"))
             }
-            owner => RequestRoute::There(owner),
+            owner => RequestRoute::OtherCore(owner),
         }
     }
 }

@@ -18,14 +18,14 @@ use hashbrown::HashMap;
 use pyralog_auth::tls::Certificates;
 use pyralog_links::{Links, LocalNode, MemberProcess};
 use pyralog_log::ids::Timestamp;
-use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition_file::ReadAhead;
 use pyralog_log::proof::NodeKey;
+use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_log::tier::Tier;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer;
 use pyralog_runtime::channel::{Event, Listener, OnceReceiver, OnceSender, Sender, oneshot};
-use pyralog_runtime::mesh::{Lanes, Refused};
+use pyralog_runtime::mesh::{Lanes, SendError};
 use pyralog_runtime::net;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::limits::CREDIT_REQUESTS_MAX;
@@ -40,7 +40,7 @@ use crate::catalog::changes::QueuedChange;
 use crate::cluster::{Cluster, Directory};
 use crate::config::ServerConfig;
 use crate::connection::{Connection, ListenerKind};
-use crate::data_dir::Identity;
+use crate::data_dir::NodeIdentityFile;
 use crate::encryption::MasterKeyCache;
 use crate::groups::Coordinator;
 use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
@@ -63,7 +63,7 @@ pub(crate) enum Phase {
     /// The core is serving requests.
     Serving,
     /// The core is quiesced: it accepts no connections and reads no new requests.
-    Quiet,
+    Quiesced,
     /// Partitions are being synced and closed, and connections are finishing.
     Draining,
     /// The core has shut down.
@@ -74,7 +74,7 @@ pub(crate) enum Phase {
 #[derive(Debug, Clone)]
 pub(crate) struct NodeSettings {
     pub(crate) config: ServerConfig,
-    pub(crate) identity: Identity,
+    pub(crate) identity: NodeIdentityFile,
     /// The key for signing checkpoints. A node that has just joined a cluster fetches it from the cluster instead.
     pub(crate) key: Option<NodeKey>,
     /// The member state, if the node belongs to a cluster.
@@ -88,7 +88,7 @@ pub(crate) struct Shard {
     pub(crate) index: usize,
     pub(crate) shards: usize,
     pub(crate) config: Rc<ServerConfig>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: NodeIdentityFile,
     key: OnceCell<NodeKey>,
     /// The certificates that the node presents to TLS clients.
     pub(crate) certificates: Certificates,
@@ -115,7 +115,7 @@ pub(crate) struct Shard {
     /// Fires when a log is altered, so that housekeeping runs immediately.
     pub(crate) housekeeping_due: Event,
     pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
-    pub(crate) flights: RefCell<Slab<PendingOperation>>,
+    pub(crate) operations: RefCell<Slab<PendingOperation>>,
     /// The addresses on which the node's cores listen.
     pub(crate) listening: RefCell<AdvertisedAddresses>,
     /// The listeners that were bound at startup, held here until they start accepting.
@@ -127,11 +127,11 @@ pub(crate) struct Shard {
     /// Shard 0 only: the Raft groups of the node.
     cluster: RefCell<Option<Rc<Cluster>>>,
     /// The rate limiter for all background reads and writes.
-    pub(crate) pace: Rc<BackgroundRateLimiter>,
+    pub(crate) limiter: Rc<BackgroundRateLimiter>,
     /// The object store, if the server has one.
     pub(crate) tier: Option<Tier>,
     /// Shard 0 only: fires when a deleted log has objects to remove.
-    pub(crate) objects_left: Event,
+    pub(crate) cleanup_due: Event,
     /// Shard 0 only: the queue of catalog changes.
     pub(crate) changes: RefCell<Option<Sender<QueuedChange>>>,
     /// One `Caller` for each core of the node, indexed by core. The callers for requests from other threads are in
@@ -142,10 +142,10 @@ pub(crate) struct Shard {
     calls: RefCell<Slab<OnceSender<ShardResponse>>>,
     /// Messages that are queued because their lane was full. Bounded by the number of requests that other cores may
     /// forward.
-    late: RefCell<VecDeque<(usize, Message)>>,
-    late_added: Event,
+    overflow: RefCell<VecDeque<(usize, Message)>>,
+    overflow_added: Event,
     /// Fires when an operation completes that may have freed budget or buffer space.
-    pub(crate) relief: Event,
+    pub(crate) capacity_freed: Event,
     phase: Cell<Phase>,
     phase_changed: Event,
 }
@@ -153,7 +153,7 @@ pub(crate) struct Shard {
 impl Shard {
     pub(crate) fn new(lanes: Lanes<Message>, node: NodeSettings, tier: Option<Tier>) -> Self {
         let NodeSettings { config, identity, key, member, certificates } = node;
-        let life = member.as_ref().map(|member| member.life);
+        let life = member.as_ref().map(|member| member.incarnation);
         let links = member.map(|member| {
             let (node, cluster) = (NodeId::new(identity.node_id), identity.cluster_id);
             let owner_of = |request: &pyralog_wire::Request, shards| {
@@ -165,7 +165,7 @@ impl Shard {
         let directory = life.map(|life| Directory::new(NodeId::new(identity.node_id), life));
         let memory = config.memory;
         let fetched = Budget::new(memory.fetched_bytes_max);
-        let pace = Rc::new(BackgroundRateLimiter::new(config.housekeeping.io_bytes_per_second));
+        let limiter = Rc::new(BackgroundRateLimiter::new(config.housekeeping.io_bytes_per_second));
         Self {
             index: lanes.shard(),
             shards: lanes.shards(),
@@ -189,23 +189,23 @@ impl Shard {
             spaces: Spaces::default(),
             housekeeping_due: Event::new(),
             connections: RefCell::default(),
-            flights: RefCell::default(),
+            operations: RefCell::default(),
             listening: RefCell::default(),
             listeners: RefCell::default(),
             links,
             directory,
             cluster: RefCell::default(),
-            pace,
+            limiter,
             tier,
-            objects_left: Event::new(),
+            cleanup_due: Event::new(),
             changes: RefCell::default(),
             cores: (0..lanes.shards()).map(|core| Rc::new(OtherCore(core)) as Rc<_>).collect(),
             threads: RefCell::default(),
             lanes,
             calls: RefCell::default(),
-            late: RefCell::default(),
-            late_added: Event::new(),
-            relief: Event::new(),
+            overflow: RefCell::default(),
+            overflow_added: Event::new(),
+            capacity_freed: Event::new(),
             phase: Cell::new(Phase::Booting),
             phase_changed: Event::new(),
         }
@@ -242,13 +242,14 @@ impl Shard {
     pub(crate) fn is_catching_up(&self) -> bool {
         self.directory.as_ref().is_some_and(|directory| {
             let members = directory.members();
-            members.get(directory.me).is_none() && !members.removed().contains(&directory.me)
+            members.get(directory.local_node).is_none()
+                && !members.removed().contains(&directory.local_node)
         })
     }
 
     /// Resolves when the node is no longer [catching up](Self::is_catching_up), or stops.
     pub(crate) async fn until_caught_up(&self) {
-        while self.is_catching_up() && self.phase() < Phase::Quiet {
+        while self.is_catching_up() && self.phase() < Phase::Quiesced {
             time::sleep(LEADER_LOOK).await;
         }
     }
@@ -291,12 +292,12 @@ impl Shard {
 
     /// Resolves after an operation completes that may have freed budget or buffer space.
     pub(crate) fn capacity_released(&self) -> Listener {
-        self.relief.listen()
+        self.capacity_freed.listen()
     }
 
     /// Wakes the tasks that wait for budget or buffer space.
     pub(crate) fn notify_capacity_released(&self) {
-        self.relief.notify_all();
+        self.capacity_freed.notify_all();
     }
 
     /// Calls `take` until it succeeds or the duration `most` has elapsed. The first call is immediate, and later calls
@@ -321,17 +322,17 @@ impl Shard {
     /// Sends a message to another core. If the lane is full, the message waits in an unbounded queue on this core. Use
     /// this only where something else limits the number of messages, as for responses and catalog changes.
     pub(crate) fn post(&self, to: usize, message: Message) {
-        if !self.late.borrow().is_empty() {
-            self.late.borrow_mut().push_back((to, message));
+        if !self.overflow.borrow().is_empty() {
+            self.overflow.borrow_mut().push_back((to, message));
             return;
         }
         match self.lanes.try_send(to, message) {
             Ok(()) => {}
-            Err(Refused::Full(message)) => {
-                self.late.borrow_mut().push_back((to, message));
-                self.late_added.notify_all();
+            Err(SendError::Full(message)) => {
+                self.overflow.borrow_mut().push_back((to, message));
+                self.overflow_added.notify_all();
             }
-            Err(Refused::Closed(_)) => {
+            Err(SendError::Closed(_)) => {
                 tracing::debug!(to, "dropped a message for a core that has ended");
             }
         }
@@ -340,8 +341,8 @@ impl Shard {
     /// Sends the messages that [`Shard::post`] has queued. Runs until the core ends.
     pub(crate) async fn flush_queued_messages(&self) {
         loop {
-            let added = self.late_added.listen();
-            let next = self.late.borrow_mut().pop_front();
+            let added = self.overflow_added.listen();
+            let next = self.overflow.borrow_mut().pop_front();
             let Some((to, message)) = next else {
                 added.await;
                 continue;
@@ -362,12 +363,12 @@ impl Shard {
         payload: Vec<u8>,
     ) {
         let is_from_node = pending.is_from_node();
-        let number = self.flights.borrow_mut().insert(PendingOperation::Forwarded(pending));
+        let number = self.operations.borrow_mut().insert(PendingOperation::Forwarded(pending));
         let message = Message::Forward(Forward { number, request, payload, is_from_node });
         let Err(refused) = self.lanes.try_send(to, message) else {
             return self.metrics.add(Counter::Forwarded, 1);
         };
-        let operation = self.flights.borrow_mut().remove(number);
+        let operation = self.operations.borrow_mut().remove(number);
         if let Some(PendingOperation::Forwarded(pending)) = operation {
             pending.refuse(if refused.is_full() {
                 busy("the core that owns the partition is overloaded")
@@ -416,7 +417,7 @@ impl Shard {
     pub(crate) async fn call_shard_within(
         &self,
         to: usize,
-        question: ShardRequest,
+        request: ShardRequest,
         most: Duration,
     ) -> Option<ShardResponse> {
         let (sender, receiver) = oneshot();
@@ -424,9 +425,9 @@ impl Shard {
             return None;
         }
         let call = self.calls.borrow_mut().insert(sender);
-        let question = Box::new(question);
+        let request = Box::new(request);
         let exchange = async {
-            self.lanes.send(to, Message::Ask { call, question }).await.ok()?; // Fails if the core has ended.
+            self.lanes.send(to, Message::Request { call, request }).await.ok()?; // Fails if the core has ended.
             receiver.await.ok()
         };
         let answer = time::timeout(most, exchange).await;
@@ -444,7 +445,7 @@ impl Shard {
     ) -> OnceReceiver<ShardResponse> {
         let (sender, receiver) = oneshot();
         let call = self.calls.borrow_mut().insert(sender);
-        self.post(to, Message::Ask { call, question: Box::new(question) });
+        self.post(to, Message::Request { call, request: Box::new(question) });
         receiver
     }
 
@@ -508,7 +509,7 @@ impl Shard {
             cluster: self.cluster_snapshot(),
             cluster_problems: self.cluster().map(|it| it.problems()).unwrap_or_default(),
             cluster_warnings: self.cluster().map(|it| it.warnings()).unwrap_or_default(),
-            draining: self.phase() >= Phase::Quiet,
+            draining: self.phase() >= Phase::Quiesced,
             ..self.metrics.snapshot()
         }
     }
@@ -553,7 +554,7 @@ impl Shard {
     /// Creates a core for a test that runs in a simulation.
     pub(crate) fn simulated(lanes: Lanes<Message>, data: crate::config::DataConfig) -> Rc<Self> {
         let config = ServerConfig { shards: lanes.shards(), data, ..ServerConfig::default() };
-        let identity = Identity { node_id: 1, cluster_id: 1, created_us: 0 };
+        let identity = NodeIdentityFile { node_id: 1, cluster_id: 1, created_us: 0 };
         let node = NodeSettings {
             config,
             identity,

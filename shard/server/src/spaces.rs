@@ -1,4 +1,4 @@
-//! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`Owner`].
+//! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`SpacePartition`].
 //!
 //! Commands are executed synchronously when their request arrives. A reply is delayed until the table task has appended
 //! the changes that the reply depends on. If the append fails, or another node becomes the leader, the in-memory table
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_kv::{Owner, PartitionPosition, PartitionResponse, Ticket};
+use pyralog_kv::{PartitionPosition, PartitionResponse, SpacePartition, Ticket};
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
@@ -29,7 +29,7 @@ use crate::shard::{Phase, Shard};
 
 /// The first feature level at which nodes load the transactional batches of a key-value space. Older nodes skip such
 /// batches.
-const LEVEL_OF_MARKERS: u32 = 6;
+const MARKERS_FEATURE_LEVEL: u32 = 6;
 
 /// The key-value tables of a core.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(crate) struct Spaces {
 struct Table {
     owned: Rc<OwnedPartition>,
     epoch: Option<Epoch>,
-    owner: RefCell<Owner>,
+    owner: RefCell<SpacePartition>,
     /// The requests whose commands are blocked, or whose replies are in `held`.
     pending: RefCell<BTreeMap<Ticket, PendingRequest>>,
     next_ticket: Cell<Ticket>,
@@ -101,7 +101,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
     let (config, is_lasting) = (owned.config(), owned.config().storage == LogStorage::Durable);
     let place =
         PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
-    let state = Owner::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
+    let state = SpacePartition::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
     let (pending, next_ticket, held, start, is_flushed, end) = Default::default();
     let (changed, due, loaded) = (Event::new(), Event::new(), Event::new());
     let kept = Cell::new(if is_lasting { state.version() } else { u64::MAX });
@@ -210,15 +210,15 @@ impl Table {
         [&self.changed, &self.due, &self.loaded].into_iter().for_each(Event::notify_all);
     }
 
-    /// Runs `work` on the `Owner`, and dispatches the resulting changes, replies and published messages.
-    fn step<R>(&self, shard: &Rc<Shard>, work: impl FnOnce(&mut Owner) -> R) -> R {
+    /// Runs `work` on the `SpacePartition`, and dispatches the resulting changes, replies and published messages.
+    fn step<R>(&self, shard: &Rc<Shard>, work: impl FnOnce(&mut SpacePartition) -> R) -> R {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.is_lasting() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
         let directory = shard.directory.as_ref();
-        owner.use_markers(directory.is_none_or(|it| it.members().level() >= LEVEL_OF_MARKERS));
+        owner.use_markers(directory.is_none_or(|it| it.members().level() >= MARKERS_FEATURE_LEVEL));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);
         owner.record_step_time(time::now().since(began));
@@ -292,7 +292,7 @@ fn reply(answer: PartitionResponse) -> CoreReply {
     CoreReply {
         response: Response::AskSpace(answer.answered),
         payload: Payload::Bytes(vec![answer.replies.into()]),
-        held: None,
+        reservation: None,
     }
 }
 

@@ -12,8 +12,8 @@
 //! This module uses no entropy and no clock except the core's, so a seed reproduces a run.
 
 mod host;
+mod integrity;
 mod journal;
-mod lives;
 mod producer;
 mod raw;
 mod reader;
@@ -21,7 +21,7 @@ mod reader;
 mod tests;
 mod translation;
 
-pub use lives::TrustedCheckpoints;
+pub use integrity::TrustedCheckpoints;
 pub use producer::Producer;
 pub use raw::RawAppend;
 pub use reader::{ReadStep, Reader};

@@ -30,9 +30,9 @@ pub struct FileClass {
     /// Returns whether a path inside the data directory belongs to this class.
     matches: fn(&Path) -> bool,
     /// The guarantee under bit rot, lost writes and misdirected writes.
-    pub silent: FaultGuarantee,
+    pub silent_corruption: FaultGuarantee,
     /// The justification for that guarantee.
-    pub why: &'static str,
+    pub rationale: &'static str,
 }
 
 /// The file classes, with their guarantees under silent faults. Every class must survive crashes and visible faults:
@@ -41,101 +41,101 @@ pub const CLASSES: [FileClass; 16] = [
     FileClass {
         name: "index",
         matches: |path| has_extension(path, "idx"),
-        silent: FaultGuarantee::Survive,
-        why: "advisory: rebuilt from its segment when missing or invalid",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "advisory: rebuilt from its segment when missing or invalid",
     },
     FileClass {
         name: "root of a segment",
         matches: |path| has_extension(path, "root"),
-        silent: FaultGuarantee::Survive,
-        why: "advisory: rebuilt from the Merkle tree when missing or invalid",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "advisory: rebuilt from the Merkle tree when missing or invalid",
     },
     FileClass {
         name: "recycled segment",
         matches: |path| under(path, "recycle"),
-        silent: FaultGuarantee::Survive,
-        why: "holds no data: its contents belong to another generation",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "holds no data: its contents belong to another generation",
     },
     FileClass {
         name: "catalog",
         matches: |path| under(path, "catalog"),
-        silent: FaultGuarantee::Detect,
-        why: "the server refuses to start and names the directory to restore",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "the server refuses to start and names the directory to restore",
     },
     FileClass {
         name: "segment",
         matches: |path| {
             has_extension(path, "seg") || named(path, "next.tmp") || named(path, "swap.tmp")
         },
-        silent: FaultGuarantee::Detect,
-        why: "corrupt ranges are quarantined and reported, and reads of them fail",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "corrupt ranges are quarantined and reported, and reads of them fail",
     },
     FileClass {
         name: "checkpoint",
         matches: |path| named(path, "checkpoint"),
-        silent: FaultGuarantee::Detect,
-        why: "protected by its own checksum; the data that it covered is scanned again",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "protected by its own checksum; the data that it covered is scanned again",
     },
     FileClass {
         name: "manifest",
         matches: |path| named(path, "manifest"),
-        silent: FaultGuarantee::Survive,
-        why: "stores two copies of its content, and one intact copy is enough",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "stores two copies of its content, and one intact copy is enough",
     },
     FileClass {
         name: "tree",
         matches: |path| named(path, "tree"),
-        silent: FaultGuarantee::Survive,
-        why: "rebuilt from the segments where it is truncated or invalid",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "rebuilt from the segments where it is truncated or invalid",
     },
     FileClass {
         name: "state of a tree",
         matches: |path| named(path, "tree.state"),
-        silent: FaultGuarantee::Detect,
-        why: "protected by its own checksum; the tree stops with an alarm and serves no more proofs",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "protected by its own checksum; the tree stops with an alarm and serves no more proofs",
     },
     FileClass {
         name: "node key",
         matches: |path| under(path, "keys"),
-        silent: FaultGuarantee::Exempt,
-        why: "the documentation tells operators to back it up",
+        silent_corruption: FaultGuarantee::Exempt,
+        rationale: "the documentation tells operators to back it up",
     },
     FileClass {
         name: "node file",
         matches: |path| named(path, "node.toml"),
-        silent: FaultGuarantee::Detect,
-        why: "the server refuses to start and reports the corruption",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "the server refuses to start and reports the corruption",
     },
     FileClass {
         name: "id high-water mark",
         matches: |path| under(path, "scarab") && named(path, "sidecar"),
-        silent: FaultGuarantee::Detect,
-        why: "protected by its own checksum; the core issues no ids and accepts no records until \
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "protected by its own checksum; the core issues no ids and accepts no records until \
              an operator intervenes",
     },
     FileClass {
         name: "sidecar of a counter",
         matches: |path| under(path, "obelisk") && named(path, "sidecar"),
-        silent: FaultGuarantee::Detect,
-        why: "protected by its own checksum; the counter rejects requests until it is raised",
+        silent_corruption: FaultGuarantee::Detect,
+        rationale: "protected by its own checksum; the counter rejects requests until it is raised",
     },
     FileClass {
         name: "length",
         matches: |path| has_extension(path, "obelisk"),
-        silent: FaultGuarantee::Survive,
-        why: "has no content that could change; its sidecar detects a shortened file",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "has no content that could change; its sidecar detects a shortened file",
     },
     FileClass {
         name: "lock",
         matches: |path| named(path, "lock"),
-        silent: FaultGuarantee::Survive,
-        why: "its content is only informational",
+        silent_corruption: FaultGuarantee::Survive,
+        rationale: "its content is only informational",
     },
     FileClass {
         name: "staged or set aside",
         matches: |_| true,
-        silent: FaultGuarantee::Exempt,
-        why: "temporary files that await a rename, and copies that are never read",
+        silent_corruption: FaultGuarantee::Exempt,
+        rationale: "temporary files that await a rename, and copies that are never read",
     },
 ];
 
@@ -166,7 +166,7 @@ pub fn is_silent(fault: DiskFault) -> bool {
 /// Returns whether `fault` may be injected into `path`.
 #[must_use]
 pub fn may_inject_fault(path: &Path, fault: DiskFault) -> bool {
-    !is_silent(fault) || class(path).silent != FaultGuarantee::Exempt
+    !is_silent(fault) || class(path).silent_corruption != FaultGuarantee::Exempt
 }
 
 /// Returns the component that a file belongs to.

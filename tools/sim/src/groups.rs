@@ -42,7 +42,7 @@ const CONVERGENCE_NUMBERS: usize = 10;
 /// Short timeouts and frequent snapshots, so that a run covers many events.
 const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(15),
-    silence: Duration::from_millis(150),
+    election_timeout: Duration::from_millis(150),
     snapshot_entries: 50,
 };
 /// The number of client tasks on each member.
@@ -56,7 +56,7 @@ struct RaftGroupSimulation {
     members: usize,
     model: RefCell<Model>,
     /// A member that has just responded and must lose power before it does anything else.
-    doomed: Cell<Option<usize>>,
+    to_crash: Cell<Option<usize>>,
     /// The members whose process has died, in order.
     dead: RefCell<Vec<NodeId>>,
     /// The state machine of each member's most recent process.
@@ -72,7 +72,7 @@ struct Model {
     known: BTreeSet<u64>,
     proposed: u64,
     /// The numbers whose proposal was rejected with the guarantee that it had no effect.
-    refused: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
     /// The greatest list length that was reported in a response to a proposal.
     answered: usize,
     /// The latest term in which each member has responded.
@@ -108,7 +108,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
         mesh: Mesh::new(members, of_mesh, [10, 60, 1_000][below(&mut rng, 3)]),
         members,
         model: RefCell::default(),
-        doomed: Cell::default(),
+        to_crash: Cell::default(),
         dead: RefCell::default(),
         lists: RefCell::default(),
     });
@@ -126,8 +126,8 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
             inject_node_fault(&sim, scenario, &nodes, at, &mut rng);
         }
         let end = sim.now() + Duration::from_micros(1 + rng.below(60_000));
-        while sim.run_until(end.saturating_sub(sim.now()), || world.doomed.get().is_some()) {
-            world.doomed.take().into_iter().for_each(|at| sim.crash(nodes[at], Crash::Power));
+        while sim.run_until(end.saturating_sub(sim.now()), || world.to_crash.get().is_some()) {
+            world.to_crash.take().into_iter().for_each(|at| sim.crash(nodes[at], Crash::Power));
         }
         if !sim.is_running(nodes[at]) && rng.below(2) == 0 {
             world.dead.borrow_mut().push(id(at));
@@ -148,7 +148,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     for (node, _, message) in sim.panics() {
         world.report_violation(format!("{}: {message}", sim.name(node)));
     }
-    let is_there = |model: &Model| model.refused.intersection(&model.known).next().copied();
+    let is_there = |model: &Model| model.rejected.intersection(&model.known).next().copied();
     let refused = is_there(&world.model.borrow());
     if let Some(number) = refused {
         world.report_violation(format!(
@@ -265,7 +265,7 @@ impl RaftGroupSimulation {
             Ok(len) => len,
             Err(ProposeError::Unknown) => return,
             Err(_) => {
-                self.model.borrow_mut().refused.insert(number);
+                self.model.borrow_mut().rejected.insert(number);
                 return;
             }
         };
@@ -354,7 +354,7 @@ impl Transport for MeshTransport {
                 let newest = &mut world.model.borrow_mut().terms;
                 newest.entry(at).and_modify(|newest| *newest = term.max(*newest)).or_insert(term);
                 if !world.mesh.is_fault_free() && world.mesh.below(400) == 0 {
-                    world.doomed.set(Some(at));
+                    world.to_crash.set(Some(at));
                 }
                 answer
             }

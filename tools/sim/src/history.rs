@@ -11,7 +11,7 @@
 //! is too late makes them incorrect.
 //!
 //! Rules for recording a history:
-//! - [`Kind::AppendBegun`] precedes the append's [`Kind::AppendSent`]s, which precede its [`Kind::AppendEnded`]. An
+//! - [`Kind::AppendStarted`] precedes the append's [`Kind::AppendSent`]s, which precede its [`Kind::AppendEnded`]. An
 //!   append ends at most once. If it never ends, its outcome is unknown.
 //! - [`Kind::AppendSent`] is recorded before the first byte is sent. An abandoned attempt may still reach the server
 //!   within a minute, even if the server process has restarted. However, once a server process has acknowledged an
@@ -19,16 +19,16 @@
 //! - [`Outcome::Refused`] means that every attempt was rejected. If any attempt has no response, the outcome is
 //!   [`Outcome::Unknown`]. The same rule applies to [`CatalogResponse::Refused`].
 //! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
-//! - [`Kind::Struck`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
+//! - [`Kind::Corrupted`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
 //!   the affected process exits.
 //! - [`Kind::FinalRead`] is recorded only if the partition's high watermark (`high`) had reached its end offset (`end`)
 //!   before the read's first request.
 //! - The watermarks of a partition that failed to open are placeholders and are not recorded.
 //! - A new log's settings are recorded as the server applies them, not as requested. For example, a diskless node uses
 //!   [`Storage::Memory`].
-//! - [`Kind::CounterAsked`] is recorded before the first byte is sent, and precedes its [`Kind::CounterAnswered`]. A
+//! - [`Kind::CounterRequested`] is recorded before the first byte is sent, and precedes its [`Kind::CounterResponded`]. A
 //!   request without a response may have consumed its numbers, or may still do so.
-//! - [`Kind::Keyed`] is recorded between the start of an append and its first attempt. [`Kind::TruncateAsked`] is
+//! - [`Kind::Keyed`] is recorded between the start of an append and its first attempt. [`Kind::TruncateRequested`] is
 //!   recorded before the first byte is sent.
 //! - A [`Read`] with empty [`Read::ids`] carries no information about ids.
 //! - Two different records never share a record identity.
@@ -36,11 +36,15 @@
 use std::fmt;
 use std::ops::Range;
 
-pub use life::{CheckpointSeen, Key, Lifecycle, LifecycleChanges, Orphan, ProvenRecord, Truncated};
-pub use logs::{CatalogRequest, CatalogResponse, Level, LogChanges, LogSettings, Refusal, Storage};
+pub use lifecycle::{
+    CheckpointSeen, Key, Lifecycle, LifecycleChanges, Orphan, ProvenRecord, Truncated,
+};
+pub use logs::{
+    CatalogRequest, CatalogResponse, ErrorResponse, Level, LogChanges, LogSettings, Storage,
+};
 pub use sequences::{CounterMode, CounterRequest, CounterResponse, CounterState, IdRun, IssuedIds};
 
-mod life;
+mod lifecycle;
 mod logs;
 mod sequences;
 
@@ -52,7 +56,7 @@ pub enum Participant {
     /// A server, identified by its zero-based index.
     Server(usize),
     /// The simulator itself.
-    World,
+    Simulator,
 }
 
 impl From<u32> for Participant {
@@ -66,7 +70,7 @@ impl fmt::Display for Participant {
         match self {
             Self::Client(number) => write!(f, "client {number}"),
             Self::Server(number) => write!(f, "server {number}"),
-            Self::World => f.write_str("world"),
+            Self::Simulator => f.write_str("world"),
         }
     }
 }
@@ -129,7 +133,7 @@ pub enum Outcome {
         duplicate: bool,
     },
     /// No attempt has appended the records, and none will.
-    Refused(Refusal),
+    Refused(ErrorResponse),
     /// The records may have been appended, or may still be appended later.
     Unknown,
 }
@@ -177,7 +181,7 @@ pub struct ReadRefused {
     /// The requested offset, if the request named an explicit one.
     pub from: Option<u64>,
     /// The server's error.
-    pub refusal: Refusal,
+    pub refusal: ErrorResponse,
 }
 
 /// A partition's watermarks, as reported by a describe, metadata or find-offset response.
@@ -257,14 +261,14 @@ pub enum Target {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A client requested a catalog change.
-    CatalogAsked {
+    CatalogRequested {
         /// A number that is unique among catalog requests.
         request: u64,
         /// The requested change.
         ask: CatalogRequest,
     },
     /// The catalog responded, or the client gave up.
-    CatalogAnswered {
+    CatalogResponded {
         /// The number of the request.
         request: u64,
         /// The outcome of the request.
@@ -280,7 +284,7 @@ pub enum Kind {
         present: Vec<(String, u64)>,
     },
     /// A client began an append. The append's records must be stored atomically, contiguously and in this order.
-    AppendBegun {
+    AppendStarted {
         /// A number that is unique among appends.
         append: u64,
         /// The target partition.
@@ -300,7 +304,7 @@ pub enum Kind {
         keys: Vec<Option<Key>>,
     },
     /// A client requested the removal of all records before an offset.
-    TruncateAsked {
+    TruncateRequested {
         /// A number that is unique among requests.
         request: u64,
         /// The partition to truncate.
@@ -315,7 +319,7 @@ pub enum Kind {
     /// A client verified the inclusion proof of a record.
     Proven(ProvenRecord),
     /// A client failed to verify a signed checkpoint, or the proof of a record that a checkpoint covers.
-    Distrusted {
+    VerifyFailed {
         /// The history position just before the request was sent.
         begun: Mark,
         /// The partition that the event refers to.
@@ -366,16 +370,16 @@ pub enum Kind {
         bytes: u64,
     },
     /// The id service issued a run of ids.
-    IdsDealt(IssuedIds),
+    IdsIssued(IssuedIds),
     /// The id service rejected a request.
     IdsRefused {
         /// The history position just before the request was sent.
         begun: Mark,
         /// The server's error.
-        refusal: Refusal,
+        refusal: ErrorResponse,
     },
     /// A client sent a request to a counter.
-    CounterAsked {
+    CounterRequested {
         /// A number that is unique among counter requests.
         request: u64,
         /// The name of the counter.
@@ -384,7 +388,7 @@ pub enum Kind {
         ask: CounterRequest,
     },
     /// The counter responded, or the client gave up.
-    CounterAnswered {
+    CounterResponded {
         /// The number of the request.
         request: u64,
         /// The outcome of the request.
@@ -421,21 +425,21 @@ pub enum Kind {
         reason: String,
     },
     /// The database reported corrupt offsets by some means other than rejecting a read.
-    DamageReported {
+    CorruptionReported {
         /// The partition that the event refers to.
         place: LogPartition,
         /// The corrupt offsets.
         range: Range<u64>,
     },
     /// Stored bytes were silently corrupted by bit rot, a lost write or a misdirected write.
-    Struck {
+    Corrupted {
         /// The kind of file that was corrupted.
         target: Target,
         /// The name of the fault. A fault whose name begins with `bit` or `lost` corrupted at most one write.
         fault: &'static str,
     },
     /// One replica of a partition was silently corrupted. The other replicas still have its records.
-    ReplicaStruck {
+    ReplicaCorrupted {
         /// The affected partition.
         place: LogPartition,
     },
@@ -533,13 +537,13 @@ impl History {
         &self.events
     }
 
-    /// Returns a new unique append number for [`Kind::AppendBegun`].
+    /// Returns a new unique append number for [`Kind::AppendStarted`].
     pub fn next_append(&mut self) -> u64 {
         self.appends += 1;
         self.appends
     }
 
-    /// Returns a new unique request number for [`Kind::CatalogAsked`] and [`Kind::CounterAsked`].
+    /// Returns a new unique request number for [`Kind::CatalogRequested`] and [`Kind::CounterRequested`].
     pub fn next_request(&mut self) -> u64 {
         self.requests += 1;
         self.requests
@@ -553,7 +557,7 @@ mod tests {
     #[test]
     fn a_mark_is_the_place_of_the_next_event() {
         let mut history = History::new();
-        history.push(3, Participant::World, Kind::FaultsStopped);
+        history.push(3, Participant::Simulator, Kind::FaultsStopped);
         let mark = history.mark();
         history.push(3, 1, Kind::Panicked { message: "x".to_string() });
         assert_eq!(history.events()[mark.0].who, Participant::Client(1));
@@ -565,7 +569,7 @@ mod tests {
     #[should_panic(expected = "an event at 2 ns was recorded after an event at 3 ns")]
     fn time_does_not_go_back() {
         let mut history = History::new();
-        history.push(3, Participant::World, Kind::FaultsStopped);
-        history.push(2, Participant::World, Kind::FaultsStopped);
+        history.push(3, Participant::Simulator, Kind::FaultsStopped);
+        history.push(2, Participant::Simulator, Kind::FaultsStopped);
     }
 }

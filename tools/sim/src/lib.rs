@@ -7,7 +7,7 @@
 //! - [`oracle`]: the properties that every history must satisfy.
 //! - [`scenario`]: the configuration derived from a seed. [`shrink`] minimizes a failing scenario, and [`repro`]
 //!   returns the command that reproduces it.
-//! - [`server`], [`files`], [`marks`]: the server under test, the guarantees of its files, and external changes
+//! - [`server`], [`files`], [`sequencer_files`]: the server under test, the guarantees of its files, and external changes
 //!   to those files.
 //! - [`store`]: the simulated object store. `stored` reads partitions directly from a node's disk.
 //! - `replicas`: the replicas of one partition with scripted elections. `groups`: the members of one Raft group.
@@ -19,7 +19,6 @@ pub mod client;
 pub mod files;
 mod groups;
 pub mod history;
-pub mod marks;
 mod mesh;
 pub mod nemesis;
 pub mod oracle;
@@ -29,6 +28,7 @@ mod replicas;
 pub mod repro;
 pub mod run;
 pub mod scenario;
+pub mod sequencer_files;
 pub mod server;
 pub mod shrink;
 pub mod steps;

@@ -10,7 +10,7 @@ use pyralog_log::batch::{ALIGNMENT, BatchHeader, verify_header};
 use pyralog_log::segment::BLOCK_BYTES;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{
-    Crash, DiskFault, DiskFaults, Misplaced, NetFaults, NodeId, Simulation,
+    Crash, DiskFault, DiskFaults, MisdirectedWrite, NetFaults, NodeId, Simulation,
 };
 
 use crate::files::{self, FaultGuarantee, class};
@@ -35,13 +35,13 @@ pub struct Nemesis {
     /// The time at which each stopped server is restarted.
     boot_at: BTreeMap<NodeId, Duration>,
     /// The network links that are down, each with the time at which it is restored.
-    cuts: Vec<(NodeId, NodeId, Duration)>,
+    down_links: Vec<(NodeId, NodeId, Duration)>,
     full_until: BTreeMap<NodeId, Duration>,
     limited_until: BTreeMap<NodeId, Duration>,
     /// Whether a node of the cluster has been lost permanently.
     has_lost: bool,
     /// The only node of a cluster whose files suffer bit rot. The other nodes keep intact copies.
-    rotten: Option<usize>,
+    rot_node: Option<usize>,
 }
 
 impl Nemesis {
@@ -60,11 +60,11 @@ impl Nemesis {
             servers: servers.iter().map(Server::id).collect(),
             clients: clients.to_vec(),
             boot_at: BTreeMap::new(),
-            cuts: Vec::new(),
+            down_links: Vec::new(),
             full_until: BTreeMap::new(),
             limited_until: BTreeMap::new(),
             has_lost: false,
-            rotten: (scenario.world == Topology::Cluster)
+            rot_node: (scenario.world == Topology::Cluster)
                 .then(|| below(&mut Rng::with_seed(scenario.seed), servers.len())),
         }
     }
@@ -78,16 +78,16 @@ impl Nemesis {
             write_error: rate(Fault::WriteError, 1_000),
             read_error: rate(Fault::ReadError, 2_000),
             sync_error: rate(Fault::SyncError, 1_000),
-            bit_rot: if self.rotten.is_none() { rate(Fault::BitRot, 2_000) } else { 0 },
+            bit_rot: if self.rot_node.is_none() { rate(Fault::BitRot, 2_000) } else { 0 },
             misdirected: rate(Fault::Misdirected, 2_000),
             lost_write: rate(Fault::LostWrite, 2_000),
             slow: rate(Fault::SlowDisk, 5_000),
         };
-        let (errors, lies) = (rate(Fault::StoreErrors, 60_000), rate(Fault::StoreLies, 60_000));
+        let (errors, wrong) = (rate(Fault::StoreErrors, 60_000), rate(Fault::StoreLies, 60_000));
         for server in servers {
             self.sim.set_disk_faults(server.id(), disk);
             if let Some(store) = server.store() {
-                store.set_faults(StoreFaults { errors, lies });
+                store.set_faults(StoreFaults { errors, wrong });
             }
         }
         self.sim.set_net_faults(NetFaults {
@@ -140,7 +140,7 @@ impl Nemesis {
         }
         let fault = faults[self.index(faults.len())];
         let server = if servers.len() > 1 { self.index(servers.len()) } else { 0 };
-        let server = self.rotten.filter(|_| fault == Fault::BitRot).unwrap_or(server);
+        let server = self.rot_node.filter(|_| fault == Fault::BitRot).unwrap_or(server);
         self.inject_fault(now, fault, &mut servers[server]);
         // Simulate a correlated failure: the nodes of a cluster may be in the same building.
         let is_wide = matches!(fault, Fault::Kill | Fault::PowerLoss);
@@ -154,10 +154,10 @@ impl Nemesis {
     }
 
     fn end_expired_faults(&mut self, now: Duration) {
-        let over: Vec<_> = self.cuts.iter().copied().filter(|cut| cut.2 <= now).collect();
-        self.cuts.retain(|cut| cut.2 > now);
+        let over: Vec<_> = self.down_links.iter().copied().filter(|cut| cut.2 <= now).collect();
+        self.down_links.retain(|cut| cut.2 > now);
         for (from, to, _) in over {
-            if !self.cuts.iter().any(|cut| (cut.0, cut.1) == (from, to)) {
+            if !self.down_links.iter().any(|cut| (cut.0, cut.1) == (from, to)) {
                 self.sim.heal(from, to);
             }
         }
@@ -175,7 +175,7 @@ impl Nemesis {
         if now >= *self.boot_at.entry(server.id()).or_insert_with(pause) {
             self.boot_at.remove(&server.id());
             // Corrupt a file while the server is down, so that recovery encounters the corruption first.
-            let may_rot = self.rotten.is_none_or(|rotten| self.servers[rotten] == server.id());
+            let may_rot = self.rot_node.is_none_or(|rotten| self.servers[rotten] == server.id());
             if self.scenario.has(Fault::BitRot) && may_rot && self.rng.below(3) == 0 {
                 self.rot(server);
             }
@@ -263,7 +263,7 @@ impl Nemesis {
                 let until = now + self.random_duration(1_000);
                 self.limited_until.insert(server.id(), until);
             }
-            Fault::BitRot if self.rotten.is_some() || self.rng.below(3) == 0 => self.rot(server),
+            Fault::BitRot if self.rot_node.is_some() || self.rng.below(3) == 0 => self.rot(server),
             Fault::BitRot => {}
             Fault::Misdirected => self.misplace(server),
             _ => unreachable!("{fault} occurs on its own and is not injected by the nemesis"),
@@ -345,13 +345,15 @@ impl Nemesis {
     /// be lost if the only other replica that has them were unavailable (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
         server.refresh_corrupt_manifests();
-        let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
+        let newest = self.rot_node.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
         let is_spared = |path: &Path, newest: &BTreeSet<PathBuf>| {
             newest.contains(path) || !matches!(files::target(path), Target::Partition(_))
         };
         let may = |path: &Path| {
             let is_spared = newest.as_ref().is_some_and(|newest| is_spared(path, newest));
-            class(path).silent != FaultGuarantee::Exempt && server.may_rot(path) && !is_spared
+            class(path).silent_corruption != FaultGuarantee::Exempt
+                && server.may_rot(path)
+                && !is_spared
         };
         if let Some((path, bytes)) = self.sim.corrupt(server.id(), &may) {
             server.rotted(&path, &bytes);
@@ -365,7 +367,7 @@ impl Nemesis {
         let mut choose = |bytes: &[u8]| misplaced(bytes, &mut self.rng);
         if let Some(path) = self.sim.misplace(server.id(), &may, &mut choose) {
             let fault = files::name(DiskFault::Misdirected);
-            record(server.history(), Kind::Struck { target: files::target(&path), fault });
+            record(server.history(), Kind::Corrupted { target: files::target(&path), fault });
         }
     }
 
@@ -378,11 +380,11 @@ impl Nemesis {
         {
             if way != 0 {
                 self.sim.cut(other, one);
-                self.cuts.push((other, one, until));
+                self.down_links.push((other, one, until));
             }
             if way != 1 {
                 self.sim.cut(one, other);
-                self.cuts.push((one, other, until));
+                self.down_links.push((one, other, until));
             }
         }
     }
@@ -448,7 +450,7 @@ impl Nemesis {
             self.sim.crash_after_messages(server.id(), u64::MAX, Crash::Process);
         }
         self.sim.set_net_faults(NetFaults::default());
-        for (from, to, _) in std::mem::take(&mut self.cuts) {
+        for (from, to, _) in std::mem::take(&mut self.down_links) {
             self.sim.heal(from, to);
         }
     }
@@ -457,7 +459,7 @@ impl Nemesis {
 /// Chooses the source and the target of a misdirected write. The source is the pages of a random batch. The target page
 /// is chosen so that the copied batch starts exactly where another batch starts. Half of the time the target is the
 /// segment's first batch, where most readers start.
-fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
+fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<MisdirectedWrite> {
     let header = |at: usize| {
         let header = BatchHeader::parse(&segment[at..]).ok()?;
         verify_header(&segment[at..]).ok().map(|()| header)
@@ -470,7 +472,7 @@ fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
     let alike = batches.into_iter().filter(is_alike).collect::<Vec<_>>();
     let (from, len) = *alike.get(below(rng, alike.len().max(1)))?;
     let page = |at: usize| (at / BLOCK_BYTES) as u64;
-    Some(Misplaced { pages: page(from)..page(from + len - 1) + 1, over: page(to) })
+    Some(MisdirectedWrite { pages: page(from)..page(from + len - 1) + 1, over: page(to) })
 }
 
 /// Returns whether the nemesis injects `fault` actively. The other faults are enabled at the start and occur on their

@@ -28,6 +28,8 @@ mod duplicates;
 mod durability;
 mod evidence;
 mod high_watermark;
+#[cfg(test)]
+mod history_builder;
 mod honesty;
 mod id_order;
 mod ids;
@@ -42,8 +44,6 @@ mod progress;
 mod reads;
 mod record_ids;
 mod replicas;
-#[cfg(test)]
-mod story;
 mod unique_ids;
 mod unique_numbers;
 

@@ -86,14 +86,14 @@ pub enum Lengths {
 
 /// The parameters for generating a log's records.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub struct Recipe {
+pub struct RecordSpec {
     /// The distribution of value lengths.
     pub lengths: Lengths,
     /// The number of distinct keys, or 0 if records have no key.
     pub keys: u16,
 }
 
-impl From<Lengths> for Recipe {
+impl From<Lengths> for RecordSpec {
     fn from(lengths: Lengths) -> Self {
         Self { lengths, keys: 0 }
     }
@@ -112,8 +112,8 @@ impl GeneratedRecord {
     /// Generates a random record from `recipe`. If the recipe has keys, some records are tombstones and a few still
     /// have no key.
     #[must_use]
-    pub fn draw(id: RecordId, recipe: Recipe, rng: &mut Rng) -> Self {
-        let Recipe { lengths, keys } = recipe;
+    pub fn draw(id: RecordId, recipe: RecordSpec, rng: &mut Rng) -> Self {
+        let RecordSpec { lengths, keys } = recipe;
         if keys == 0 || rng.u32(0..16) == 0 {
             return Self { key: None, name: None, bytes: encode(id, lengths, rng) };
         }
@@ -288,7 +288,8 @@ mod tests {
 
     #[test]
     fn a_record_with_a_key_is_known_by_key_and_value_or_header() {
-        let (mut rng, recipe) = (Rng::with_seed(5), Recipe { keys: 3, ..Recipe::default() });
+        let (mut rng, recipe) =
+            (Rng::with_seed(5), RecordSpec { keys: 3, ..RecordSpec::default() });
         let (mut tombstones, mut without) = (0, 0);
         for sequence in 0..300 {
             let id = id(2, sequence);

@@ -81,7 +81,7 @@ struct Cluster {
     /// The epoch state that consensus would replicate in a real cluster.
     epochs: RefCell<Epochs>,
     /// A node that is partitioned from the other nodes in both directions. Clients can still reach it.
-    cut_off: Cell<Option<usize>>,
+    isolated: Cell<Option<usize>>,
     model: RefCell<Model>,
     finished: Cell<bool>,
 }
@@ -114,7 +114,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let cluster = Rc::new(Cluster {
         mesh: Mesh::new(REPLICAS, of_mesh, [6, 40, 200][below(&mut rng, 3)]),
         epochs: RefCell::default(),
-        cut_off: Cell::default(),
+        isolated: Cell::default(),
         model: RefCell::default(),
         finished: Cell::new(false),
     });
@@ -150,13 +150,14 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
         cluster.model.borrow_mut().record_violation(format!("{}: {message}", sim.name(node)));
     }
     let model = cluster.model.borrow();
-    let counts = [("epochs", model.epochs), ("epochs served", model.served), ("cuts", model.cuts)];
+    let counts =
+        [("epochs", model.epochs), ("epochs served", model.served), ("cuts", model.truncations)];
     Outcome {
         violations: model.violations.clone(),
         hash: sim.trace_hash(),
         polls: sim.polls(),
         elapsed: sim.now(),
-        struck: counts.map(|(what, count)| (format!("replicas: {what}"), count)).into(),
+        fault_counts: counts.map(|(what, count)| (format!("replicas: {what}"), count)).into(),
         acked: model.acked.len() as u64,
         trace: sim.take_trace(),
         nodes: nodes.into_iter().chain([script]).map(|node| sim.name(node)).collect(),
@@ -193,7 +194,7 @@ pub(crate) fn inject_node_fault(
 impl Cluster {
     /// Returns the partitioned node, if any. Returns `None` after fault injection has stopped.
     fn cut_off(&self) -> Option<usize> {
-        self.cut_off.get().filter(|_| !self.mesh.is_fault_free())
+        self.isolated.get().filter(|_| !self.mesh.is_fault_free())
     }
 
     /// Starts the process of a replica, unless it is already running.
@@ -216,8 +217,8 @@ impl Cluster {
         let answers: Rc<dyn Completions> = Rc::new(AppendCompletions(Rc::clone(&self)));
         // If a file operation fails, the process exits and tries again after its restart.
         let Ok((partition, report)) = Partition::open(config, answers).await else { return };
-        if !report.damaged.is_empty() {
-            let what = format!("replica {at} reports corruption at {:?}", report.damaged);
+        if !report.corrupt_ranges.is_empty() {
+            let what = format!("replica {at} reports corruption at {:?}", report.corrupt_ranges);
             self.model.borrow_mut().record_violation(what);
         }
         let (partition, leading) = (RefCell::new(partition), RefCell::new(None));

@@ -40,13 +40,14 @@ pub(crate) fn print_history(outcome: &Outcome) {
 
 /// Prints a short summary of the run.
 pub(crate) fn print_summary(outcome: &Outcome) {
-    let Outcome { hash, polls, acked, boots, struck, .. } = outcome;
-    let struck: Vec<_> = struck.iter().map(|(name, count)| format!("{name} {count}")).collect();
+    let Outcome { hash, polls, acked, boots, fault_counts, .. } = outcome;
+    let fault_counts: Vec<_> =
+        fault_counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
     print([
         format!("trace hash {hash:016x}"),
         format!("{:.3} s of virtual time, {polls} polls", outcome.elapsed.as_secs_f64()),
         format!("{acked} records acknowledged, {boots} server starts"),
-        format!("injected faults: {}", struck.join(", ")),
+        format!("injected faults: {}", fault_counts.join(", ")),
     ]);
 }
 
@@ -110,7 +111,7 @@ fn format_event(kind: &Kind) -> String {
     }
     let mut rest = kind.clone();
     let records = match &mut rest {
-        Kind::AppendBegun { records, .. } => {
+        Kind::AppendStarted { records, .. } => {
             let records = std::mem::take(records).into_iter();
             (0..).zip(records).map(|(offset, id)| SeenRecord { offset, content: Ok(id) }).collect()
         }

@@ -58,7 +58,7 @@ pub struct Outcome {
     /// The virtual time that the run took.
     pub elapsed: Duration,
     /// The number of times that each fault occurred, by name.
-    pub struck: BTreeMap<String, u64>,
+    pub fault_counts: BTreeMap<String, u64>,
     /// The number of acknowledged records.
     pub acked: u64,
     /// The number of successful server starts.
@@ -135,7 +135,7 @@ fn shared_by_clients(
         truncation: scenario.truncation,
         ids: scenario.ids,
         counters: scenario.counters.clone(),
-        damaged_counters: scenario.has(Fault::BitRot) || scenario.has(Fault::CameBackShorter),
+        corrupts_counters: scenario.has(Fault::BitRot) || scenario.has(Fault::CameBackShorter),
         seed: scenario.seed,
         history: Rc::clone(history),
         finishing: Cell::new(false),
@@ -366,7 +366,7 @@ impl Run {
             let shared = self.shared(node.0 % self.servers.len());
             record(&shared.history, Kind::Panicked { message });
         }
-        let (struck, boots) = (self.fault_counts(), self.boots());
+        let (fault_counts, boots) = (self.fault_counts(), self.boots());
         let histories: Vec<History> =
             self.shared.iter().map(|shared| shared.history.take()).collect();
         let (mut violations, acked) =
@@ -396,7 +396,7 @@ impl Run {
             hash: self.sim.trace_hash(),
             polls: self.sim.polls(),
             elapsed: self.sim.now(),
-            struck,
+            fault_counts,
             acked: acked + histories.iter().map(workload::acked).sum::<u64>(),
             boots,
             trace: self.sim.take_trace(),

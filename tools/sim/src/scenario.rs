@@ -18,7 +18,7 @@ use pyralog_wire::message::{CounterConfig, CounterMode};
 use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage, Retention};
 
 use crate::protocols::ProtocolPlan;
-use crate::record::{Lengths, Recipe};
+use crate::record::{Lengths, RecordSpec};
 use crate::replicas::FAULTS;
 
 mod cluster;
@@ -193,7 +193,7 @@ pub struct LogPlan {
     /// The configuration with which the log is created.
     pub config: LogConfig,
     /// The parameters for generating the log's records.
-    pub recipe: Recipe,
+    pub recipe: RecordSpec,
 }
 
 /// A counter from which clients request numbers.
@@ -253,7 +253,7 @@ pub struct Scenario {
     /// The interval of background maintenance on partitions.
     pub housekeeping: Duration,
     /// The time after which cluster nodes consider an unresponsive node dead.
-    pub silence: Duration,
+    pub failure_timeout: Duration,
     /// The duration of the safety phase, in which faults are injected.
     pub safety: Duration,
     /// The enabled faults.
@@ -310,7 +310,7 @@ impl Scenario {
             ids: rng.below(3) > 0,
             counters: (0..rng.below(4)).map(|at| draw_counter(&mut rng, at, memory_only)).collect(),
             housekeeping: Duration::from_millis(10 + rng.below(400)),
-            silence: SILENCE,
+            failure_timeout: SILENCE,
             safety: Duration::from_millis(500 + rng.below(6_000)),
             faults: BTreeSet::new(),
         };
@@ -403,7 +403,7 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
     let lengths = if rng.below(5) == 0 { Lengths::Large } else { Lengths::Mixed };
     let is_keyed = config.compaction.is_on || rng.below(6) == 0;
     let keys = if is_keyed { 1 + rng.below(12) } else { 0 };
-    let recipe = Recipe { lengths, keys: u16::try_from(keys).expect("a dozen") };
+    let recipe = RecordSpec { lengths, keys: u16::try_from(keys).expect("a dozen") };
     LogPlan { name: format!("log-{number}"), config, recipe }
 }
 

@@ -59,7 +59,7 @@ struct SearchTotals {
     acked: u64,
     boots: u64,
     elapsed: Duration,
-    struck: BTreeMap<String, u64>,
+    fault_counts: BTreeMap<String, u64>,
     failed: Vec<(Scenario, Outcome)>,
 }
 
@@ -70,8 +70,8 @@ impl SearchTotals {
         self.acked += outcome.acked;
         self.boots += outcome.boots;
         self.elapsed += outcome.elapsed;
-        for (name, count) in &outcome.struck {
-            *self.struck.entry(name.clone()).or_default() += count;
+        for (name, count) in &outcome.fault_counts {
+            *self.fault_counts.entry(name.clone()).or_default() += count;
         }
         if !outcome.violations.is_empty() {
             self.failed.push((scenario, outcome));
@@ -84,8 +84,8 @@ impl SearchTotals {
         self.acked += other.acked;
         self.boots += other.boots;
         self.elapsed += other.elapsed;
-        for (name, count) in other.struck {
-            *self.struck.entry(name).or_default() += count;
+        for (name, count) in other.fault_counts {
+            *self.fault_counts.entry(name).or_default() += count;
         }
         self.failed.extend(other.failed);
     }
@@ -167,7 +167,7 @@ fn print_totals(sum: &SearchTotals, took: Duration) {
         sum.boots,
         sum.polls
     );
-    for (name, count) in &sum.struck {
+    for (name, count) in &sum.fault_counts {
         println!("  {name:<28} {count:>9}");
     }
     if sum.failed.is_empty() {

@@ -22,9 +22,9 @@ use pyralog_shard::Node;
 
 use crate::files;
 use crate::history::{Event, History, Kind, Participant, ProcessExit, Target};
-use crate::marks;
 use crate::protocols::ProtocolPlan;
 use crate::scenario::Scenario;
+use crate::sequencer_files;
 use crate::steps::Step;
 use crate::store::Store;
 use crate::stored::{self, SMALL_FILE_BYTES_MAX};
@@ -62,7 +62,7 @@ pub struct Server {
     /// The earliest Unix time in milliseconds that a new id may have.
     not_before_unix_ms: u64,
     /// The highest id high-water mark at the time of the corruption of the marks. Cleared when the marks are repaired.
-    damaged_at_ms: Option<u64>,
+    corrupted_at_ms: Option<u64>,
     /// The length of the history at the last repair of the id high-water marks.
     answered: usize,
     /// The total offset of the wall clock from the true time, in microseconds.
@@ -76,12 +76,12 @@ pub struct Server {
     /// The interval at which signed checkpoints are published.
     checkpoints: Duration,
     /// The time after which the server considers an unresponsive node dead.
-    silence: Duration,
+    failure_timeout: Duration,
     /// The plan of the Kafka and Redis clients, if it serves any.
     protocols: Option<ProtocolPlan>,
     /// The manifests in which one of the two copies may be corrupt. A manifest file stores its content twice. It
     /// survives the corruption of one copy, but must be rewritten before it can survive another.
-    hurt: Rc<RefCell<BTreeSet<PathBuf>>>,
+    corrupt_manifests: Rc<RefCell<BTreeSet<PathBuf>>>,
     /// The server's object store, if it has one.
     store: Option<Store>,
     /// The cluster id on the server's disk. `member` is the node id. Both fields are set when the server starts.
@@ -91,7 +91,7 @@ pub struct Server {
     /// node.
     lost: Option<u64>,
     /// The cluster's history. It receives the events that clients cannot see but that may affect their observations.
-    of_cluster: Option<Rc<RefCell<History>>>,
+    cluster_history: Option<Rc<RefCell<History>>>,
 }
 
 impl Server {
@@ -106,8 +106,8 @@ impl Server {
         let who = Participant::Server(number);
         let id = sim.add_node(&who.to_string());
         let recorded = Rc::clone(history);
-        let hurt = Rc::new(RefCell::new(BTreeSet::new()));
-        let struck = Rc::clone(&hurt);
+        let corrupt_manifests = Rc::new(RefCell::new(BTreeSet::new()));
+        let struck = Rc::clone(&corrupt_manifests);
         // This callback runs when a fault is injected, so the event is recorded before any reader can encounter the
         // corruption.
         sim.set_fault_filter(
@@ -120,7 +120,7 @@ impl Server {
                 }
                 let (target, name) = (files::target(path), files::name(fault));
                 let kind = if files::is_silent(fault) {
-                    Kind::Struck { target, fault: name }
+                    Kind::Corrupted { target, fault: name }
                 } else {
                     Kind::CallFailed { target, fault: name }
                 };
@@ -134,8 +134,8 @@ impl Server {
             cluster: 0,
             member: 0,
             lost: None,
-            of_cluster: None,
-            hurt,
+            cluster_history: None,
+            corrupt_manifests,
             sim: Rc::clone(sim),
             id,
             who,
@@ -147,14 +147,14 @@ impl Server {
             stopping: false,
             shards: scenario.shards,
             not_before_unix_ms: 0,
-            damaged_at_ms: None,
+            corrupted_at_ms: None,
             answered: 0,
             clock_off_us: 0,
             interrupted: BTreeMap::new(),
             ordered: None,
             housekeeping: scenario.housekeeping,
             checkpoints: scenario.checkpoints,
-            silence: scenario.silence,
+            failure_timeout: scenario.failure_timeout,
             protocols: scenario.protocols.clone(),
         }
     }
@@ -162,7 +162,7 @@ impl Server {
     /// Makes the server a node of the cluster whose history is `history`. From now on, that history receives the
     /// server's clock jumps. It also receives the server's stored batches whenever the server's process exits.
     pub fn belongs_to(&mut self, history: &Rc<RefCell<History>>) {
-        self.of_cluster = Some(Rc::clone(history));
+        self.cluster_history = Some(Rc::clone(history));
     }
 
     /// Replaces the server's object store with the cluster's shared one, if any.
@@ -315,7 +315,7 @@ impl Server {
         if matches!(&compared, Kind::StoreCompared { missing, .. } if !missing.is_empty()) {
             self.record(compared);
         }
-        if let Some(history) = &self.of_cluster {
+        if let Some(history) = &self.cluster_history {
             let partitions = self.sim.on_node(self.id, stored::partitions);
             for (place, dir) in partitions {
                 let batches = self.sim.on_node(self.id, || stored::batches(&dir));
@@ -349,7 +349,7 @@ impl Server {
 
     /// Records that the wall clock jumped by `by_us` microseconds.
     pub fn clock_jumped(&self, by_us: i64) {
-        for history in iter::once(&self.history).chain(&self.of_cluster) {
+        for history in iter::once(&self.history).chain(&self.cluster_history) {
             push(history, self.who, Kind::ClockJumped { by_us });
         }
     }
@@ -375,8 +375,10 @@ impl Server {
     /// all ids that may have been issued.
     pub fn take_over(&mut self) {
         self.lose_power();
-        let highest_ms =
-            self.sim.on_node(self.id, marks::highest).max(self.damaged_at_ms.unwrap_or(0));
+        let highest_ms = self
+            .sim
+            .on_node(self.id, sequencer_files::highest)
+            .max(self.corrupted_at_ms.unwrap_or(0));
         self.wipe();
         self.resume_ids_after(highest_ms);
         self.record(Kind::SlotsTakenOver);
@@ -389,14 +391,15 @@ impl Server {
         }
         // Cancel any scheduled crash, which would otherwise interrupt the file operations below.
         self.sim.crash_after_calls(self.id, u64::MAX, Crash::Process);
-        let (old, highest_ms) =
-            self.sim.on_node(self.id, || (marks::ObeliskRollback::choose(rng), marks::highest()));
+        let (old, highest_ms) = self.sim.on_node(self.id, || {
+            (sequencer_files::ObeliskRollback::choose(rng), sequencer_files::highest())
+        });
         let Some(old) = old else { return };
         let target = files::target(old.path());
         if target == Target::Marks {
-            self.damaged_at_ms = Some(self.damaged_at_ms.unwrap_or(0).max(highest_ms));
+            self.corrupted_at_ms = Some(self.corrupted_at_ms.unwrap_or(0).max(highest_ms));
         }
-        self.record(Kind::Struck { target, fault: files::OLD_FILE });
+        self.record(Kind::Corrupted { target, fault: files::OLD_FILE });
         note(format!("{} is rolled back to an older state", old.path().display()));
         self.sim.on_node(self.id, || old.roll_back(rng));
     }
@@ -405,7 +408,7 @@ impl Server {
     /// ids resume above all ids that may have been issued.
     pub fn repair_id_marks(&mut self) {
         let damaged =
-            |event: &Event| matches!(event.kind, Kind::Struck { target: Target::Marks, .. });
+            |event: &Event| matches!(event.kind, Kind::Corrupted { target: Target::Marks, .. });
         let is_damaged = self.history.borrow().events().iter().skip(self.answered).any(damaged);
         if self.state != State::Down || !is_damaged {
             return;
@@ -413,11 +416,11 @@ impl Server {
         self.answered = self.history.borrow().events().len();
         self.sim.crash_after_calls(self.id, u64::MAX, Crash::Process);
         let highest_ms = self.sim.on_node(self.id, || {
-            let highest_ms = marks::highest();
-            marks::remove();
+            let highest_ms = sequencer_files::highest();
+            sequencer_files::remove();
             highest_ms
         });
-        let highest_ms = highest_ms.max(self.damaged_at_ms.take().unwrap_or(0));
+        let highest_ms = highest_ms.max(self.corrupted_at_ms.take().unwrap_or(0));
         self.resume_ids_after(highest_ms);
     }
 
@@ -430,31 +433,33 @@ impl Server {
     pub fn rot_object(&self, rng: &mut Rng) {
         if let Some(place) = self.store.as_ref().and_then(|store| store.rot(rng)) {
             let target = Target::Partition(place);
-            self.record(Kind::Struck { target, fault: files::ROT });
+            self.record(Kind::Corrupted { target, fault: files::ROT });
         }
     }
 
     /// Removes a manifest from the set of corrupt manifests if both of its copies are valid again.
     pub fn refresh_corrupt_manifests(&self) {
-        self.sim.on_node(self.id, || self.hurt.borrow_mut().retain(|path| !is_whole(path)));
+        self.sim.on_node(self.id, || {
+            self.corrupt_manifests.borrow_mut().retain(|path| !is_whole(path))
+        });
     }
 
     /// Returns whether bit rot may be injected into a file. A manifest qualifies only while both of its copies are
     /// valid.
     #[must_use]
     pub fn may_rot(&self, path: &Path) -> bool {
-        !self.hurt.borrow().contains(path)
+        !self.corrupt_manifests.borrow().contains(path)
     }
 
     /// Records that bit rot was injected into a file.
     pub fn rotted(&self, path: &Path, bytes: &Range<u64>) {
-        admit_corruption(&self.hurt, path);
+        admit_corruption(&self.corrupt_manifests, path);
         let fault = if bytes.end - bytes.start == 1 { files::ROT } else { files::WIDE_ROT };
         let target = files::target(path);
-        if let (Some(history), Target::Partition(place)) = (&self.of_cluster, target) {
-            push(history, self.who, Kind::ReplicaStruck { place });
+        if let (Some(history), Target::Partition(place)) = (&self.cluster_history, target) {
+            push(history, self.who, Kind::ReplicaCorrupted { place });
         }
-        self.record(Kind::Struck { target, fault });
+        self.record(Kind::Corrupted { target, fault });
     }
 
     /// Requests a clean shutdown of the process.
@@ -539,7 +544,7 @@ impl Server {
         self.sim.crash(self.id, Crash::Power);
         self.sim.wipe(self.id);
         self.record(Kind::Ended { end: ProcessExit::Power, wiped: true });
-        self.lost = self.of_cluster.as_ref().map(|_| self.member);
+        self.lost = self.cluster_history.as_ref().map(|_| self.member);
         let (id, node) = (self.id, self.node.take());
         self.sim.on_node(id, || drop(node));
         self.stopper = None;
@@ -561,7 +566,7 @@ fn admit_corruption(hurt: &RefCell<BTreeSet<PathBuf>>, path: &Path) -> bool {
 
 /// Adds an event of the simulator itself to a history.
 pub fn record(history: &Rc<RefCell<History>>, kind: Kind) {
-    push(history, Participant::World, kind);
+    push(history, Participant::Simulator, kind);
 }
 
 fn push(history: &Rc<RefCell<History>>, who: Participant, kind: Kind) {

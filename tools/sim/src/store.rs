@@ -46,7 +46,7 @@ pub struct StoreFaults {
     /// The rate at which calls fail, lose their response or stall for seconds.
     pub errors: u32,
     /// The rate at which calls silently produce an incorrect result.
-    pub lies: u32,
+    pub wrong: u32,
 }
 
 /// The simulated object store. Clones share the same state.
@@ -61,21 +61,21 @@ struct Shared {
     rng: RefCell<Rng>,
     faults: Cell<StoreFaults>,
     /// The virtual time until which every call fails.
-    away_until: Cell<Duration>,
+    unavailable_until: Cell<Duration>,
     /// Whether fault injection has stopped and calls have low latency.
-    is_well: Cell<bool>,
+    is_healthy: Cell<bool>,
     /// The scheduled crash: the maintenance step in which it occurs, and the number of calls that the step makes before
     /// the crash.
     ordered: Cell<Option<(Step, u64)>>,
     is_deadly: Cell<bool>,
     /// For each step, the virtual time until which one of its calls is in flight.
-    under_way: RefCell<BTreeMap<Step, Duration>>,
-    struck: RefCell<BTreeMap<&'static str, u64>>,
+    in_flight: RefCell<BTreeMap<Step, Duration>>,
+    fault_counts: RefCell<BTreeMap<&'static str, u64>>,
     /// The objects for which a call has returned an incorrect result, each with the earliest time at which that may
     /// happen again.
-    lied: RefCell<BTreeMap<String, Duration>>,
+    wrong_results: RefCell<BTreeMap<String, Duration>>,
     /// The keys of the objects that suffered bit rot.
-    rotted: RefCell<BTreeSet<String>>,
+    corrupted: RefCell<BTreeSet<String>>,
 }
 
 impl Store {
@@ -85,14 +85,14 @@ impl Store {
         let shared = Rc::new(Shared {
             rng: RefCell::new(Rng::with_seed(seed ^ 0x7374_6f72_6521)),
             faults: Cell::default(),
-            away_until: Cell::default(),
-            is_well: Cell::default(),
+            unavailable_until: Cell::default(),
+            is_healthy: Cell::default(),
             ordered: Cell::default(),
             is_deadly: Cell::default(),
-            under_way: RefCell::default(),
-            struck: RefCell::default(),
-            lied: RefCell::default(),
-            rotted: RefCell::default(),
+            in_flight: RefCell::default(),
+            fault_counts: RefCell::default(),
+            wrong_results: RefCell::default(),
+            corrupted: RefCell::default(),
         });
         let (memory, deciding) = (MemoryStore::new(), Rc::clone(&shared));
         memory.set_faults(move |_, operation, key| deciding.fate(operation, key));
@@ -133,7 +133,7 @@ impl Store {
     pub fn make_unavailable(&self, until: Duration) {
         note("the object store is unavailable");
         self.shared.count("away");
-        self.shared.away_until.set(until);
+        self.shared.unavailable_until.set(until);
     }
 
     /// Flips a bit in a random object. Returns the partition whose records may be lost as a result. Returns `None` if
@@ -151,7 +151,7 @@ impl Store {
         });
         note(format!("bit rot corrupts {key} in the object store"));
         self.shared.count("rot");
-        self.shared.rotted.borrow_mut().insert(key.clone());
+        self.shared.corrupted.borrow_mut().insert(key.clone());
         let is_index = Path::new(key).extension().is_some_and(|name| name == "idx");
         (!is_index).then(|| partition_of_object(key))
     }
@@ -159,8 +159,8 @@ impl Store {
     /// Stops injecting faults into calls, and lowers their latency.
     pub fn heal(&self) {
         self.shared.faults.take();
-        self.shared.away_until.take();
-        self.shared.is_well.set(true);
+        self.shared.unavailable_until.take();
+        self.shared.is_healthy.set(true);
     }
 
     /// Schedules a server crash in `step`, after `calls` more calls of that step.
@@ -184,7 +184,7 @@ impl Store {
     #[must_use]
     pub fn interrupted(&self) -> Vec<Step> {
         let now = virtual_time();
-        let under_way = self.shared.under_way.take().into_iter();
+        let under_way = self.shared.in_flight.take().into_iter();
         under_way.filter(|(_, until)| *until > now).map(|(step, _)| step).collect()
     }
 
@@ -192,7 +192,7 @@ impl Store {
     #[must_use]
     pub fn event_counts(&self) -> BTreeMap<&'static str, u64> {
         let stats = self.memory.stats();
-        let mut struck = self.shared.struck.borrow().clone();
+        let mut struck = self.shared.fault_counts.borrow().clone();
         struck.insert("objects", stats.finished);
         struck.insert("reads", stats.gets);
         struck.insert("deletions", stats.deleted);
@@ -210,7 +210,7 @@ impl Store {
                     tier::object_keys(cluster, manifest.log, manifest.partition, remote);
                 let object = self.memory.object(&segment);
                 let hash = |object: &Vec<u8>| *blake3::hash(object).as_bytes();
-                let has_rotted = self.shared.rotted.borrow().contains(&segment);
+                let has_rotted = self.shared.corrupted.borrow().contains(&segment);
                 match object {
                     None => missing.push(segment.clone()),
                     Some(object)
@@ -261,7 +261,7 @@ fn virtual_time() -> Duration {
 
 impl Shared {
     fn count(&self, what: &'static str) {
-        *self.struck.borrow_mut().entry(what).or_default() += 1;
+        *self.fault_counts.borrow_mut().entry(what).or_default() += 1;
     }
 
     /// Decides which fault or delay applies to a call.
@@ -274,20 +274,20 @@ impl Shared {
             if calls == 0 {
                 note(format!("the server crashes while it is {} {key}", operation.name()));
                 self.is_deadly.set(true);
-                self.under_way.borrow_mut().insert(ordered, Duration::MAX);
+                self.in_flight.borrow_mut().insert(ordered, Duration::MAX);
                 return if self.rng.borrow_mut().below(2) == 0 {
-                    CallBehaviour::Silent
+                    CallBehaviour::HangsBefore
                 } else {
-                    CallBehaviour::Mute
+                    CallBehaviour::HangsAfter
                 };
             }
         }
-        if now < self.away_until.get() {
-            return CallBehaviour::Fails(RemoteErrorKind::Away);
+        if now < self.unavailable_until.get() {
+            return CallBehaviour::Fails(RemoteErrorKind::Unavailable);
         }
         let (fate, name) = match self.draw() {
-            (CallBehaviour::Lies, _) if !self.may_lie(key, now) => {
-                (CallBehaviour::Late(CORRECT_RESULT_LATENCY), None)
+            (CallBehaviour::WrongResult, _) if !self.may_lie(key, now) => {
+                (CallBehaviour::Delayed(CORRECT_RESULT_LATENCY), None)
             }
             drawn => drawn,
         };
@@ -297,12 +297,12 @@ impl Shared {
         }
         if let (
             Some(step),
-            CallBehaviour::Late(until)
-            | CallBehaviour::Answers(until)
-            | CallBehaviour::Breaks(until),
+            CallBehaviour::Delayed(until)
+            | CallBehaviour::SlowResponse(until)
+            | CallBehaviour::ConnectionReset(until),
         ) = (step, &fate)
         {
-            let mut under_way = self.under_way.borrow_mut();
+            let mut under_way = self.in_flight.borrow_mut();
             let known = under_way.entry(step).or_default();
             *known = (*known).max(now + *until);
         }
@@ -312,7 +312,7 @@ impl Shared {
     /// Returns whether a call on `key` may produce an incorrect result. Two incorrect results in a row are not allowed,
     /// because the server has to trust a result that it gets twice.
     fn may_lie(&self, key: &str, now: Duration) -> bool {
-        let mut lied = self.lied.borrow_mut();
+        let mut lied = self.wrong_results.borrow_mut();
         let may = lied.get(key).is_none_or(|again| *again <= now);
         if may {
             lied.insert(key.to_owned(), now + WRONG_RESULT_INTERVAL);
@@ -323,19 +323,19 @@ impl Shared {
     fn draw(&self) -> (CallBehaviour, Option<&'static str>) {
         let (mut rng, faults) = (self.rng.borrow_mut(), self.faults.get());
         let mut strikes = |rate: u32| rng.below(1_000_000) < u64::from(rate);
-        let (fails, lies) = (strikes(faults.errors), strikes(faults.lies));
+        let (fails, lies) = (strikes(faults.errors), strikes(faults.wrong));
         let seconds = Duration::from_millis(rng.below(5_000));
         let usual =
-            Duration::from_micros(50 + rng.below(if self.is_well.get() { 500 } else { 20_000 }));
+            Duration::from_micros(50 + rng.below(if self.is_healthy.get() { 500 } else { 20_000 }));
         match rng.below(6) {
-            0 if fails => (CallBehaviour::Unheard, Some("unheard")),
-            1 if fails => (CallBehaviour::Breaks(seconds), Some("breaks")),
-            2 if fails => (CallBehaviour::Late(seconds), Some("late")),
-            3 if fails => (CallBehaviour::Answers(seconds), Some("answers late")),
-            _ if fails => (CallBehaviour::Fails(RemoteErrorKind::Away), Some("fails")),
-            _ if lies => (CallBehaviour::Lies, Some("lies")),
-            0..3 => (CallBehaviour::Late(usual), None),
-            _ => (CallBehaviour::Answers(usual), None),
+            0 if fails => (CallBehaviour::ResponseLost, Some("unheard")),
+            1 if fails => (CallBehaviour::ConnectionReset(seconds), Some("breaks")),
+            2 if fails => (CallBehaviour::Delayed(seconds), Some("late")),
+            3 if fails => (CallBehaviour::SlowResponse(seconds), Some("answers late")),
+            _ if fails => (CallBehaviour::Fails(RemoteErrorKind::Unavailable), Some("fails")),
+            _ if lies => (CallBehaviour::WrongResult, Some("lies")),
+            0..3 => (CallBehaviour::Delayed(usual), None),
+            _ => (CallBehaviour::SlowResponse(usual), None),
         }
     }
 }

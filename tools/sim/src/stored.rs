@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use pyralog_log::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
+use pyralog_log::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use pyralog_log::inspect::{PartitionMetadataFiles, SegmentFileInfo, SegmentScanItem};
 use pyralog_log::manifest::MANIFEST_NAME;
 use pyralog_log::segment::{SEGMENT_HEADER_BYTES, parse_segment_name, segment_name};
@@ -60,7 +60,8 @@ fn numbers(folder: &Path) -> Vec<u64> {
 /// compaction has rewritten.
 pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     let small = |name| blocking::read_start(&dir.join(name), SMALL_FILE_BYTES_MAX).ok();
-    let [checkpoint, damaged, manifest] = [CHECKPOINT_NAME, DAMAGED_NAME, MANIFEST_NAME].map(small);
+    let [checkpoint, damaged, manifest] =
+        [CHECKPOINT_NAME, CORRUPT_RANGES_NAME, MANIFEST_NAME].map(small);
     let facts = PartitionMetadataFiles::read(
         checkpoint.as_deref(),
         damaged.as_deref(),

@@ -52,7 +52,7 @@ pub struct Shared {
     pub counters: Vec<CounterPlan>,
     /// Whether counter files may be corrupted. In that case any raise of a counter may also act as a repair, so every
     /// raise must target a value above all numbers that clients have seen.
-    pub damaged_counters: bool,
+    pub corrupts_counters: bool,
     /// The clients' credentials, which a server without accounts ignores.
     pub security: Security,
     /// The seed of the run.
@@ -237,7 +237,9 @@ pub fn acked(history: &History) -> u64 {
         }
     }
     let records = history.events().iter().map(|event| match &event.kind {
-        Kind::AppendBegun { append, records, .. } if ended.contains(append) => records.len() as u64,
+        Kind::AppendStarted { append, records, .. } if ended.contains(append) => {
+            records.len() as u64
+        }
         _ => 0,
     });
     records.sum()

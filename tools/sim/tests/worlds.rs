@@ -104,7 +104,7 @@ fn cluster(seed: u64) -> Scenario {
 }
 
 #[test]
-fn what_is_promised_holds_in_every_world() {
+fn the_guarantees_hold_in_every_simulation() {
     let found = REGRESSION_SEEDS.iter().map(|(seed, forced)| {
         let mut scenario = Scenario::of_servers(*seed, 1);
         if !forced.is_empty() {
@@ -158,7 +158,7 @@ fn the_seeds_with_kafka_and_redis_clients_cover_every_workload() {
 }
 
 #[test]
-fn one_seed_always_makes_the_same_world() {
+fn one_seed_always_produces_the_same_simulation() {
     let servers = |seed| Scenario::of_servers(seed, 1);
     for scenario in [
         servers(1),

@@ -1,14 +1,14 @@
 //! Prints accounts and their permissions as tables or JSON.
 
 use pyralog_client::{Account, AccountKind, Grant, Quota, Timestamp};
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::size_exact;
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::ClientArgs;
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone, plain};
+use crate::output::{Output, TextStyle, plain};
 use crate::session::Session;
 
 const NO_ACCOUNTS_NOTICE: &str = "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
@@ -27,7 +27,7 @@ pub(crate) fn whoami(session: &Session, args: &ClientArgs) -> Result<(), Failure
     if rights.account.is_empty() {
         return output.line(NO_ACCOUNTS_NOTICE);
     }
-    output.line(&output.paint(Tone::Strong, &rights.account))?;
+    output.line(&output.paint(TextStyle::Strong, &rights.account))?;
     format_grants(&rights.grants, &rights.roles)
         .iter()
         .try_for_each(|it| output.line(&format!("  {}", plain(it))))

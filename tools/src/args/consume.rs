@@ -143,14 +143,14 @@ pub(crate) struct ConsumeArgs {
 
 /// By default, `--verify sampled` checks one in this many batches. At this rate, a server that alters 100 batches is
 /// detected about two times out of three.
-const SAMPLED_ONE_OF_DEFAULT: u32 = 100;
+const SAMPLE_INTERVAL_DEFAULT: u32 = 100;
 
 /// Parses the value of `--verify`.
 fn verify(text: &str) -> Result<Verify, String> {
     match text.split_once(':') {
         None if text == "off" => Ok(Verify::Off),
         None if text == "every" => Ok(Verify::Every),
-        None if text == "sampled" => Ok(Verify::Sampled(SAMPLED_ONE_OF_DEFAULT)),
+        None if text == "sampled" => Ok(Verify::Sampled(SAMPLE_INTERVAL_DEFAULT)),
         Some(("sampled", number)) => match number.parse() {
             Ok(one_of) if (1..=SAMPLED_ONE_OF_MAX).contains(&one_of) => Ok(Verify::Sampled(one_of)),
             _ => Err(format!(

@@ -21,7 +21,7 @@ use pyralog_log::proof::audit::{ENTRY_BYTES, Entry};
 use pyralog_log::proof::auditor::Alarm;
 use pyralog_log::proof::{CHECKPOINT_BYTES, SignedCheckpoint, Subject};
 use pyralog_runtime::file::FileLock;
-use pyralog_runtime::file::blocking::{self, Locking};
+use pyralog_runtime::file::blocking::{self, LockOutcome};
 use pyralog_text::exit::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -75,8 +75,8 @@ pub(super) fn lock(directory: &Path) -> Result<FileLock, Failure> {
     blocking::create_dir_all(directory).map_err(|error| failed(directory, &error))?;
     let path = directory.join("lock");
     match blocking::lock(&path, LOCK_BYTES_MAX).map_err(|error| failed(&path, &error))? {
-        Locking::Taken(lock) => Ok(lock),
-        Locking::Held { .. } => Err(Failure::failed(format!(
+        LockOutcome::Acquired(lock) => Ok(lock),
+        LockOutcome::Contended { .. } => Err(Failure::failed(format!(
             "another audit is running with the state directory {}",
             directory.display()
         ))),

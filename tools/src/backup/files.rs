@@ -210,10 +210,10 @@ impl BatchFileTotals {
 /// A batch file that is being written.
 #[derive(Debug)]
 pub(super) struct PartialBatchFile {
-    folder: PathBuf,
+    directory: PathBuf,
     path: PathBuf,
     file: File,
-    gathered: BatchFileTotals,
+    totals: BatchFileTotals,
 }
 
 impl PartialBatchFile {
@@ -223,24 +223,24 @@ impl PartialBatchFile {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(|error| failed("write", &path, &error))?;
-        Ok(Self { folder: folder.to_owned(), path, file, gathered: BatchFileTotals::new(first) })
+        Ok(Self { directory: folder.to_owned(), path, file, totals: BatchFileTotals::new(first) })
     }
 
     /// Reopens the file of an interrupted backup, and truncates it after its last complete batch.
     pub(super) fn resume(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
-        let mut gathered = BatchFileTotals::new(first);
+        let mut totals = BatchFileTotals::new(first);
         let mut batches = BatchFileReader::open(&path)?;
         while let BatchReadResult::Batch(header, bytes) = batches.next()? {
-            if !continues(&header, gathered.next) {
+            if !continues(&header, totals.next) {
                 break;
             }
-            gathered.add_batch(&header, bytes);
+            totals.add_batch(&header, bytes);
         }
         let file = OpenOptions::new().append(true).open(&path);
         let file = file.map_err(|error| failed("write", &path, &error))?;
-        file.set_len(gathered.bytes).map_err(|error| failed("write", &path, &error))?;
-        Ok(Self { folder: folder.to_owned(), path, file, gathered })
+        file.set_len(totals.bytes).map_err(|error| failed("write", &path, &error))?;
+        Ok(Self { directory: folder.to_owned(), path, file, totals })
     }
 
     /// Returns the path of the file.
@@ -250,42 +250,42 @@ impl PartialBatchFile {
 
     /// Returns the first offset that the file covers.
     pub(super) const fn first(&self) -> u64 {
-        self.gathered.first
+        self.totals.first
     }
 
     /// Returns the offset after the file's last record.
     pub(super) const fn next(&self) -> u64 {
-        self.gathered.next
+        self.totals.next
     }
 
     /// Returns the header of the file's last batch, in hex.
     pub(super) fn last(&self) -> Option<&str> {
-        self.gathered.last.as_deref()
+        self.totals.last.as_deref()
     }
 
     /// Returns the length of the file, in bytes.
     pub(super) const fn bytes(&self) -> u64 {
-        self.gathered.bytes
+        self.totals.bytes
     }
 
     /// Appends a batch to the file.
     pub(super) fn push(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Failure> {
         self.file.write_all(bytes).map_err(|error| failed("write", &self.path, &error))?;
-        self.gathered.add_batch(header, bytes);
+        self.totals.add_batch(header, bytes);
         Ok(())
     }
 
     /// Syncs the file and renames it to its final name. If the file is empty, deletes it and returns `None`.
     pub(super) fn finish(self) -> Result<Option<(BatchFile, String)>, Failure> {
         let write = |error: &std::io::Error| failed("write", &self.path, error);
-        let Some(last) = self.gathered.last.clone() else {
+        let Some(last) = self.totals.last.clone() else {
             return blocking::remove_file(&self.path).map_err(|error| write(&error)).map(|()| None);
         };
-        let file = self.gathered.file();
+        let file = self.totals.file();
         self.file.sync_all().map_err(|error| write(&error))?;
-        let named = self.folder.join(name(file.first, file.next));
+        let named = self.directory.join(name(file.first, file.next));
         std::fs::rename(&self.path, named).map_err(|error| write(&error))?;
-        blocking::sync_dir(&self.folder).map_err(|error| write(&error))?;
+        blocking::sync_dir(&self.directory).map_err(|error| write(&error))?;
         Ok(Some((file, last)))
     }
 }

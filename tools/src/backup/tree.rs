@@ -15,15 +15,15 @@ use pyralog_formats::hex::to_hex;
 use pyralog_log::batch::{BatchHeader, BodyKind};
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{
-    Frontier, GrownLeaf, NODE_BYTES, Node, Regrowth, batch_hash, cover, leaf, nodes_before,
+    Frontier, NODE_BYTES, Node, RebuiltLeaf, TreeRebuilder, batch_hash, cover, leaf, nodes_before,
 };
 use pyralog_log::proof::Checkpoint;
 use pyralog_runtime::file::blocking;
 use pyralog_text::exit::Failure;
 
+use super::copy::BackupTarget;
 use super::files::{failed, parse_range};
 use super::manifest::{NodeFile, TreeBackup};
-use super::take::BackupTarget;
 use crate::connect::explain;
 use crate::limits::READ_BYTES;
 
@@ -100,7 +100,7 @@ pub(super) fn copy_tree_nodes(
     if size < before {
         return Err(differs(&format!("the tree had {before} batches and now has {size}")));
     }
-    let mut growth = Regrowth::behind(frontier(folder, &files, before)?);
+    let mut growth = TreeRebuilder::behind(frontier(folder, &files, before)?);
     let (first, next) = (nodes_before(before), nodes_before(size));
     let mut writer = NodeFileWriter::create(folder)?;
     let partition = PartitionId::new(target.partition);
@@ -208,24 +208,24 @@ impl NodeFileWriter {
 
 /// Verifies a partition's backed-up Merkle tree against its batches, reading the nodes once from first to last.
 pub(super) struct BackupTreeVerifier {
-    folder: PathBuf,
+    directory: PathBuf,
     checkpoint: Checkpoint,
     /// The unread node files, in reverse order.
     files: Vec<NodeFile>,
     reading: Option<(NodeFile, BufReader<std::fs::File>, blake3::Hasher)>,
-    growth: Regrowth,
-    leaf: Option<GrownLeaf>,
+    growth: TreeRebuilder,
+    leaf: Option<RebuiltLeaf>,
 }
 
 /// A verification error: the path of the affected file and a description.
 pub(super) type BackupFileError = (PathBuf, String);
 
 impl BackupTreeVerifier {
-    pub(super) fn new(folder: PathBuf, tree: &TreeBackup) -> Result<Self, BackupFileError> {
-        let checkpoint = tree.checkpoint().map_err(|problem| (folder.clone(), problem))?;
+    pub(super) fn new(directory: PathBuf, tree: &TreeBackup) -> Result<Self, BackupFileError> {
+        let checkpoint = tree.checkpoint().map_err(|problem| (directory.clone(), problem))?;
         let files = tree.files.iter().rev().cloned().collect();
-        let growth = Regrowth::default();
-        Ok(Self { folder, checkpoint, files, reading: None, growth, leaf: None })
+        let growth = TreeRebuilder::default();
+        Ok(Self { directory, checkpoint, files, reading: None, growth, leaf: None })
     }
 
     /// Checks that a batch matches its leaf in the tree. Batches after the end of the tree have no leaf yet and are
@@ -247,12 +247,12 @@ impl BackupTreeVerifier {
             }
         }
         let hash = batch_hash(bytes).expect("the batch was already verified");
-        let ours = GrownLeaf { offsets: base..next, node: leaf(hash, next.since(base)) };
+        let ours = RebuiltLeaf { offsets: base..next, node: leaf(hash, next.since(base)) };
         if self.leaf.as_ref() == Some(&ours) {
             return Ok(());
         }
         Err((
-            self.folder.clone(),
+            self.directory.clone(),
             format!("the batch at offset {base} does not match the Merkle tree"),
         ))
     }
@@ -260,7 +260,7 @@ impl BackupTreeVerifier {
     /// Reads the remaining nodes and compares the root with the checkpoint.
     pub(super) fn finish(mut self) -> Result<(), BackupFileError> {
         while self.advance()? {}
-        let folder = self.folder;
+        let folder = self.directory;
         let grown = self.growth.finish().map_err(|error| (folder.clone(), error.to_string()))?;
         if grown.root() == self.checkpoint.tree() {
             return Ok(());
@@ -272,7 +272,8 @@ impl BackupTreeVerifier {
     fn advance(&mut self) -> Result<bool, BackupFileError> {
         while let Some(node) = self.next()? {
             let taken = self.growth.take(node);
-            let taken = taken.map_err(|error| (self.folder.clone(), format!("a node: {error}")))?;
+            let taken =
+                taken.map_err(|error| (self.directory.clone(), format!("a node: {error}")))?;
             if let Some(leaf) = taken {
                 self.leaf = Some(leaf);
                 return Ok(true);
@@ -285,7 +286,7 @@ impl BackupTreeVerifier {
         loop {
             let Some((file, reader, hash)) = &mut self.reading else {
                 let Some(file) = self.files.pop() else { return Ok(None) };
-                let path = self.folder.join(name(file.first, file.next));
+                let path = self.directory.join(name(file.first, file.next));
                 let opened = OpenOptions::new().read(true).open(&path);
                 let opened = opened.map_err(|error| (path, error.to_string()))?;
                 let reader = BufReader::with_capacity(READ_BYTES, opened);
@@ -299,9 +300,9 @@ impl BackupTreeVerifier {
                     return Ok(Some(Node::decode(&bytes)));
                 }
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
-                Err(error) => return Err((self.folder.clone(), error.to_string())),
+                Err(error) => return Err((self.directory.clone(), error.to_string())),
             }
-            let path = self.folder.join(name(file.first, file.next));
+            let path = self.directory.join(name(file.first, file.next));
             let length = reader.get_ref().metadata().map_or(0, |found| found.len());
             let sound = length == (file.next - file.first) * NODE_BYTES as u64
                 && hash.finalize().to_hex().as_str() == file.blake3;

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, counted};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
 
 use super::files::{BatchFileScan, backup_partition_dir, name, walk_each};
 use super::manifest::{BatchFile, Manifest, PartitionBackup};
 use super::tree::{BackupFileError, BackupTreeVerifier};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 
 /// A corrupt file: its log, partition, path and a description of the problem.
 type CorruptBackupFile = (String, u32, PathBuf, String);
@@ -42,9 +42,9 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
         output.line(&format!(
             "{} {}, {}, {} in intact files; taken {} from cluster {}",
             if manifest.omissions().is_empty() {
-                output.paint(Tone::Good, "sound")
+                output.paint(TextStyle::Good, "sound")
             } else {
-                output.paint(Tone::Bad, "incomplete")
+                output.paint(TextStyle::Bad, "incomplete")
             },
             counted(manifest.logs.len() as u64, "log"),
             counted(records, "record"),
@@ -93,7 +93,7 @@ fn read(dir: &Path) -> Result<(Manifest, Vec<CorruptBackupFile>), Failure> {
 
 fn print_corrupt_files(output: Output, problems: &[CorruptBackupFile]) -> Result<(), Failure> {
     for (log, partition, path, problem) in problems {
-        let word = output.paint(Tone::Bad, "damaged");
+        let word = output.paint(TextStyle::Bad, "damaged");
         output
             .line(&format!("{word} {log} partition {partition}: {}: {problem}", path.display()))?;
     }

@@ -22,7 +22,7 @@ pub(super) struct OffsetCommitter {
     written: BTreeMap<PartitionId, Offset>,
     committed: Stopwatch,
     /// Whether the last commit failed because no server was available.
-    is_behind: bool,
+    commit_failed: bool,
     output: Output,
 }
 
@@ -49,7 +49,7 @@ impl OffsetCommitter {
             ));
         }
         let (written, committed) = (BTreeMap::new(), Stopwatch::start());
-        Self { inner, written, committed, is_behind: false, output }
+        Self { inner, written, committed, commit_failed: false, output }
     }
 
     /// Records that the output has been written up to `positions`.
@@ -67,7 +67,7 @@ impl OffsetCommitter {
     pub(super) fn commit(&mut self) -> Result<(), Failure> {
         let committed = self.inner.commit(self.written.clone());
         self.committed = Stopwatch::start();
-        let was_behind = std::mem::replace(&mut self.is_behind, committed.is_err());
+        let was_behind = std::mem::replace(&mut self.commit_failed, committed.is_err());
         match committed {
             Err(error) if !error.is_unavailable() => return Err(explain(&error)),
             Err(error) if !was_behind => {

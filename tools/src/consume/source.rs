@@ -7,18 +7,18 @@ use pyralog_client::blocking::{Consumer, GroupConsumer};
 use pyralog_client::{ClientError, FetchedBatch, PartitionId, StartFrom};
 
 pub(super) enum ConsumeSource {
-    Chosen(Box<Consumer>),
+    Partitions(Box<Consumer>),
     /// A consumer whose partitions are assigned by its consumer group. Requesting a batch commits the offsets of all
     /// earlier batches, so the earlier batches must be written to the output first.
-    Assigned(Box<GroupConsumer>),
+    Group(Box<GroupConsumer>),
 }
 
 impl ConsumeSource {
     /// Returns the next batch, or `None` at the end.
     pub(super) fn next(&mut self, wait: Duration) -> Result<Option<FetchedBatch>, ClientError> {
         match self {
-            Self::Chosen(consumer) => consumer.next_timeout(wait),
-            Self::Assigned(consumer) => consumer.next_timeout(wait).map(Some),
+            Self::Partitions(consumer) => consumer.next_timeout(wait),
+            Self::Group(consumer) => consumer.next_timeout(wait).map(Some),
         }
     }
 
@@ -28,8 +28,8 @@ impl ConsumeSource {
         to: StartFrom,
     ) -> Result<(), ClientError> {
         match self {
-            Self::Chosen(consumer) => consumer.seek(partition, to),
-            Self::Assigned(consumer) => consumer.seek(partition, to),
+            Self::Partitions(consumer) => consumer.seek(partition, to),
+            Self::Group(consumer) => consumer.seek(partition, to),
         }
     }
 }

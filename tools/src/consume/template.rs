@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::str::FromStr;
 
-use pyralog_formats::moment::rfc3339;
+use pyralog_formats::time_spec::rfc3339;
 
 use super::format::OutRecord;
 

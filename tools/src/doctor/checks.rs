@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pyralog_auth::tls::{Certificate, TlsError, date};
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, duration_human, size_exact};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_log::partition::StorageFault;
 use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::limits::MEMLOCK_BYTES_MIN;
@@ -17,7 +17,7 @@ use pyralog_shard::KafkaConfig;
 use super::facts::{Clock, Storage, SystemFacts};
 use super::probe::WriteProbe;
 use crate::id_command::unix_ms;
-use crate::marks::IdHighWaterMark;
+use crate::id_marks::IdHighWaterMark;
 
 /// The severity of a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub(super) fn run_all_checks(facts: &SystemFacts) -> Vec<DoctorCheckResult> {
         memlock(facts.memlock, facts.memlock_needed),
         open_files(facts.open_files),
         file_size(facts.file_size, facts.segment_bytes),
-        processors(facts.processors, facts.shards),
+        processors(facts.cpus, facts.shards),
         memory(facts.memory_bytes),
         huge_pages(facts.huge_pages.as_deref()),
         clock(&facts.clock),

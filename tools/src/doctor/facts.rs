@@ -10,8 +10,8 @@ use pyralog_runtime::{memory, probe};
 use pyralog_shard::{DataConfig, KafkaConfig};
 
 use super::probe::{WriteProbe, write_probe};
+use crate::id_marks::{self, IdHighWaterMark};
 use crate::inspect;
-use crate::marks::{self, IdHighWaterMark};
 use crate::settings::Settings;
 
 /// The collected system information. An `Err` string explains why a value is unknown.
@@ -24,7 +24,7 @@ pub(super) struct SystemFacts {
     pub(super) memlock_needed: u64,
     pub(super) file_size: ProcessLimit,
     pub(super) open_files: ProcessLimit,
-    pub(super) processors: usize,
+    pub(super) cpus: usize,
     pub(super) shards: usize,
     pub(super) memory_bytes: Option<u64>,
     /// The kernel's transparent huge page modes, with the active mode in brackets, such as `always [madvise] never`.
@@ -83,7 +83,7 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> SystemFacts {
         ),
         file_size: probe::file_size_limit(),
         open_files: probe::open_files_limit(),
-        processors: std::thread::available_parallelism().map_or(1, usize::from),
+        cpus: std::thread::available_parallelism().map_or(1, usize::from),
         shards: settings.server.shards,
         memory_bytes: Some(memory::limit_bytes()),
         huge_pages: first_line("/sys/kernel/mm/transparent_hugepage/enabled"),
@@ -118,8 +118,8 @@ fn storage(path: &Path, read_only: bool) -> Storage {
     let directory = nearest_existing(path);
     Storage {
         file_system: file_system(&directory).ok_or_else(|| "unknown file system".to_owned()),
-        free_bytes: crate::machine::free_bytes(&directory).map_err(|error| error.to_string()),
-        marks: marks::read(path),
+        free_bytes: crate::host::free_bytes(&directory).map_err(|error| error.to_string()),
+        marks: id_marks::read(path),
         writes: (!read_only).then(|| write_probe(&directory)),
         directory,
     }

@@ -38,7 +38,7 @@ pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
     let path = directory.join(name);
     let file = path.clone();
     let work = move || async move { measure(file).await.map_err(|error| error.to_string()) };
-    let times = crate::machine::run_on_executor("doctor", work);
+    let times = crate::host::run_on_executor("doctor", work);
     // Remove the file even if the measurement failed partway. Ignore a removal error, because a failed measurement may
     // not have created the file.
     std::fs::remove_file(&path).ok();

@@ -7,8 +7,8 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::inspect::SegmentScanItem;
 use pyralog_log::segment::segment_name;
 use pyralog_shard::catalog::{Catalog, LogEntry};
-use pyralog_shard::data_dir::offline::{CatalogReader, partition_folder};
-use pyralog_shard::data_dir::{Identity, identity_of};
+use pyralog_shard::data_dir::offline::{CatalogReader, partition_directory};
+use pyralog_shard::data_dir::{NodeIdentityFile, identity_of};
 use pyralog_text::exit::Failure;
 use pyralog_wire::LogStorage;
 
@@ -29,7 +29,7 @@ pub(super) struct InspectedLog {
 #[derive(Debug)]
 pub(super) struct DataReport {
     pub(super) dir: PathBuf,
-    pub(super) identity: Option<Identity>,
+    pub(super) identity: Option<NodeIdentityFile>,
     /// The error that prevented reading the whole catalog, if any.
     pub(super) catalog_problem: Option<String>,
     pub(super) catalog: PartitionReport,
@@ -48,7 +48,7 @@ pub(super) fn run(
     for log in logs_of(dir, &catalog)? {
         let mut reports = Vec::new();
         for partition in &log.partitions {
-            let folder = partition_folder(dir, log.id, *partition);
+            let folder = partition_directory(dir, log.id, *partition);
             if batches {
                 show::title(output, &folder)?;
             }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use pyralog_log::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
+use pyralog_log::checkpoint::{CHECKPOINT_NAME, CORRUPT_RANGES_NAME};
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::index::Index;
 use pyralog_log::index::pphm::Map;
@@ -22,7 +22,7 @@ use pyralog_log::segment::{
 use pyralog_text::exit::Failure;
 
 use super::files::{ReadAheadFile, list, read_small_file};
-use super::root::{Rehash, RootReport};
+use super::root::{RootHasher, RootReport};
 
 /// The amount of data that an inspection reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) enum InspectDepth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum MetadataFileState<T> {
     Missing,
-    Sound(T),
+    Valid(T),
     Unusable(String),
 }
 
@@ -46,14 +46,14 @@ impl<T> MetadataFileState<T> {
     fn of(decoded: Result<Option<T>, impl std::fmt::Display>) -> Self {
         match decoded {
             Ok(None) => Self::Missing,
-            Ok(Some(content)) => Self::Sound(content),
+            Ok(Some(content)) => Self::Valid(content),
             Err(error) => Self::Unusable(error.to_string()),
         }
     }
 
     pub(super) const fn valid_content(&self) -> Option<&T> {
         match self {
-            Self::Sound(value) => Some(value),
+            Self::Valid(value) => Some(value),
             Self::Missing | Self::Unusable(_) => None,
         }
     }
@@ -64,9 +64,9 @@ impl<T> MetadataFileState<T> {
 pub(super) enum IndexState {
     Missing,
     /// The index belongs to the segment and is valid as far as it was checked. Holds the number of entries or keys.
-    Sound(u64),
+    Valid(u64),
     /// The index is valid but ends at this offset, before the end of the segment.
-    Behind(Offset),
+    Incomplete(Offset),
     /// The index is unusable for the given reason, and is rebuilt at the next start.
     Unusable(String),
 }
@@ -82,7 +82,7 @@ pub(super) struct SegmentReport {
     /// The offset after the segment's last record, if it is known without a scan.
     pub(super) end: Option<Offset>,
     /// The result of scanning the segment, if it was scanned.
-    pub(super) survey: Option<SegmentScanReport>,
+    pub(super) scan: Option<SegmentScanReport>,
     /// Whether the file changed while it was read, in which case apparent corruption may not be real.
     pub(super) moving: bool,
     /// Whether the file differs from the one that the recovery checkpoint describes.
@@ -101,10 +101,10 @@ pub(super) struct PartitionReport {
     /// The published state of the Merkle tree. `Missing` if the log has no proofs or only one segment is inspected.
     pub(super) tree: MetadataFileState<PublishedCheckpoint>,
     /// The range of records that are missing before the first segment, if any.
-    pub(super) front: Option<CorruptRange>,
+    pub(super) missing_prefix: Option<CorruptRange>,
     /// Base offsets of segments whose files were restored after compaction had merged them into other segments. The
     /// next server start quarantines these files.
-    pub(super) put_back: Vec<Offset>,
+    pub(super) reappeared: Vec<Offset>,
 }
 
 /// Inspects the partition in `dir`, or only the segment whose base offset is `only`.
@@ -117,8 +117,10 @@ pub(super) fn inspect_partition(
     // The manifest must be read after the segment files are listed. Retention writes a deletion to the manifest before
     // it removes the files. In this order, the manifest therefore accounts for every file that retention has removed
     // from the listing.
-    let (checkpoint, damaged) =
-        (read_small_file(&dir.join(CHECKPOINT_NAME))?, read_small_file(&dir.join(DAMAGED_NAME))?);
+    let (checkpoint, damaged) = (
+        read_small_file(&dir.join(CHECKPOINT_NAME))?,
+        read_small_file(&dir.join(CORRUPT_RANGES_NAME))?,
+    );
     // Skip the Merkle tree if only one segment is inspected. The tree covers the whole partition, so it may extend
     // beyond the end of that segment.
     let tree = if only.is_none() { read_small_file(&dir.join(TREE_STATE_NAME))? } else { None };
@@ -142,11 +144,11 @@ pub(super) fn inspect_partition(
         quarantined: list(&dir.join(QUARANTINE_NAME))?,
         manifest: MetadataFileState::of(facts.manifest().map(Option::<&Manifest>::cloned)),
         tree: MetadataFileState::of(tree.as_deref().map(read_published).transpose()),
-        front: match (only, found.first()) {
+        missing_prefix: match (only, found.first()) {
             (None, Some(first)) => facts.missing_front(first.base),
             _ => None,
         },
-        put_back: put_back.into_iter().map(|(base, _)| base).collect(),
+        reappeared: put_back.into_iter().map(|(base, _)| base).collect(),
     };
     for found in found {
         if only.is_some_and(|only| only != found.base) {
@@ -154,7 +156,7 @@ pub(super) fn inspect_partition(
         }
         // Skip the segment if retention or a deletion has removed its file since the directory was listed.
         if let Some(mut segment) = segment(dir, found, depth, &facts, visit)? {
-            if segment.survey.is_none()
+            if segment.scan.is_none()
                 && let Some(checkpoint) = report.checkpoint.valid_content()
                 && let Some((_, end, _)) =
                     checkpoint.closed.iter().find(|(base, ..)| *base == found.base)
@@ -213,13 +215,13 @@ fn segment(
         keys: read_keys(dir, found.base, header.as_ref())?,
         root: RootReport::read(dir, found.base, header.as_ref())?,
         end: index.valid_content().map(Index::end_offset),
-        survey: None,
+        scan: None,
         moving: replaced && !is_still_replaced(dir, found.base, &block)?,
         replaced,
     };
     let mut rebuilt = Index::new(found.base);
     if depth == InspectDepth::Everything {
-        let mut rehash = report.root.valid_root().map(|root| Rehash::new(dir, root));
+        let mut rehash = report.root.valid_root().map(|root| RootHasher::new(dir, root));
         let survey = walk(&mut source, facts, found, &block, &mut |seen, bytes| {
             if let SegmentScanItem::Batch { header, position } = seen {
                 rebuilt.observe(header, *position);
@@ -230,13 +232,14 @@ fn segment(
             visit(found, seen)
         })?;
         report.moving |= source.has_changed_on_disk();
-        if let Some(rehash) = rehash.filter(|_| survey.damages.is_empty() && !report.moving) {
+        if let Some(rehash) = rehash.filter(|_| survey.corrupt_ranges.is_empty() && !report.moving)
+        {
             report.root = rehash.finish(&(found.base..survey.end));
         }
         report.end = Some(survey.end);
-        report.survey = Some(survey);
+        report.scan = Some(survey);
     }
-    report.index = check_index(index, report.survey.as_ref(), &rebuilt);
+    report.index = check_index(index, report.scan.as_ref(), &rebuilt);
     Ok(Some(report))
 }
 
@@ -257,7 +260,7 @@ fn walk(
             if outcome.is_ok() {
                 let at = match seen {
                     SegmentScanItem::Batch { position, .. } => position.get() - need.start,
-                    SegmentScanItem::Damage(_) => 0,
+                    SegmentScanItem::Corruption(_) => 0,
                 };
                 let from = usize::try_from(at).ok().and_then(|at| bytes.get(at..));
                 outcome = visit(seen, from.unwrap_or_default());
@@ -298,16 +301,16 @@ fn check_index(
     let index = match index {
         MetadataFileState::Missing => return IndexState::Missing,
         MetadataFileState::Unusable(why) => return IndexState::Unusable(why),
-        MetadataFileState::Sound(index) => index,
+        MetadataFileState::Valid(index) => index,
     };
-    let Some(survey) = survey else { return IndexState::Sound(index.len() as u64) };
+    let Some(survey) = survey else { return IndexState::Valid(index.len() as u64) };
     if survey.found.next.is_none() && index.end_offset() < survey.end {
-        return IndexState::Behind(index.end_offset());
+        return IndexState::Incomplete(index.end_offset());
     }
     // If the segment is corrupt, a mismatch is expected: an index that was written before the corruption lists more
     // batches than remain.
-    if index.agrees_with(rebuilt) || !survey.damages.is_empty() {
-        return IndexState::Sound(index.len() as u64);
+    if index.agrees_with(rebuilt) || !survey.corrupt_ranges.is_empty() {
+        return IndexState::Valid(index.len() as u64);
     }
     IndexState::Unusable("it does not describe the segment".to_owned())
 }
@@ -329,7 +332,7 @@ fn read_keys(
     if directory.header().tag[..8] != generation {
         return Ok(IndexState::Unusable("it belongs to another segment".to_owned()));
     }
-    Ok(IndexState::Sound(directory.keys()))
+    Ok(IndexState::Valid(directory.keys()))
 }
 
 impl PartitionReport {
@@ -338,17 +341,21 @@ impl PartitionReport {
     pub(super) fn damages(&self) -> Vec<CorruptRange> {
         let mut all: Vec<CorruptRange> = self.known.valid_content().cloned().unwrap_or_default();
         all.extend(
-            self.front.iter().filter(|front| !all.contains(front)).cloned().collect::<Vec<_>>(),
+            self.missing_prefix
+                .iter()
+                .filter(|front| !all.contains(front))
+                .cloned()
+                .collect::<Vec<_>>(),
         );
         for segment in self.segments.iter().filter(|segment| !segment.moving) {
             all.extend_from_slice(segment.root.altered());
-            let Some(survey) = &segment.survey else {
+            let Some(survey) = &segment.scan else {
                 if header_is_lost(segment) {
                     all.push(whole_segment_range(segment));
                 }
                 continue;
             };
-            for damage in &survey.damages {
+            for damage in &survey.corrupt_ranges {
                 let known = |known: &CorruptRange| {
                     known.offsets.start <= damage.offsets.start
                         && damage.offsets.end <= known.offsets.end
@@ -370,15 +377,15 @@ impl PartitionReport {
         let is_manifest_lost = matches!(self.manifest, MetadataFileState::Unusable(_));
         let is_tree_lost =
             matches!(self.tree, MetadataFileState::Unusable(_)) || self.missing_end().is_some();
-        let of_nothing = |segment: &&SegmentReport| matches!(&segment.root, RootReport::Differs(_, altered) if altered.is_empty());
+        let of_nothing = |segment: &&SegmentReport| matches!(&segment.root, RootReport::Mismatch(_, altered) if altered.is_empty());
         let roots = self.segments.iter().filter(of_nothing).count();
-        roots + self.put_back.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
+        roots + self.reappeared.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
     }
 
     /// Returns the offsets that the Merkle tree's checkpoint covers but that lie beyond the end of the scanned records.
     pub(super) fn missing_end(&self) -> Option<Range<Offset>> {
         let covered = self.tree.valid_content()?.checkpoint.end_offset;
-        let end = self.segments.last()?.survey.as_ref()?.end;
+        let end = self.segments.last()?.scan.as_ref()?.end;
         (end < covered && !self.changed_during_read()).then_some(end..covered)
     }
 
@@ -390,7 +397,7 @@ impl PartitionReport {
 
     /// Returns the offset after the last record that is known to exist.
     pub(super) fn end(&self) -> Option<Offset> {
-        let read = self.segments.last().and_then(|segment| segment.survey.as_ref());
+        let read = self.segments.last().and_then(|segment| segment.scan.as_ref());
         let read = read.map(|survey| survey.end);
         let known = self.checkpoint.valid_content().map(|checkpoint| checkpoint.offset);
         let index = self.segments.last().and_then(|segment| segment.end);

@@ -7,7 +7,7 @@ use pyralog_log::ids::PartitionId;
 use pyralog_log::segment::keys_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::LogEntry;
-use pyralog_shard::data_dir::offline::{Repaired, partition_folder, repair};
+use pyralog_shard::data_dir::offline::{Repaired, partition_directory, repair};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ use super::data_dir::{logs_of, read_catalog};
 use super::partition::{
     IndexState, InspectDepth, MetadataFileState, PartitionReport, inspect_partition,
 };
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 
 /// A partition to repair, with its inspection report.
 struct RepairCandidate {
@@ -88,7 +88,7 @@ fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<RepairCandidate>, Fai
     for log in logs_of(data, &catalog)? {
         let Some(entry) = log.entry else { continue };
         for partition in log.partitions {
-            let folder = partition_folder(data, entry.id, partition);
+            let folder = partition_directory(data, entry.id, partition);
             let absolute = std::path::absolute(&folder).unwrap_or_else(|_| folder.clone());
             if only.is_some_and(|only| only != absolute) {
                 continue;
@@ -126,7 +126,7 @@ fn steps(report: &PartitionReport) -> Vec<String> {
     }
     for segment in &report.segments {
         let base = segment.found.base;
-        if let Some(cut) = segment.survey.as_ref().and_then(|survey| survey.cut.as_ref()) {
+        if let Some(cut) = segment.scan.as_ref().and_then(|survey| survey.truncation.as_ref()) {
             steps.push(format!(
                 "truncates the log at offset {}, before incomplete writes",
                 cut.offset
@@ -178,19 +178,19 @@ fn print(output: Output, ill: &[RepairCandidate], repaired: &[Repaired]) -> Resu
                     "log": patient.entry.name,
                     "partition": patient.partition.get(),
                     "scanned_bytes": report.scanned_bytes,
-                    "damaged": report.damaged.len(),
-                    "damaged_new": report.damaged_new,
+                    "damaged": report.corrupt_ranges.len(),
+                    "damaged_new": report.new_corrupt_ranges,
                     "low": report.low.get(),
                     "end": report.end.get(),
                 }));
                 if !output.json() {
                     output.line(&format!(
                         "{} {name}: {} read, offsets {} to {}, {} newly damaged",
-                        output.paint(Tone::Good, "repaired"),
+                        output.paint(TextStyle::Good, "repaired"),
                         bytes_human(report.scanned_bytes),
                         report.low,
                         report.end,
-                        report.damaged_new
+                        report.new_corrupt_ranges
                     ))?;
                 }
             }

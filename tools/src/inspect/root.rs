@@ -24,11 +24,11 @@ pub(super) enum RootReport {
     Missing,
     /// The root file is valid, but the root was not compared with the records. Either the records were not read, or
     /// some of them are unreadable.
-    Unread(SegmentRoot),
+    NotCompared(SegmentRoot),
     /// The root matches the records.
-    Right(SegmentRoot),
+    Matches(SegmentRoot),
     /// The root does not match the records. The listed batches differ from their leaves in the tree.
-    Differs(SegmentRoot, Vec<CorruptRange>),
+    Mismatch(SegmentRoot, Vec<CorruptRange>),
     /// The file is unusable for the given reason. The server rebuilds it.
     Unusable(String),
 }
@@ -45,7 +45,7 @@ impl RootReport {
         };
         let generation = header.map_or(0, |header| header.generation);
         Ok(match SegmentRoot::decode(&bytes, generation, base) {
-            Ok(root) => Self::Unread(root),
+            Ok(root) => Self::NotCompared(root),
             Err(error) => Self::Unusable(error.to_string()),
         })
     }
@@ -53,20 +53,20 @@ impl RootReport {
     /// Returns the root if its file is valid.
     pub(super) const fn valid_root(&self) -> Option<&SegmentRoot> {
         match self {
-            Self::Unread(root) | Self::Right(root) | Self::Differs(root, _) => Some(root),
+            Self::NotCompared(root) | Self::Matches(root) | Self::Mismatch(root, _) => Some(root),
             Self::Missing | Self::Unusable(_) => None,
         }
     }
 
     /// Returns the batches that differ from their leaves in the Merkle tree.
     pub(super) fn altered(&self) -> &[CorruptRange] {
-        if let Self::Differs(_, altered) = self { altered } else { &[] }
+        if let Self::Mismatch(_, altered) = self { altered } else { &[] }
     }
 }
 
 /// Recomputes a segment's Merkle root during a scan.
 #[derive(Debug)]
-pub(super) struct Rehash {
+pub(super) struct RootHasher {
     root: SegmentRoot,
     fold: SegmentFold,
     /// The partition's file of tree nodes, if it could be opened.
@@ -75,7 +75,7 @@ pub(super) struct Rehash {
     is_encrypted: bool,
 }
 
-impl Rehash {
+impl RootHasher {
     /// Starts recomputing `root` for a segment in `dir`.
     pub(super) fn new(dir: &Path, root: &SegmentRoot) -> Self {
         let fold = SegmentFold::new(root.batches.start);
@@ -114,13 +114,13 @@ impl Rehash {
     /// Compares the recomputed root with the stored root. `offsets` is the range that was read in full.
     pub(super) fn finish(self, offsets: &Range<Offset>) -> RootReport {
         if *offsets != self.root.offsets || self.is_encrypted {
-            return RootReport::Unread(self.root);
+            return RootReport::NotCompared(self.root);
         }
         let made = (self.fold.node(), self.fold.next());
         if made == (self.root.node, self.root.batches.end) {
-            RootReport::Right(self.root)
+            RootReport::Matches(self.root)
         } else {
-            RootReport::Differs(self.root, self.altered)
+            RootReport::Mismatch(self.root, self.altered)
         }
     }
 }

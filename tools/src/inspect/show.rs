@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, count_human, counted};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_log::batch::{BatchHeader, BodyKind, Codec};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::inspect::{SegmentFileInfo, SegmentScanItem, SegmentScanReport};
@@ -20,7 +20,7 @@ use super::partition::{
     IndexState, InspectDepth, MetadataFileState, PartitionReport, SegmentReport, header_word,
 };
 use super::root::RootReport;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 
 /// Returns a visitor that prints one line per batch if `wanted` is set, and nothing otherwise.
 pub(super) fn batches(
@@ -31,10 +31,10 @@ pub(super) fn batches(
         SegmentScanItem::Batch { header, position } if wanted => {
             batch(output, found, header, *position)
         }
-        SegmentScanItem::Damage(damage) if wanted && !output.json() => {
-            output.line(&output.paint(Tone::Bad, &format!("damaged: {damage}")))
+        SegmentScanItem::Corruption(damage) if wanted && !output.json() => {
+            output.line(&output.paint(TextStyle::Bad, &format!("damaged: {damage}")))
         }
-        SegmentScanItem::Batch { .. } | SegmentScanItem::Damage(_) => Ok(()),
+        SegmentScanItem::Batch { .. } | SegmentScanItem::Corruption(_) => Ok(()),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn title(output: Output, dir: &Path) -> Result<(), Failure> {
     if output.json() {
         return Ok(());
     }
-    output.line(&output.paint(Tone::Strong, &dir.display().to_string()))
+    output.line(&output.paint(TextStyle::Strong, &dir.display().to_string()))
 }
 
 fn batch(
@@ -113,7 +113,7 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
     output.line(&format!("checkpoint   {}", checkpoint_text(report)))?;
     let list = match &report.known {
         MetadataFileState::Missing => "none".to_owned(),
-        MetadataFileState::Sound(known) => counted(known.len() as u64, "range"),
+        MetadataFileState::Valid(known) => counted(known.len() as u64, "range"),
         MetadataFileState::Unusable(why) => format!("unusable: {why}"),
     };
     output.line(&format!("damaged list {list}"))?;
@@ -122,7 +122,7 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
         output.line(&format!("tree         {tree}"))?;
     }
     if let Some(missing) = report.missing_end() {
-        let word = output.paint(Tone::Bad, "missing");
+        let word = output.paint(TextStyle::Bad, "missing");
         let Range { start, end } = missing;
         output
             .line(&format!("{word} offsets {start} to {end} (exclusive), which the tree covers"))?;
@@ -132,8 +132,8 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
         let files = counted(report.quarantined.len() as u64, "file");
         output.line(&format!("quarantine   {files}, {}", bytes_human(bytes)))?;
     }
-    for base in &report.put_back {
-        let word = output.paint(Tone::Bad, "obsolete");
+    for base in &report.reappeared {
+        let word = output.paint(TextStyle::Bad, "obsolete");
         output.line(&format!(
             "{word} segment {base} was restored after compaction had merged it into another \
              segment: the next start moves it to quarantine"
@@ -141,12 +141,12 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
     }
     segments(output, report)?;
     for segment in &report.segments {
-        if let Some(survey) = &segment.survey {
+        if let Some(survey) = &segment.scan {
             notes(output, segment, survey)?;
         }
     }
     for damage in report.damages() {
-        output.line(&format!("{} {damage}", output.paint(Tone::Bad, "damaged")))?;
+        output.line(&format!("{} {damage}", output.paint(TextStyle::Bad, "damaged")))?;
     }
     Ok(())
 }
@@ -163,9 +163,11 @@ fn notes(
             "segment {base} changed while it was read: a server is writing to it"
         ))?;
     }
-    if let RootReport::Differs(root, altered) = &segment.root {
-        let (word, hash) =
-            (output.paint(Tone::Bad, "the records do not match the Merkle root"), root.node.hash);
+    if let RootReport::Mismatch(root, altered) = &segment.root {
+        let (word, hash) = (
+            output.paint(TextStyle::Bad, "the records do not match the Merkle root"),
+            root.node.hash,
+        );
         let which = match altered.len() {
             0 => {
                 "no batch differs from the Merkle tree, so the stored root is corrupt: a scrub \
@@ -177,7 +179,7 @@ fn notes(
     }
     match survey.row {
         SegmentFileAction::Scan => {}
-        SegmentFileAction::Mend => {
+        SegmentFileAction::RepairHeader => {
             output.line(&format!("segment {base}: its header must be rewritten"))?;
         }
         SegmentFileAction::Quarantine => {
@@ -187,7 +189,7 @@ fn notes(
             ))?;
         }
     }
-    if let Some(cut) = &survey.cut {
+    if let Some(cut) = &survey.truncation {
         output.line(&format!(
             "segment {base} ends in incomplete writes at byte {}: the next start truncates the log at offset {}",
             cut.position, cut.offset
@@ -197,7 +199,7 @@ fn notes(
 }
 
 fn segments(output: Output, report: &PartitionReport) -> Result<(), Failure> {
-    let read = report.segments.iter().any(|segment| segment.survey.is_some());
+    let read = report.segments.iter().any(|segment| segment.scan.is_some());
     let rows: Vec<Vec<String>> = report
         .segments
         .iter()
@@ -242,7 +244,7 @@ fn row(segment: &SegmentReport) -> Vec<String> {
 }
 
 fn row_read(segment: &SegmentReport) -> Vec<String> {
-    let Some(survey) = &segment.survey else { return Vec::new() };
+    let Some(survey) = &segment.scan else { return Vec::new() };
     let (first, last) = survey
         .appended
         .map_or(("-".to_owned(), "-".to_owned()), |(first, last)| (time(first), time(last)));
@@ -267,9 +269,9 @@ fn root_text(root: &RootReport) -> String {
     let start = |root: &SegmentRoot| root.node.hash.to_string()[..16].to_owned();
     match root {
         RootReport::Missing => "-".to_owned(),
-        RootReport::Unread(root) => start(root),
-        RootReport::Right(root) => format!("ok, {}", start(root)),
-        RootReport::Differs(root, _) => format!("not {}", start(root)),
+        RootReport::NotCompared(root) => start(root),
+        RootReport::Matches(root) => format!("ok, {}", start(root)),
+        RootReport::Mismatch(root, _) => format!("not {}", start(root)),
         RootReport::Unusable(why) => format!("unusable: {why}"),
     }
 }
@@ -278,9 +280,9 @@ fn root_json(root: &RootReport) -> Value {
     let state = match root {
         RootReport::Missing => return Value::Null,
         RootReport::Unusable(why) => return json!({ "problem": why }),
-        RootReport::Unread(_) => "not compared",
-        RootReport::Right(_) => "ok",
-        RootReport::Differs(..) => "differs",
+        RootReport::NotCompared(_) => "not compared",
+        RootReport::Matches(_) => "ok",
+        RootReport::Mismatch(..) => "differs",
     };
     root.valid_root().map_or(Value::Null, |found| {
         json!({
@@ -295,8 +297,8 @@ fn root_json(root: &RootReport) -> Value {
 fn index_state_text(aside: &IndexState) -> String {
     match aside {
         IndexState::Missing => "-".to_owned(),
-        IndexState::Sound(entries) => format!("ok, {}", count_human(*entries)),
-        IndexState::Behind(end) => format!("up to {end}"),
+        IndexState::Valid(entries) => format!("ok, {}", count_human(*entries)),
+        IndexState::Incomplete(end) => format!("up to {end}"),
         IndexState::Unusable(why) => format!("unusable: {why}"),
     }
 }
@@ -307,7 +309,7 @@ fn checkpoint_text(report: &PartitionReport) -> String {
         MetadataFileState::Unusable(why) => {
             format!("unusable: {why}; the next start scans all segments")
         }
-        MetadataFileState::Sound(found) => format!(
+        MetadataFileState::Valid(found) => format!(
             "{}, incarnation {}, {} closed segments, {} sessions, synced up to offset {} (byte {} of segment {})",
             if found.clean { "closed cleanly" } else { "open, or not closed cleanly" },
             found.incarnation,
@@ -328,7 +330,7 @@ fn manifest_text(report: &PartitionReport) -> String {
         MetadataFileState::Unusable(why) => {
             return format!("unusable: {why}; the partition cannot be opened");
         }
-        MetadataFileState::Sound(found) => found,
+        MetadataFileState::Valid(found) => found,
     };
     let remote = match found.remote.len() {
         0 => String::new(),
@@ -351,7 +353,7 @@ fn tree_text(report: &PartitionReport) -> Option<String> {
         MetadataFileState::Unusable(why) => {
             return Some(format!("unusable: {why}; the tree has stalled"));
         }
-        MetadataFileState::Sound(found) => found,
+        MetadataFileState::Valid(found) => found,
     };
     let by = signed.map_or("unsigned".to_owned(), |signed| {
         format!("signed by {}", signed.key().fingerprint())
@@ -369,7 +371,7 @@ fn tree_json(report: &PartitionReport) -> Value {
     match &report.tree {
         MetadataFileState::Missing => Value::Null,
         MetadataFileState::Unusable(why) => json!({ "problem": why }),
-        MetadataFileState::Sound(PublishedCheckpoint { checkpoint, signed }) => json!({
+        MetadataFileState::Valid(PublishedCheckpoint { checkpoint, signed }) => json!({
             "cluster": checkpoint.cluster,
             "batches": checkpoint.tree_size,
             "end_offset": checkpoint.end_offset.get(),
@@ -400,7 +402,7 @@ pub(super) fn data(
     });
     output.line(&format!(
         "{}  {identity}",
-        output.paint(Tone::Strong, &report.dir.display().to_string())
+        output.paint(TextStyle::Strong, &report.dir.display().to_string())
     ))?;
     let mut rows = Vec::new();
     for (log, partitions) in &report.logs {
@@ -421,7 +423,7 @@ pub(super) fn data(
         let name = log.entry.as_ref().map_or("(not in the catalog)", |entry| &entry.name);
         for (partition, found) in log.partitions.iter().zip(partitions) {
             for damage in found.damages() {
-                let word = output.paint(Tone::Bad, "damaged");
+                let word = output.paint(TextStyle::Bad, "damaged");
                 output.line(&format!("{word} {name} partition {partition}: {damage}"))?;
             }
         }
@@ -470,14 +472,14 @@ fn state(found: &PartitionReport) -> String {
     if found.missing_end().is_some() {
         words.push("records covered by the Merkle tree are missing".to_owned());
     }
-    for base in &found.put_back {
+    for base in &found.reappeared {
         words.push(format!("segment {base} was restored after it had been merged into another"));
     }
     match &found.checkpoint {
-        MetadataFileState::Sound(checkpoint) if checkpoint.clean => {
+        MetadataFileState::Valid(checkpoint) if checkpoint.clean => {
             words.push("closed cleanly".to_owned());
         }
-        MetadataFileState::Sound(_) => words.push("open, or not closed cleanly".to_owned()),
+        MetadataFileState::Valid(_) => words.push("open, or not closed cleanly".to_owned()),
         MetadataFileState::Missing => {}
         MetadataFileState::Unusable(why) => words.push(format!("checkpoint unusable: {why}")),
     }
@@ -512,7 +514,7 @@ fn partition_json(report: &PartitionReport) -> Value {
     let checkpoint = match &report.checkpoint {
         MetadataFileState::Missing => Value::Null,
         MetadataFileState::Unusable(why) => json!({ "problem": why }),
-        MetadataFileState::Sound(found) => json!({
+        MetadataFileState::Valid(found) => json!({
             "log": found.log.get(),
             "partition": found.partition.get(),
             "clean": found.clean,
@@ -530,16 +532,16 @@ fn partition_json(report: &PartitionReport) -> Value {
         "manifest": match &report.manifest {
             MetadataFileState::Missing => Value::Null,
             MetadataFileState::Unusable(why) => json!({ "problem": why }),
-            MetadataFileState::Sound(found) => json!({
+            MetadataFileState::Valid(found) => json!({
                 "low": found.low.get(),
                 "remote": found.remote.len(),
                 "swap": found.swap.is_some(),
             }),
         },
         "tree": tree_json(report),
-        "put_back": report.put_back.iter().map(|base| base.get()).collect::<Value>(),
+        "put_back": report.reappeared.iter().map(|base| base.get()).collect::<Value>(),
         "segments": report.segments.iter().map(segment_json).collect::<Value>(),
-        "damaged": report.damages().iter().map(damage_json).collect::<Value>(),
+        "damaged": report.damages().iter().map(corruption_json).collect::<Value>(),
         "quarantined": report.quarantined.iter().map(|(name, _)| name.as_str()).collect::<Value>(),
         "moving": report.changed_during_read(),
     })
@@ -547,7 +549,7 @@ fn partition_json(report: &PartitionReport) -> Value {
 
 fn segment_json(segment: &SegmentReport) -> Value {
     let header = segment.header.as_ref();
-    let read = segment.survey.as_ref().map(|survey| {
+    let read = segment.scan.as_ref().map(|survey| {
         json!({
             "batches": survey.batches,
             "records": survey.records,
@@ -556,7 +558,7 @@ fn segment_json(segment: &SegmentReport) -> Value {
             "first_append": survey.appended.map(|(first, _)| time(first)),
             "last_append": survey.appended.map(|(_, last)| time(last)),
             "largest_create_time": survey.created_max.map(time),
-            "cut": survey.cut.as_ref().map(|cut| json!({ "offset": cut.offset.get(), "position": cut.position.get() })),
+            "cut": survey.truncation.as_ref().map(|cut| json!({ "offset": cut.offset.get(), "position": cut.position.get() })),
         })
     });
     json!({
@@ -574,7 +576,7 @@ fn segment_json(segment: &SegmentReport) -> Value {
     })
 }
 
-fn damage_json(damage: &CorruptRange) -> Value {
+fn corruption_json(damage: &CorruptRange) -> Value {
     json!({
         "segment": damage.segment.get(),
         "first": damage.offsets.start.get(),

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
 /// Changes a log's settings or its number of partitions.
@@ -73,7 +73,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     if output.json() {
         return output.document(&log_json(&log, None));
     }
-    let done = output.paint(Tone::Good, "changed");
+    let done = output.paint(TextStyle::Good, "changed");
     output.line(&format!("{done} {} ({})", log.name, summary(&log)))
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::args::CreateArgs;
 use crate::connect::{connect, explain};
-use crate::output::Tone;
+use crate::output::TextStyle;
 use crate::session::Session;
 
 /// Creates a log. If neither a flag nor a client setting specifies an option, the server's settings supply it.
@@ -41,7 +41,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     match created {
         Ok(log) if output.json() => output.document(&log_json(&log, None)),
         Ok(log) => {
-            let done = output.paint(Tone::Good, "created");
+            let done = output.paint(TextStyle::Good, "created");
             output.line(&format!("{done} {} ({})", log.name, summary(&log)))
         }
         Err(error) if exists(&error) && args.if_not_exists => {

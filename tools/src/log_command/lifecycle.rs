@@ -1,8 +1,8 @@
 //! Prints the state of a log's background work for `pyralog log describe`: compaction, tiering and the Merkle tree.
 
 use pyralog_client::{Integrity, LogDescription, PartitionInfo};
-use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, count_human};
+use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 

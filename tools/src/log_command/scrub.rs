@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::args::ScrubArgs;
 use crate::connect::{connect, explain};
-use crate::output::Tone;
+use crate::output::TextStyle;
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;
 
@@ -42,7 +42,7 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
             continue;
         }
         for range in &scrubbed.damaged {
-            let word = output.paint(Tone::Bad, "damaged");
+            let word = output.paint(TextStyle::Bad, "damaged");
             let (first, next, segment) = (range.first, range.next, range.segment);
             let place = format!("offsets {first}..{next} of segment {segment:020}");
             output.line(&format!("{word} {name} partition {partition}: {place}"))?;

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{confirmed, refuse_internal};
 use crate::args::TruncateArgs;
 use crate::connect::{connect, explain};
-use crate::output::Tone;
+use crate::output::TextStyle;
 use crate::session::Session;
 
 /// Removes a partition's records before an offset, and prints the new start offset.
@@ -33,7 +33,7 @@ pub(super) fn run(session: &Session, args: &TruncateArgs) -> Result<(), Failure>
     if output.json() {
         return output.document(&json!({ "name": name, "partition": partition, "low": low.get() }));
     }
-    let done = output.paint(Tone::Good, "truncated");
+    let done = output.paint(TextStyle::Good, "truncated");
     output.line(&format!("{done} {name}: partition {partition} begins at offset {low}"))
 }
 

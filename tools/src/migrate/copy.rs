@@ -9,7 +9,7 @@ use pyralog_client::Offset;
 use pyralog_client::blocking::Client;
 use pyralog_kafka::source::{Fetched, OffsetSpec, Source, SourceError, Topology};
 
-use super::place::{MigrationError, PartitionMigrator};
+use super::partition::{MigrationError, PartitionMigrator};
 use crate::stopwatch::pause;
 
 /// Number of concurrent connections that copy from one broker.
@@ -28,7 +28,7 @@ pub(super) struct MigrationContext<'a> {
     pub(super) timeout: Duration,
     /// Whether to keep copying new records after reaching the current end.
     pub(super) follows: bool,
-    pub(super) skips_unfit: bool,
+    pub(super) skips_unsupported: bool,
     /// Set when the user requests a stop.
     pub(super) stop: &'a AtomicBool,
     /// Set when the leader of a partition may have changed.
@@ -51,16 +51,16 @@ pub(super) struct MigrationProgress {
 pub(super) struct PartitionCopyResult {
     pub(super) part: TopicPartitionKey,
     pub(super) records: u64,
-    pub(super) unfit: u64,
+    pub(super) skipped: u64,
     /// Number of offsets that are not copied yet because an open transaction precedes them.
     pub(super) waiting: u64,
-    pub(super) trouble: Option<MigrationError>,
+    pub(super) error: Option<MigrationError>,
 }
 
 impl PartitionCopyResult {
     /// Returns the result for a partition from which nothing was copied.
     fn stopped(part: TopicPartitionKey, trouble: MigrationError) -> Self {
-        Self { part, records: 0, unfit: 0, waiting: 0, trouble: Some(trouble) }
+        Self { part, records: 0, skipped: 0, waiting: 0, error: Some(trouble) }
     }
 }
 
@@ -132,11 +132,11 @@ impl MigrationContext<'_> {
                 self.client,
                 part.clone(),
                 (start, until),
-                self.skips_unfit,
+                self.skips_unsupported,
             ) {
-                Ok(place) => {
-                    self.counts.all.fetch_add(until.since(place.next), Relaxed);
-                    copies.push(PartitionCopyState { place, until, end, trouble: None });
+                Ok(migrator) => {
+                    self.counts.all.fetch_add(until.since(migrator.next), Relaxed);
+                    copies.push(PartitionCopyState { migrator, until, end, error: None });
                 }
                 Err(trouble) => outcomes.push(PartitionCopyResult::stopped(part, trouble)),
             }
@@ -165,10 +165,12 @@ impl MigrationContext<'_> {
     fn step(&self, source: &mut Source<TcpStream>, copies: &mut [PartitionCopyState]) -> bool {
         let mut wanted = Vec::new();
         for copy in copies.iter_mut() {
-            if copy.trouble.is_none() && (self.follows || copy.place.next < copy.until) {
-                match copy.place.next_fetch_offset() {
-                    Ok(from) => wanted.push((copy.place.topic.clone(), copy.place.partition, from)),
-                    Err(trouble) => copy.trouble = Some(trouble),
+            if copy.error.is_none() && (self.follows || copy.migrator.next < copy.until) {
+                match copy.migrator.next_fetch_offset() {
+                    Ok(from) => {
+                        wanted.push((copy.migrator.topic.clone(), copy.migrator.partition, from))
+                    }
+                    Err(trouble) => copy.error = Some(trouble),
                 }
             }
         }
@@ -180,9 +182,9 @@ impl MigrationContext<'_> {
             Ok(fetched) => fetched,
             Err(error) => {
                 self.has_moved.store(true, Relaxed);
-                let is_next = |copy: &&mut PartitionCopyState| copy.trouble.is_none();
+                let is_next = |copy: &&mut PartitionCopyState| copy.error.is_none();
                 if let Some(copy) = copies.iter_mut().find(is_next) {
-                    copy.trouble = Some(error.into());
+                    copy.error = Some(error.into());
                 }
                 return false;
             }
@@ -193,27 +195,28 @@ impl MigrationContext<'_> {
                 Ok(fetched) => (&fetched.topic, fetched.partition),
                 Err((topic, partition, _)) => (topic, *partition),
             };
-            let is_it =
-                |copy: &&mut PartitionCopyState| (&copy.place.topic, copy.place.partition) == part;
+            let is_it = |copy: &&mut PartitionCopyState| {
+                (&copy.migrator.topic, copy.migrator.partition) == part
+            };
             let Some(copy) = copies.iter_mut().find(is_it) else { continue };
-            let before = (copy.place.next, copy.place.records, copy.place.bytes);
+            let before = (copy.migrator.next, copy.migrator.records, copy.migrator.bytes);
             let taken = match answer {
                 Ok(fetched) => {
                     copy.end = fetched.high;
                     if is_silent {
-                        copy.place.skip_to(fetched.stable)
+                        copy.migrator.skip_to(fetched.stable)
                     } else {
-                        copy.place.copy_fetched(&fetched)
+                        copy.migrator.copy_fetched(&fetched)
                     }
                 }
                 Err((.., error)) => Err(error.into()),
             };
-            self.count(before, &copy.place);
+            self.count(before, &copy.migrator);
             if let Err(trouble) = taken {
                 let is_elsewhere =
                     matches!(&trouble, MigrationError::Source(error) if error.has_moved());
                 self.has_moved.fetch_or(is_elsewhere, Relaxed);
-                copy.trouble = Some(trouble);
+                copy.error = Some(trouble);
             }
         }
         true
@@ -228,24 +231,24 @@ impl MigrationContext<'_> {
 
 /// The state of one partition's copy.
 struct PartitionCopyState {
-    place: PartitionMigrator,
+    migrator: PartitionMigrator,
     /// The partition's last stable offset in Kafka when the copy started.
     until: Offset,
     /// The partition's high watermark in Kafka, updated with every fetch.
     end: Offset,
-    trouble: Option<MigrationError>,
+    error: Option<MigrationError>,
 }
 
 impl PartitionCopyState {
     fn outcome(self) -> PartitionCopyResult {
-        let PartitionMigrator { topic, partition, records, unfit, next, .. } = self.place;
+        let PartitionMigrator { topic, partition, records, skipped, next, .. } = self.migrator;
         let waiting = self.end.since(next);
         PartitionCopyResult {
             part: (topic, partition),
             records,
-            unfit,
+            skipped,
             waiting,
-            trouble: self.trouble,
+            error: self.error,
         }
     }
 }

@@ -17,11 +17,11 @@ pub(super) struct TopicMigration {
     /// Number of records copied in this run.
     pub(super) records: u64,
     /// Number of records skipped because Pyralog cannot store them.
-    pub(super) unfit: u64,
+    pub(super) skipped: u64,
     /// Number of offsets that cannot be read yet because of an open transaction.
     pub(super) waiting: u64,
     /// The topic's settings that have no equivalent for a log.
-    left: Vec<String>,
+    unmapped_settings: Vec<String>,
     /// The reason why the topic was not copied completely, if any.
     pub(super) problem: Option<Failure>,
 }
@@ -34,8 +34,14 @@ impl TopicMigration {
         partitions: usize,
         settings: &[Setting],
     ) -> Self {
-        let mut prepared =
-            Self { partitions, records: 0, unfit: 0, waiting: 0, left: Vec::new(), problem: None };
+        let mut prepared = Self {
+            partitions,
+            records: 0,
+            skipped: 0,
+            waiting: 0,
+            unmapped_settings: Vec::new(),
+            problem: None,
+        };
         prepared.problem = prepared.find_log(client, topic, settings).err();
         prepared
     }
@@ -51,7 +57,8 @@ impl TopicMigration {
         let log = match client.describe_log(topic) {
             Err(ClientError::UnknownLog { .. }) => {
                 let (changeable, left) = import_topic_configs(settings);
-                self.left = left.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
+                self.unmapped_settings =
+                    left.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
                 let partitions = Some(wanted);
                 client.create_log_with(
                     topic,
@@ -78,7 +85,7 @@ impl TopicMigration {
             None if self.waiting > 0 => {
                 format!("{} more offsets blocked by an open transaction", count_human(self.waiting))
             }
-            None if self.unfit > 0 => format!("without {}", counted(self.unfit, "record")),
+            None if self.skipped > 0 => format!("without {}", counted(self.skipped, "record")),
             None => "matches Kafka".to_owned(),
         };
         vec![name.to_owned(), self.partitions.to_string(), count_human(self.records), state]
@@ -89,9 +96,9 @@ impl TopicMigration {
             "topic": name,
             "partitions": self.partitions,
             "records": self.records,
-            "left_out": self.unfit,
+            "left_out": self.skipped,
             "behind_open_transaction": self.waiting,
-            "settings_left_out": self.left,
+            "settings_left_out": self.unmapped_settings,
             "problem": self.problem.as_ref().map(Failure::message),
         })
     }
@@ -99,10 +106,10 @@ impl TopicMigration {
     /// Returns the notes to print about the topic in addition to its table row.
     pub(super) fn notes(&self, name: &str) -> Vec<String> {
         let mut notes = Vec::new();
-        if !self.left.is_empty() {
+        if !self.unmapped_settings.is_empty() {
             notes.push(format!(
                 "{name}: Pyralog has no equivalent setting for {}",
-                self.left.join(", ")
+                self.unmapped_settings.join(", ")
             ));
         }
         let advice = self.problem.as_ref().and_then(Failure::advice);

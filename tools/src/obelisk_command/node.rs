@@ -19,9 +19,9 @@ use crate::args::CounterStatArgs;
 use crate::connect::servers;
 use crate::credentials::Credentials;
 use crate::id_command::unix_ms;
+use crate::id_marks::{self, IdHighWaterMark};
 use crate::limits::STATUS_BYTES_MAX;
-use crate::marks::{self, IdHighWaterMark};
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
 /// The part of the `/status` response that describes ids.
@@ -126,7 +126,7 @@ fn print(output: Output, status: &NodeStatus) -> Result<(), Failure> {
     }
     output.line(&format!(
         "{}  node {}, cluster {}",
-        output.paint(Tone::Strong, &status.node),
+        output.paint(TextStyle::Strong, &status.node),
         status.node_id,
         status.cluster_id
     ))?;
@@ -187,7 +187,7 @@ fn shard_json(ShardStatus { shard, ids }: &ShardStatus) -> Value {
 /// Prints the high-water marks in a data directory, without contacting a server.
 fn offline(output: Output, data: &Path) -> Result<(), Failure> {
     let shown = data.display();
-    let marks = marks::read(data).map_err(|problem| {
+    let marks = id_marks::read(data).map_err(|problem| {
         Failure::failed(format!("cannot read the high-water marks of ids in {shown}: {problem}"))
     })?;
     if marks.is_empty() {
@@ -237,7 +237,7 @@ fn highest(marks: &[IdHighWaterMark]) -> Option<u64> {
 /// slots.
 fn print_takeover_hint(output: Output, highest: Option<u64>) -> Result<(), Failure> {
     let Some(highest) = highest else { return Ok(()) };
-    let setting = output.paint(Tone::Code, &format!("ids.not_before={highest}"));
+    let setting = output.paint(TextStyle::Code, &format!("ids.not_before={highest}"));
     output.line("")?;
     output.line(&format!("No id with a timestamp of {} or later was issued.", unix_ms(highest)))?;
     output.line(&format!(
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_mark_and_an_astray_clock_are_told() {
+    fn a_missing_mark_and_a_wrong_clock_are_reported() {
         let ids = Ids { slots: 4, clock_astray_ms: -7_000, ..Ids::default() };
         let cells = row(&ShardStatus { shard: 1, ids });
         assert_eq!(cells, ["1", "4", "0", "0 ms", "-", "7,000 ms behind", TIME_DIFFERS]);

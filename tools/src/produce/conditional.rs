@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::args::ProduceArgs;
 use crate::connect::explain;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 
 /// The minimum size of a record in a batch, in bytes. It is counted for every record, so that an input of empty lines
 /// also reaches the size limit.
@@ -112,7 +112,7 @@ impl ConditionalAppend {
             return Ok(());
         }
         let (produced, records) =
-            (output.paint(Tone::Good, "produced"), counted(records, "record"));
+            (output.paint(TextStyle::Good, "produced"), counted(records, "record"));
         output.line(&format!(
             "{produced} {records} to partition {partition} of {log}, which now ends at offset {end}"
         ))

@@ -16,7 +16,7 @@ use std::sync::mpsc::{self, SyncSender, sync_channel};
 use std::time::Duration;
 
 use encoding_rs::UTF_8;
-use pyralog_text::{Stream, charset, unpack};
+use pyralog_text::{Stream, charset, decompress};
 
 use super::record::LineFormat;
 use super::source::InputSource;
@@ -34,9 +34,9 @@ pub(super) struct InputProperties {
     /// Whether the input was converted to UTF-8, in which case its values are text regardless of the flags.
     pub(super) is_text: bool,
     /// Whether lines end with only `\r`.
-    has_lone_returns: bool,
+    has_cr_line_ends: bool,
     /// A note about bytes that remain in the values but that `--text` would clean up.
-    pub(super) remark: Option<&'static str>,
+    pub(super) warning: Option<&'static str>,
 }
 
 /// A message from the reader thread.
@@ -51,9 +51,9 @@ pub(super) enum InputMessage {
 pub(super) struct Input {
     /// Receives the chunks of the input. The channel closes at the end of the input.
     #[expect(clippy::disallowed_types, reason = "ordinary threads, not shards")]
-    pub(super) pieces: mpsc::Receiver<io::Result<InputMessage>>,
+    pub(super) chunks: mpsc::Receiver<io::Result<InputMessage>>,
     /// Returns used buffers to the reader thread for reuse.
-    pub(super) spent: SyncSender<Vec<u8>>,
+    pub(super) recycled: SyncSender<Vec<u8>>,
 }
 
 /// The state that the reader thread shares with the command.
@@ -76,8 +76,8 @@ impl Input {
         layout: LineFormat,
         shared: InputSharedState,
     ) -> io::Result<Self> {
-        let (piece, pieces) = sync_channel(READ_AHEAD_CHUNKS_MAX);
-        let (spent, buffers) = sync_channel(READ_AHEAD_CHUNKS_MAX);
+        let (piece, chunks) = sync_channel(READ_AHEAD_CHUNKS_MAX);
+        let (recycled, buffers) = sync_channel(READ_AHEAD_CHUNKS_MAX);
         let read = move || {
             if let Err(error) = read(&source, &layout, &shared, &piece, &buffers) {
                 // The send fails only if the command has already ended.
@@ -85,7 +85,7 @@ impl Input {
             }
         };
         std::thread::Builder::new().name("input".to_owned()).spawn(read)?;
-        Ok(Self { pieces, spent })
+        Ok(Self { chunks, recycled })
     }
 }
 
@@ -111,7 +111,7 @@ fn read(
         if count == 0 {
             break;
         }
-        if nature.has_lone_returns {
+        if nature.has_cr_line_ends {
             buffer[..count]
                 .iter_mut()
                 .filter(|byte| **byte == b'\r')
@@ -143,7 +143,7 @@ fn open(
     }
     let head = peek(&mut input, is_file)?;
     reject_unsupported_format(&head)?;
-    input = unpack::unpack(&head, input)?;
+    input = decompress::unpack(&head, input)?;
     let head = peek(&mut input, is_file)?;
     reject_unsupported_format(&head)?;
     let named = match layout.charset {
@@ -160,11 +160,11 @@ fn open(
     let has_lone_returns =
         !head.contains(&b'\n') && returns.next().is_some_and(|at| at + 1 < head.len());
     if layout.interprets() || nature.is_text {
-        nature.has_lone_returns = has_lone_returns;
+        nature.has_cr_line_ends = has_lone_returns;
         check_lines(&head, if has_lone_returns { b'\r' } else { b'\n' }, layout)?;
     }
     if !layout.is_text() && !nature.is_text {
-        nature.remark = if mark_bytes > 0 && !layout.interprets() {
+        nature.warning = if mark_bytes > 0 && !layout.interprets() {
             Some(
                 "starts with a byte order mark, which is kept in the first value; --text removes \
                  it",
@@ -188,7 +188,7 @@ fn open(
 
 /// Rejects unsupported archive and compression formats, which would be split into meaningless lines.
 fn reject_unsupported_format(head: &[u8]) -> io::Result<()> {
-    let Some((what, command)) = unpack::foreign(head) else { return Ok(()) };
+    let Some((what, command)) = decompress::foreign(head) else { return Ok(()) };
     Err(io::Error::other(format!(
         "it is {what}; unpack it first: `{command} FILE | pyralog produce LOG` (--encoding none stores its bytes)"
     )))
@@ -213,7 +213,7 @@ fn peek(input: &mut Stream, is_file: bool) -> io::Result<Vec<u8>> {
 
 /// Returns whether `head` is an incomplete prefix of a magic number or a byte order mark.
 fn may_become_mark(head: &[u8]) -> bool {
-    let marks = [unpack::GZIP, unpack::ZSTD, b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+    let marks = [decompress::GZIP, decompress::ZSTD, b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
     marks.iter().any(|mark| head.len() < mark.len() && mark.starts_with(head))
 }
 

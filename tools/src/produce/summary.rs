@@ -8,7 +8,7 @@ use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::ProduceArgs;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::progress::rates;
 
 /// The results of a `produce` run.
@@ -26,7 +26,7 @@ pub(super) struct Summary<'a> {
     /// Number of blank lines skipped.
     pub(super) blank: u64,
     /// Notes about bytes that remain in the values but that `--text` would clean up.
-    pub(super) remarks: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Summary<'_> {
@@ -55,7 +55,7 @@ impl Summary<'_> {
         }
         output.line(&format!(
             "{} {}, {} in {} ({}) to {} of {}",
-            output.paint(Tone::Good, "produced"),
+            output.paint(TextStyle::Good, "produced"),
             counted(delivered, "record"),
             bytes_human(self.bytes),
             seconds_human(self.elapsed),
@@ -73,7 +73,7 @@ impl Summary<'_> {
     }
 
     fn notes(&self) -> Vec<String> {
-        let mut notes = self.remarks.clone();
+        let mut notes = self.warnings.clone();
         if self.blank > 0 {
             notes.push(format!("skipped {}", counted(self.blank, "blank line")));
         }

@@ -4,7 +4,7 @@
 //! crawlers visit, and some requests fail. Lines vary in length and content like real ones, so they exercise batching,
 //! compression and keys. The same seed produces the same bytes.
 
-use pyralog_perf::words::date_as;
+use pyralog_perf::display::date_as;
 
 /// The number of distinct clients. A client's address is the record key of its lines.
 const CLIENTS: usize = 20_000;

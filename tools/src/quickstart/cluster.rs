@@ -20,7 +20,7 @@ use super::stream::{PassStats, SINGLE_RECORDS_MIN, Stream};
 use super::{LOG, SEGMENT_BYTES, SINGLE, TourProgress};
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::stopwatch::{Stopwatch, pause};
 
 /// The interval between polls of the replicas' progress, and the maximum time for a restarted node to catch up.
@@ -34,7 +34,7 @@ pub(super) struct Report {
     read: PassStats,
     /// Latencies of single records from send to acknowledgement, in nanoseconds. The maximum belongs to the record that
     /// was affected by the kill.
-    alone: Histogram<u64>,
+    single_latencies: Histogram<u64>,
     /// The time from the restart of the killed node until it had caught up.
     returned: Duration,
 }
@@ -73,12 +73,12 @@ pub(super) fn tour(
     let leader = replicas(&client, SINGLE)?.partitions[0].leader;
     let leader = leader.ok_or_else(|| Failure::failed("the partition has no leader"))?;
     let killed = nodes.find(leader)?;
-    let alone = stream.one_at_a_time(show, &client, |sent| {
+    let single_latencies = stream.one_at_a_time(show, &client, |sent| {
         if sent == SINGLE_RECORDS_MIN / 2 {
             nodes.kill(killed);
         }
     })?;
-    let (name, paused) = (nodes.name(killed).to_owned(), longest(&alone));
+    let (name, paused) = (nodes.name(killed).to_owned(), longest(&single_latencies));
     show.step(
         "kill -9",
         &format!("{name} was killed: writes paused for {}", duration_human(paused)),
@@ -109,7 +109,7 @@ pub(super) fn tour(
         })?;
     }
     let read = super::read_and_verify(show, &client, "read back", &stream)?;
-    Ok(Report { ingest, read, alone, returned })
+    Ok(Report { ingest, read, single_latencies, returned })
 }
 
 fn replicas(client: &Client, log: &str) -> Result<LogReplicas, Failure> {
@@ -148,9 +148,9 @@ impl TourResults for Report {
             "nodes": NODES,
             "ingest": pass_json(&self.ingest),
             "read": pass_json(&self.read),
-            "one_at_a_time": self.alone.len(),
-            "ack_p50_us": Duration::from_nanos(self.alone.value_at_quantile(0.5)).as_secs_f64() * 1e6,
-            "pause_ms": longest(&self.alone).as_secs_f64() * 1e3,
+            "one_at_a_time": self.single_latencies.len(),
+            "ack_p50_us": Duration::from_nanos(self.single_latencies.value_at_quantile(0.5)).as_secs_f64() * 1e6,
+            "pause_ms": longest(&self.single_latencies).as_secs_f64() * 1e3,
             "return_seconds": self.returned.as_secs_f64(),
         })
     }
@@ -159,18 +159,18 @@ impl TourResults for Report {
         output.line(&format!(
             "\n{}  {}, plus {} written one at a time during the failover: count, order\n          \
              and content match when read from the node that was killed",
-            output.paint(Tone::Good, "verified"),
+            output.paint(TextStyle::Good, "verified"),
             counted(self.read.records, "record"),
-            self.alone.len(),
+            self.single_latencies.len(),
         ))
     }
 
     fn next_steps(&self, output: Output) -> Result<(), Failure> {
         let command = format!("{} cluster init --data-dir DIR", program());
-        output.line(&format!("\n{}", output.paint(Tone::Strong, "Next")))?;
+        output.line(&format!("\n{}", output.paint(TextStyle::Strong, "Next")))?;
         output.line(&format!(
             "  {}  creates your own cluster and prints the command to add nodes",
-            output.paint(Tone::Code, &command)
+            output.paint(TextStyle::Code, &command)
         ))
     }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::digest::Digest;
 use super::stream::PassStats;
 use crate::args::QuickstartArgs;
-use crate::output::{Output, Tone};
+use crate::output::{Output, TextStyle};
 use crate::stopwatch::new_latency_histogram;
 
 /// The minimum sample count for showing a p99.9. With fewer samples, the p99.9 would equal the maximum.
@@ -46,7 +46,7 @@ pub(super) struct Report {
     /// The p50, p99 and p99.9 append latency on the server, from arrival to acknowledgement.
     pub(super) under_load: [Duration; 3],
     /// Latencies of single records from send to acknowledgement, measured by the client in nanoseconds.
-    pub(super) alone: Histogram<u64>,
+    pub(super) single_latencies: Histogram<u64>,
     pub(super) batch_bytes: u64,
     pub(super) digests: Vec<Digest>,
     pub(super) read: PassStats,
@@ -63,7 +63,7 @@ impl Report {
             durability: args.durability.into(),
             ingest: PassStats::default(),
             under_load: [Duration::ZERO; 3],
-            alone: new_latency_histogram(),
+            single_latencies: new_latency_histogram(),
             batch_bytes: 0,
             digests: Vec::new(),
             read: PassStats::default(),
@@ -78,7 +78,7 @@ impl Report {
     }
 
     fn single_record_quantiles(&self) -> [Duration; 3] {
-        [0.5, 0.99, 0.999].map(|q| Duration::from_nanos(self.alone.value_at_quantile(q)))
+        [0.5, 0.99, 0.999].map(|q| Duration::from_nanos(self.single_latencies.value_at_quantile(q)))
     }
 
     fn records(&self) -> u64 {
@@ -116,7 +116,7 @@ impl TourResults for Report {
             latency("batches under full load (server)", self.under_load),
             latency("one record at a time (client)", self.single_record_quantiles()),
         ];
-        if self.alone.len() < SAMPLES_FOR_P999 {
+        if self.single_latencies.len() < SAMPLES_FOR_P999 {
             "-".clone_into(&mut rows[1][3]);
         }
         output.line("")?;
@@ -127,21 +127,21 @@ impl TourResults for Report {
         output.line(&format!(
             "{}  {} in {}, and {} sent one by one: count, order and\n          content match, \
              before and after the restart",
-            output.paint(Tone::Good, "verified"),
+            output.paint(TextStyle::Good, "verified"),
             counted(records, "record"),
             counted(self.digests.len() as u64, "partition"),
-            count_human(self.alone.len())
+            count_human(self.single_latencies.len())
         ))?;
         let overhead = self.batch_bytes.saturating_sub(payload);
         output.line(&format!(
             "{}   {} of records in {} of batches on disk ({} bytes of overhead per record)",
-            output.paint(Tone::Strong, "storage"),
+            output.paint(TextStyle::Strong, "storage"),
             bytes_human(payload),
             bytes_human(self.batch_bytes),
             tenths(overhead, records)
         ))?;
         output.line(&output.paint(
-            Tone::Faint,
+            TextStyle::Faint,
             &format!(
                 "{} executors, client and server on the same CPUs; seed {}",
                 self.shards, self.seed
@@ -193,12 +193,12 @@ impl TourResults for Report {
             ("", "consume hello", "read the records back"),
             ("", "status", "show the server's status"),
         ];
-        output.line(&format!("\n{}", output.paint(Tone::Strong, "Next")))?;
+        output.line(&format!("\n{}", output.paint(TextStyle::Strong, "Next")))?;
         for (before, command, what) in steps {
             let typed = format!("{before}{program} {command}");
             let pad = " ".repeat(52_usize.saturating_sub(typed.len()));
-            let what = output.paint(Tone::Faint, what);
-            output.line(&format!("  {}{pad} {what}", output.paint(Tone::Code, &typed)))?;
+            let what = output.paint(TextStyle::Faint, what);
+            output.line(&format!("  {}{pad} {what}", output.paint(TextStyle::Code, &typed)))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::SEGMENT_BYTES;
 use super::nodes::NODES;
 use crate::args::QuickstartArgs;
-use crate::machine::free_bytes;
+use crate::host::free_bytes;
 
 /// Bytes on disk per record, rounded up: 180 for the line, 13 for the key and 13 of overhead.
 const RECORD_BYTES: u64 = 220;

@@ -31,7 +31,7 @@ pub(crate) struct Finding {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HostResources {
     /// The number of CPUs that this process may use, or 0 if unknown.
-    pub(crate) processors: usize,
+    pub(crate) cpus: usize,
     /// The host's memory in bytes, or 0 if unknown.
     pub(crate) memory_bytes: u64,
     /// The largest file that this process may write (`RLIMIT_FSIZE`) in bytes, or 0 if unknown or unlimited.
@@ -63,11 +63,11 @@ fn warning(message: impl Into<String>) -> Finding {
 
 fn ports(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding>) {
     let server = &settings.server;
-    if machine.processors != 0 && server.shards > machine.processors {
+    if machine.cpus != 0 && server.shards > machine.cpus {
         findings.push(warning(format!(
             "server.shards is {} but there are only {} CPUs: shards that share a CPU wait for \
              each other",
-            server.shards, machine.processors
+            server.shards, machine.cpus
         )));
     }
     if server.listen.port() != 0 && server.http.is_some_and(|http| http == server.listen) {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     const MACHINE: HostResources =
-        HostResources { processors: 4, memory_bytes: 16 << 30, file_bytes_max: 16 << 40 };
+        HostResources { cpus: 4, memory_bytes: 16 << 30, file_bytes_max: 16 << 40 };
 
     fn found(assignments: &[&str], machine: HostResources) -> Vec<(Severity, String)> {
         let mut layers = Layers::default();

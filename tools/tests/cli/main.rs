@@ -3,12 +3,12 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod accounts;
+mod audit_state;
 mod backup;
 mod bench;
 mod cluster;
 mod compacted_backup;
 mod conditional;
-mod day;
 mod encryption;
 mod first_hour;
 mod groups;
@@ -19,6 +19,7 @@ mod inspect;
 mod installation;
 mod kv;
 mod levels;
+mod lifecycle;
 mod limits;
 mod logs;
 mod members;
@@ -30,7 +31,6 @@ mod proofs;
 mod proven_backup;
 mod reading;
 mod records;
-mod remembered;
 mod restore;
 mod roots;
 mod schemas;

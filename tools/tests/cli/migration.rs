@@ -6,7 +6,7 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientConfig, Codec, ConsumerConfig, LogConfig, Offset, PartitionId, StartFrom, Stop,
 };
-use pyralog_formats::batch::{Placer, Record};
+use pyralog_formats::batch::{MirrorBatchBuilder, Record};
 use pyralog_formats::ids::Timestamp;
 
 use crate::process::{FinishedCommand, RunningTestServer};
@@ -20,7 +20,7 @@ fn connect(server: &RunningTestServer) -> Client {
 /// Writes a record at every third offset of a range. Some records have no key or no value.
 fn write(client: &Client, partition: u32, offsets: std::ops::Range<u64>) {
     let (mut batches, start) = (Vec::new(), client.find_offset(LOG, partition, StartFrom::Latest));
-    let mut placer = Placer::new(start.unwrap().high);
+    let mut placer = MirrorBatchBuilder::new(start.unwrap().high);
     for offset in offsets.clone().step_by(3) {
         let text = offset.to_string();
         let record = Record {

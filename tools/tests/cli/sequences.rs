@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::process::{RunningTestServer, run};
 
 #[test]
-fn ids_are_dealt_once_and_taken_apart() {
+fn ids_are_unique_and_can_be_decoded() {
     let served = RunningTestServer::fresh();
     let mut seen = BTreeSet::new();
     for format in ["text", "number"] {

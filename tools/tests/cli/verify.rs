@@ -73,7 +73,7 @@ impl Ledger {
 }
 
 #[test]
-fn what_is_sound_comes_out_whatever_its_form() {
+fn valid_input_is_read_in_every_format() {
     let ledger = Ledger::fresh();
     let served = ledger.served();
     served.run(&["log", "create", "wide", "-p", "4", "--integrity", "hash"]).text();

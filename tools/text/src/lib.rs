@@ -3,10 +3,10 @@
 #![forbid(unsafe_code)]
 
 pub mod charset;
+pub mod decompress;
 pub mod exit;
 pub mod table;
 pub mod terminal;
-pub mod unpack;
 
 use std::io::Read;
 

@@ -19,7 +19,7 @@ impl Client {
     pub async fn rights(&self) -> Result<Rights, ClientError> {
         answer!(
             WhoAmI,
-            self.call(WhoAmI {}, RetrySafety::Harmless).await?,
+            self.call(WhoAmI {}, RetrySafety::Idempotent).await?,
             "the rights of an account"
         )
     }
@@ -32,7 +32,7 @@ impl Client {
         let mut accounts: Vec<Account> = Vec::new();
         loop {
             let after = accounts.last().map_or_else(String::new, |last| last.name.clone());
-            let response = self.call(ListAccounts { after }, RetrySafety::Harmless).await?;
+            let response = self.call(ListAccounts { after }, RetrySafety::Idempotent).await?;
             let page = answer!(ListAccounts, response, "a page of accounts")?;
             let more = page.more && !page.accounts.is_empty();
             accounts.extend(page.accounts);
@@ -48,7 +48,8 @@ impl Client {
     /// Fails if the server rejects the change, or with the errors common to all requests. After a lost connection or a
     /// timeout, the change may still have been applied.
     pub async fn change_account(&self, change: ChangeAccount) -> Result<(), ClientError> {
-        answer!(ChangeAccount, self.call(change, RetrySafety::Harmful).await?, "a change").map(drop)
+        answer!(ChangeAccount, self.call(change, RetrySafety::NotIdempotent).await?, "a change")
+            .map(drop)
     }
 
     /// Derives the verifier that a server stores for a password, using a new salt. Takes a few milliseconds.

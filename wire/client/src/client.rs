@@ -19,7 +19,7 @@ use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
 use crate::error::ClientError;
 use crate::host::{Host, Tokio};
-use crate::hub::{Hub, LastHandshake, ServerInfo};
+use crate::hub::{ConnectionPool, LastHandshake, ServerInfo};
 use crate::limits::ADDRESSES_MAX;
 use crate::producer::Producer;
 use crate::read_level::{NearestReplicaCache, RequestOptions};
@@ -40,9 +40,9 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     host: Arc<dyn Host>,
-    hub: Hub,
+    hub: ConnectionPool,
     config: Arc<ClientConfig>,
-    welcomed: watch::Receiver<Option<LastHandshake>>,
+    last_handshake: watch::Receiver<Option<LastHandshake>>,
     clock: Clock,
     nearest: NearestReplicaCache,
 }
@@ -108,22 +108,22 @@ impl Client {
             return Err(ClientError::config("addresses", problem));
         }
         let config = Arc::new(config);
-        let (hub, welcomed) = Hub::start(&host, addresses, Arc::clone(&config));
+        let (hub, last_handshake) = ConnectionPool::start(&host, addresses, Arc::clone(&config));
         hub.link(Target::Any).await?;
-        let began = match &*welcomed.borrow() {
+        let began = match &*last_handshake.borrow() {
             Some(LastHandshake { server_time, at, .. }) => server_time.checked_add_us(-micros(*at)),
             None => return Err(ClientError::Closed),
         };
         let clock = Clock { host: Arc::clone(&host), began: began.unwrap_or_default() };
         let nearest = NearestReplicaCache::default();
-        let shared = Arc::new(Shared { host, hub, config, welcomed, clock, nearest });
+        let shared = Arc::new(Shared { host, hub, config, last_handshake, clock, nearest });
         Ok(Self { shared, terms: Arc::default() })
     }
 
     /// Returns the information that the server sent in the most recent handshake.
     #[must_use]
     pub fn server(&self) -> ServerInfo {
-        let welcomed = self.shared.welcomed.borrow();
+        let welcomed = self.shared.last_handshake.borrow();
         welcomed.as_ref().map_or_else(ServerInfo::default, |welcomed| welcomed.info.clone())
     }
 
@@ -150,7 +150,7 @@ impl Client {
         log: &str,
         config: LogConfig,
     ) -> Result<LogDescription, ClientError> {
-        self.create(log, config, RetrySafety::Harmful).await
+        self.create(log, config, RetrySafety::NotIdempotent).await
     }
 
     /// Creates a log, or opens the existing log with this name, and returns its description. `config` applies only if
@@ -163,7 +163,7 @@ impl Client {
         log: &str,
         config: LogConfig,
     ) -> Result<LogDescription, ClientError> {
-        match self.create(log, config, RetrySafety::Harmless).await {
+        match self.create(log, config, RetrySafety::Idempotent).await {
             Err(error) if error.code() == Some(ErrorCode::LogExists) => {
                 self.describe_log(log).await
             }
@@ -189,7 +189,7 @@ impl Client {
         let request = DescribeLog { name: checked_log_name(log)? };
         answer!(
             DescribeLog,
-            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?,
             "the description of a log"
         )
     }
@@ -204,7 +204,7 @@ impl Client {
             let after = logs.last().map_or_else(String::new, |log| log.name.clone());
             let limit = LIST_PAGE_LOGS_MAX;
             let request = ListLogs { prefix: prefix.to_owned(), after, limit };
-            let response = self.call(request, RetrySafety::Harmless).await?;
+            let response = self.call(request, RetrySafety::Idempotent).await?;
             let page = answer!(ListLogs, response, "a page of logs")?;
             let more = page.more && !page.logs.is_empty();
             logs.extend(page.logs);
@@ -228,7 +228,7 @@ impl Client {
         // Setting a value is idempotent, so the request is safe to retry.
         answer!(
             AlterLog,
-            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?,
             "the description of a log"
         )
     }
@@ -240,7 +240,7 @@ impl Client {
     /// After a lost connection or a timeout the log may have been deleted.
     pub async fn delete_log(&self, log: &str) -> Result<LogId, ClientError> {
         let request = DeleteLog { name: checked_log_name(log)? };
-        let deleted = name_unknown_log(log, self.call(request, RetrySafety::Harmful).await)?;
+        let deleted = name_unknown_log(log, self.call(request, RetrySafety::NotIdempotent).await)?;
         answer!(DeleteLog, deleted, "a deletion").map(|deleted| deleted.id)
     }
 
@@ -249,7 +249,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn stats(&self) -> Result<NodeStats, ClientError> {
-        answer!(Stats, self.call(Stats {}, RetrySafety::Harmless).await?, "statistics")
+        answer!(Stats, self.call(Stats {}, RetrySafety::Idempotent).await?, "statistics")
     }
 
     /// Pings the server and returns the round-trip time.
@@ -258,7 +258,7 @@ impl Client {
     /// Fails with a connection, timeout or server error.
     pub async fn ping(&self) -> Result<Duration, ClientError> {
         let sent = self.host().now();
-        answer!(Ping, self.call(Ping { token: 0 }, RetrySafety::Harmless).await?, "a pong")?;
+        answer!(Ping, self.call(Ping { token: 0 }, RetrySafety::Idempotent).await?, "a pong")?;
         Ok(self.host().now().saturating_sub(sent))
     }
 
@@ -274,7 +274,7 @@ impl Client {
     pub(crate) async fn route(&self, log: &str) -> Result<RoutedLog, ClientError> {
         let (request, after) =
             (Metadata { names: vec![checked_log_name(log)?] }, self.config().request_timeout);
-        let called = self.call_within(after, None, request.into(), RetrySafety::Harmless).await?;
+        let called = self.call_within(after, None, request.into(), RetrySafety::Idempotent).await?;
         let mut routes = answer!(Metadata, called.response, "routes")?;
         self.shared.hub.learn(called.cluster, routes.shards).await;
         let found = routes.logs.pop().filter(|route| route.name == log);
@@ -474,7 +474,7 @@ impl Client {
     }
 
     /// Returns the handle of the task that manages the connections.
-    pub(crate) fn hub(&self) -> &Hub {
+    pub(crate) fn hub(&self) -> &ConnectionPool {
         &self.shared.hub
     }
 

@@ -19,7 +19,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
-        let described = self.call(DescribeCluster {}, RetrySafety::Harmless).await?;
+        let described = self.call(DescribeCluster {}, RetrySafety::Idempotent).await?;
         answer!(DescribeCluster, described, "the description of a cluster")
     }
 
@@ -28,7 +28,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn describe_health(&self) -> Result<ClusterHealth, ClientError> {
-        let described = self.call(DescribeHealth {}, RetrySafety::Harmless).await?;
+        let described = self.call(DescribeHealth {}, RetrySafety::Idempotent).await?;
         answer!(DescribeHealth, described, "the health of a cluster")
     }
 
@@ -38,7 +38,7 @@ impl Client {
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn list_replicas(&self, log: &str) -> Result<LogReplicas, ClientError> {
         let request = ListReplicas { name: checked_log_name(log)? };
-        let listed = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
+        let listed = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         answer!(ListReplicas, listed, "the replicas of a log")
     }
 
@@ -54,7 +54,7 @@ impl Client {
     ) -> Result<PartitionDescription, ClientError> {
         let request =
             DescribePartition { name: checked_log_name(log)?, partition: partition.into() };
-        let described = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
+        let described = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         answer!(DescribePartition, described, "the description of a partition")
     }
 
@@ -72,7 +72,7 @@ impl Client {
         quorum: u32,
     ) -> Result<LogReplicas, ClientError> {
         let request = SetReplicas { name: checked_log_name(log)?, replicas, quorum };
-        let set = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
+        let set = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         answer!(SetReplicas, set, "the replicas of a log")
     }
 
@@ -88,7 +88,7 @@ impl Client {
         to: Option<u64>,
     ) -> Result<LogReplicas, ClientError> {
         let request = MoveLeader { name: checked_log_name(log)?, partition: partition.into(), to };
-        let moved = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
+        let moved = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         answer!(MoveLeader, moved, "the replicas of a log")
     }
 
@@ -104,7 +104,7 @@ impl Client {
         node: ClusterNode,
     ) -> Result<ClusterJoined, ClientError> {
         let (number, request) = (node.node, JoinCluster::with_token(token, node));
-        let joined = self.call(request, RetrySafety::Harmless).await?;
+        let joined = self.call(request, RetrySafety::Idempotent).await?;
         let joined = answer!(JoinCluster, joined, "the members of a cluster")?;
         if joined.knows(token, number) {
             Ok(joined)
@@ -120,7 +120,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn renew_token(&self) -> Result<(), ClientError> {
-        let renewed = self.call(RenewToken {}, RetrySafety::Harmless).await?;
+        let renewed = self.call(RenewToken {}, RetrySafety::Idempotent).await?;
         answer!(RenewToken, renewed, "a confirmation that the token was renewed").map(drop)
     }
 
@@ -134,7 +134,7 @@ impl Client {
         change: MemberChange,
     ) -> Result<ClusterDescription, ClientError> {
         let request = ChangeMember { node, change };
-        let changed = self.call(request, RetrySafety::Harmless).await?;
+        let changed = self.call(request, RetrySafety::Idempotent).await?;
         answer!(ChangeMember, changed, "the description of a cluster")
     }
 }

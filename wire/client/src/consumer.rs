@@ -10,7 +10,7 @@ use crate::config::{ConsumerConfig, StartFrom};
 use crate::error::ClientError;
 use crate::fetch::{self, FetchEvent, FetchReport, Seek};
 use crate::fetched::FetchedBatch;
-use crate::growth;
+use crate::new_partitions;
 use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use crate::verify::{PartitionVerification, Verification};
@@ -75,7 +75,7 @@ impl Consumer {
             (partition, Partition { seeks, generation, state: State::Reading, position })
         };
         let partitions = starts.into_iter().map(begin).collect();
-        growth::follow(client, log, config, verification, report);
+        new_partitions::follow(client, log, config, verification, report);
         Self { reports, partitions, ready: VecDeque::new(), token: client.token(log) }
     }
 
@@ -107,7 +107,7 @@ impl Consumer {
             let is_unknown = !self.partitions.contains_key(&number);
             let known = self.partitions.get_mut(&number);
             match (what, known.filter(|partition| partition.generation == generation)) {
-                (FetchEvent::Begun(seeks), _) => {
+                (FetchEvent::PartitionAdded(seeks), _) => {
                     let (state, position) = (State::Reading, Some(Offset::ZERO));
                     let begun = Partition { seeks, generation, state, position };
                     self.partitions.insert(number, begun);

@@ -63,7 +63,7 @@ impl Client {
         config: CounterConfig,
     ) -> Result<CounterInfo, ClientError> {
         let request = CreateCounter { name: checked_counter_name(counter)?, config };
-        let answer = self.call(request, RetrySafety::Harmless).await?;
+        let answer = self.call(request, RetrySafety::Idempotent).await?;
         answer!(CreateCounter, answer, "the description of a counter")
     }
 
@@ -79,7 +79,7 @@ impl Client {
     pub async fn counter_take(&self, counter: &str, count: u32) -> Result<Range<u64>, ClientError> {
         range("count", count as usize, 1..=COUNTER_LEASE_MAX as usize)?;
         let request = TakeNumbers { name: checked_counter_name(counter)?, count };
-        let response = match self.call(request, RetrySafety::Harmful).await {
+        let response = match self.call(request, RetrySafety::NotIdempotent).await {
             Ok(response) => response,
             Err(source) if source.is_outcome_unknown() => {
                 let (counter, source) = (counter.to_owned(), Box::new(source));
@@ -100,7 +100,7 @@ impl Client {
     /// Fails if the counter does not exist, or with a connection, timeout or server error.
     pub async fn describe_counter(&self, counter: &str) -> Result<CounterInfo, ClientError> {
         let request = DescribeCounter { name: checked_counter_name(counter)? };
-        let answer = self.call(request, RetrySafety::Harmless).await?;
+        let answer = self.call(request, RetrySafety::Idempotent).await?;
         answer!(DescribeCounter, answer, "the description of a counter")
     }
 
@@ -114,7 +114,7 @@ impl Client {
             let after = counters.last().map_or_else(String::new, |counter| counter.name.clone());
             let limit = LIST_PAGE_COUNTERS_MAX;
             let request = ListCounters { prefix: prefix.to_owned(), after, limit };
-            let response = self.call(request, RetrySafety::Harmless).await?;
+            let response = self.call(request, RetrySafety::Idempotent).await?;
             let page = answer!(ListCounters, response, "a page of counters")?;
             let more = page.more && !page.counters.is_empty();
             counters.extend(page.counters);
@@ -137,7 +137,7 @@ impl Client {
     ) -> Result<CounterInfo, ClientError> {
         let request = RaiseCounter { name: checked_counter_name(counter)?, value };
         // Raising a counter is idempotent, so the request is safe to retry.
-        let answer = self.call(request, RetrySafety::Harmless).await?;
+        let answer = self.call(request, RetrySafety::Idempotent).await?;
         answer!(RaiseCounter, answer, "the description of a counter")
     }
 
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dealt_nothing_is_tried_again_if_it_may_pass() {
+    fn a_request_that_issued_nothing_is_retried_after_a_transient_error() {
         let server = |code: ErrorCode| ClientError::Server(ErrorReply::from(code));
         assert!(should_retry(&server(ErrorCode::Busy), false));
         assert!(should_retry(&server(ErrorCode::ShuttingDown), false));

@@ -53,12 +53,12 @@ pub struct Directory {
     /// The address of each shard of that cluster.
     shards: BTreeMap<u16, String>,
     /// The shard that responded at each bootstrap address.
-    greeted: BTreeMap<String, u16>,
+    bootstrap_shards: BTreeMap<String, u16>,
     /// The node that most recently became unresponsive. The field is cleared by the next handshake with that node.
-    silent: Option<u16>,
+    unresponsive: Option<u16>,
     /// The nodes that rejected a request that another node may be able to serve. The node that did so most recently
     /// comes last.
-    refusing: Vec<u16>,
+    rejecting: Vec<u16>,
 }
 
 impl Directory {
@@ -70,9 +70,9 @@ impl Directory {
             host: String::new(),
             cluster: None,
             shards: BTreeMap::new(),
-            greeted: BTreeMap::new(),
-            silent: None,
-            refusing: Vec::new(),
+            bootstrap_shards: BTreeMap::new(),
+            unresponsive: None,
+            rejecting: Vec::new(),
         }
     }
 
@@ -88,12 +88,12 @@ impl Directory {
             }
             Target::Any => self.addresses.iter().chain(self.shards.values()).cloned().collect(),
         };
-        if self.silent.is_some() || !self.refusing.is_empty() {
+        if self.unresponsive.is_some() || !self.rejecting.is_empty() {
             candidates.sort_by_cached_key(|address| {
                 let node = self.node_at(address);
-                let refusal = self.refusing.iter().position(|refusing| Some(*refusing) == node);
+                let refusal = self.rejecting.iter().position(|refusing| Some(*refusing) == node);
                 let is_wanted = self.own_port(target) == Some(address);
-                (node.is_some() && node == self.silent, refusal.filter(|_| !is_wanted))
+                (node.is_some() && node == self.unresponsive, refusal.filter(|_| !is_wanted))
             });
         }
         candidates
@@ -102,24 +102,24 @@ impl Directory {
     fn node_at(&self, address: &String) -> Option<u16> {
         let listens =
             || self.shards.iter().find(|(_, own)| *own == address).map(|(shard, _)| shard);
-        self.greeted.get(address).or_else(listens).copied().map(node_of)
+        self.bootstrap_shards.get(address).or_else(listens).copied().map(node_of)
     }
 
     /// Records that the node of `shard` rejected a request that another node may serve.
     pub fn refused(&mut self, shard: u16) {
-        self.refusing.retain(|node| *node != node_of(shard));
-        self.refusing.push(node_of(shard));
+        self.rejecting.retain(|node| *node != node_of(shard));
+        self.rejecting.push(node_of(shard));
     }
 
     /// Returns whether the node of `shard` should be avoided for requests that any node can serve.
     #[must_use]
     pub fn has_refused(&self, shard: u16) -> bool {
-        self.refusing.contains(&node_of(shard))
+        self.rejecting.contains(&node_of(shard))
     }
 
     /// Marks the node of `shard` as unresponsive. The node may still accept connections, as a suspended host does.
     pub fn fell_silent(&mut self, shard: u16) {
-        self.silent = Some(node_of(shard));
+        self.unresponsive = Some(node_of(shard));
     }
 
     /// Returns the address of the target shard's own port, if it is known.
@@ -138,13 +138,13 @@ impl Directory {
         let cluster = ClusterId(welcome.cluster);
         self.cluster = Some(cluster);
         self.learn(cluster, &welcome.shards);
-        self.silent = self.silent.filter(|silent| *silent != node_of(welcome.shard));
+        self.unresponsive = self.unresponsive.filter(|silent| *silent != node_of(welcome.shard));
         if target == Target::Any {
             // No preferred node responded, so stop avoiding the node that did respond.
-            self.refusing.retain(|node| *node != node_of(welcome.shard));
+            self.rejecting.retain(|node| *node != node_of(welcome.shard));
         }
         if self.addresses.iter().any(|given| given == address) {
-            self.greeted.insert(address.to_owned(), welcome.shard);
+            self.bootstrap_shards.insert(address.to_owned(), welcome.shard);
         }
         match target {
             Target::Shard(shard) => shard,

@@ -324,10 +324,10 @@ pub enum Command {
 /// The state of the route refresh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refresh {
-    No,
-    Asked,
+    Idle,
+    InFlight,
     /// The refresh is retried at this time.
-    Later(Duration),
+    RetryAt(Duration),
 }
 
 /// The producer's state machine. Invariant: every sealed batch is resolved exactly once.
@@ -344,7 +344,7 @@ pub struct Dispatcher {
     refresh: Refresh,
     refresh_failures: u32,
     /// The error with which all batches fail, once the log has been deleted or replaced.
-    gone: Option<Failure>,
+    log_failure: Option<Failure>,
 }
 
 impl Dispatcher {
@@ -365,9 +365,9 @@ impl Dispatcher {
             routes: shards.iter().copied().map(Some).collect(),
             due: vec![None; shards.len()],
             timers: BTreeSet::new(),
-            refresh: Refresh::No,
+            refresh: Refresh::Idle,
             refresh_failures: 0,
-            gone: None,
+            log_failure: None,
         }
     }
 
@@ -381,8 +381,8 @@ impl Dispatcher {
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         let refresh = match self.refresh {
-            Refresh::Later(at) => Some(at),
-            Refresh::No | Refresh::Asked => None,
+            Refresh::RetryAt(at) => Some(at),
+            Refresh::Idle | Refresh::InFlight => None,
         };
         let window = self.timers.first().map(|(at, _)| *at);
         refresh.into_iter().chain(window).min()
@@ -438,8 +438,8 @@ impl Dispatcher {
     /// route.
     fn invalidate_route(&mut self, partition: PartitionId, out: &mut Vec<Command>) {
         self.routes[index(partition)] = None;
-        if self.refresh == Refresh::No && self.gone.is_none() {
-            self.refresh = Refresh::Asked;
+        if self.refresh == Refresh::Idle && self.log_failure.is_none() {
+            self.refresh = Refresh::InFlight;
             out.push(Command::Refresh);
         }
     }
@@ -460,7 +460,7 @@ impl Dispatcher {
         if shards.len() < self.routes.len() {
             self.unrouted(now);
         } else {
-            self.refresh = Refresh::No;
+            self.refresh = Refresh::Idle;
             self.refresh_failures = 0;
         }
         self.advance_all(now, out);
@@ -468,15 +468,15 @@ impl Dispatcher {
 
     /// Fails all current and future batches, because the log was deleted or replaced.
     fn fail_all_partitions(&mut self, now: Duration, failure: Failure, out: &mut Vec<Command>) {
-        self.gone = Some(failure);
-        self.refresh = Refresh::No;
+        self.log_failure = Some(failure);
+        self.refresh = Refresh::Idle;
         self.advance_all(now, out);
     }
 
     fn unrouted(&mut self, now: Duration) {
         self.refresh_failures = self.refresh_failures.saturating_add(1);
         let delay = self.policy.backoff.delay(self.refresh_failures, &mut self.rng);
-        self.refresh = Refresh::Later(now + delay);
+        self.refresh = Refresh::RetryAt(now + delay);
     }
 
     fn advance_all(&mut self, now: Duration, out: &mut Vec<Command>) {
@@ -489,7 +489,7 @@ impl Dispatcher {
     /// Advances the window of a partition, then updates its wakeup time.
     fn advance(&mut self, now: Duration, partition: PartitionId, out: &mut Vec<Command>) {
         let at = index(partition);
-        let (gone, route) = (self.gone.clone(), self.routes[at]);
+        let (gone, route) = (self.log_failure.clone(), self.routes[at]);
         let (window, mut cx) = self.window(now, partition, out);
         if let Some(failure) = &gone {
             window.fail_all(&mut cx, failure);
@@ -510,10 +510,10 @@ impl Dispatcher {
     }
 
     fn run_timers(&mut self, now: Duration, out: &mut Vec<Command>) {
-        if let Refresh::Later(at) = self.refresh
+        if let Refresh::RetryAt(at) = self.refresh
             && at <= now
         {
-            self.refresh = Refresh::Asked;
+            self.refresh = Refresh::InFlight;
             out.push(Command::Refresh);
         }
         // Limit the iterations to the number of send windows, so that a window that stays due at `now` cannot make the

@@ -20,11 +20,11 @@ use crate::delivery::Promise;
 use crate::directory::Target;
 use crate::dispatch::{Answer, Attempt, Command, Dispatcher, Event, Ordinal, Outcome};
 use crate::error::ClientError;
-use crate::growth;
 use crate::host::Job;
 use crate::ledger::DeliveredBatch;
 use crate::limits::{HANDOFF_MAX, SPARE_BATCHES_MAX};
 use crate::link::{AttemptToken, Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
+use crate::new_partitions;
 use crate::producer::ProducerShared;
 use crate::requests::RoutedLog;
 use crate::slot::OpenBatchBuilder;
@@ -70,31 +70,31 @@ struct Batch {
 pub(crate) fn start(
     client: Client,
     log: RoutedLog,
-    workshop: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     dispatcher: Dispatcher,
 ) -> mpsc::Sender<Handoff> {
     let (handoff, handoffs) = mpsc::channel(HANDOFF_MAX);
-    let (answer, answers) = mpsc::unbounded_channel();
+    let (answer, responses) = mpsc::unbounded_channel();
     let (notice, notices) = mpsc::channel(NOTICES_MAX);
     watch_growth(&client, log.clone(), notice.clone());
     let host = Arc::clone(client.host());
     let driver = Driver {
         client,
         log,
-        workshop,
+        shared,
         dispatcher,
         todo: VecDeque::new(),
         commands: Vec::new(),
         batches: HashMap::new(),
         spares: Vec::new(),
-        roads: HashMap::new(),
+        connections: HashMap::new(),
         answer,
         notice,
         flushes: Vec::new(),
         failed: 0,
         first_failure: None,
     };
-    let inbox = Inbox { handoffs, answers, notices, alarm: None };
+    let inbox = Inbox { handoffs, responses, notices, alarm: None };
     host.spawn(Box::pin(driver.run(inbox)));
     handoff
 }
@@ -103,7 +103,7 @@ pub(crate) fn start(
 fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<HelperResult>) {
     let watching = client.clone();
     client.host().spawn(Box::pin(async move {
-        while let Some(grown) = growth::next(&watching, &log, &notice).await {
+        while let Some(grown) = new_partitions::next(&watching, &log, &notice).await {
             log = grown.clone();
             // An error means that the producer's task has exited and no longer needs the result.
             notice.send(HelperResult::Routed(Ok(grown))).await.ok();
@@ -116,18 +116,18 @@ struct Inbox {
     handoffs: mpsc::Receiver<Handoff>,
     /// The channel is unbounded, but it holds one result per request, and each connection's queue and credit limit the
     /// number of requests.
-    answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
+    responses: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
     notices: mpsc::Receiver<HelperResult>,
     alarm: Option<(Duration, Job)>,
 }
 
-enum Wake {
+enum DriverEvent {
     Handoff(Handoff),
     /// The producer was dropped.
-    Orphaned,
-    Answer(AttemptToken, RequestResult),
+    ProducerDropped,
+    Response(AttemptToken, RequestResult),
     Notice(HelperResult),
-    Alarm,
+    Timer,
 }
 
 impl Inbox {
@@ -141,22 +141,24 @@ impl Inbox {
         }
     }
 
-    async fn next(&mut self, orphaned: bool) -> Wake {
+    async fn next(&mut self, orphaned: bool) -> DriverEvent {
         std::future::poll_fn(|cx| {
-            if let Poll::Ready(Some((token, ending))) = self.answers.poll_recv(cx) {
-                return Poll::Ready(Wake::Answer(token, ending));
+            if let Poll::Ready(Some((token, ending))) = self.responses.poll_recv(cx) {
+                return Poll::Ready(DriverEvent::Response(token, ending));
             }
             if let Poll::Ready(Some(notice)) = self.notices.poll_recv(cx) {
-                return Poll::Ready(Wake::Notice(notice));
+                return Poll::Ready(DriverEvent::Notice(notice));
             }
             if !orphaned && let Poll::Ready(handoff) = self.handoffs.poll_recv(cx) {
-                return Poll::Ready(handoff.map_or(Wake::Orphaned, Wake::Handoff));
+                return Poll::Ready(
+                    handoff.map_or(DriverEvent::ProducerDropped, DriverEvent::Handoff),
+                );
             }
             if let Some((_, sleep)) = &mut self.alarm
                 && sleep.as_mut().poll(cx).is_ready()
             {
                 self.alarm = None;
-                return Poll::Ready(Wake::Alarm);
+                return Poll::Ready(DriverEvent::Timer);
             }
             Poll::Pending
         })
@@ -169,7 +171,7 @@ impl Inbox {
 struct Driver {
     client: Client,
     log: RoutedLog,
-    workshop: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     dispatcher: Dispatcher,
     /// Events that resulted from executing commands and are not yet handled.
     todo: VecDeque<Event>,
@@ -177,7 +179,7 @@ struct Driver {
     batches: HashMap<(u32, Ordinal), Batch>,
     /// Batch buffers kept for reuse.
     spares: Vec<Vec<u8>>,
-    roads: HashMap<u16, ShardConnection>,
+    connections: HashMap<u16, ShardConnection>,
     answer: mpsc::UnboundedSender<(AttemptToken, RequestResult)>,
     notice: mpsc::Sender<HelperResult>,
     flushes: Vec<oneshot::Sender<Result<(), ClientError>>>,
@@ -189,7 +191,7 @@ struct Driver {
 impl Drop for Driver {
     /// Runs when the task exits or its runtime shuts down.
     fn drop(&mut self) {
-        self.workshop.ledger.end();
+        self.shared.ledger.end();
     }
 }
 
@@ -197,16 +199,16 @@ impl Driver {
     async fn run(mut self, mut inbox: Inbox) {
         let mut orphaned = false;
         while !(orphaned && self.dispatcher.is_idle()) {
-            inbox.arm(self.dispatcher.due(), &self.workshop);
+            inbox.arm(self.dispatcher.due(), &self.shared);
             match inbox.next(orphaned).await {
-                Wake::Handoff(handoff) => self.handle_handoff(handoff),
-                Wake::Orphaned => {
+                DriverEvent::Handoff(handoff) => self.handle_handoff(handoff),
+                DriverEvent::ProducerDropped => {
                     orphaned = true;
                     self.todo.push_back(Event::Flush);
                 }
-                Wake::Answer(token, ending) => self.answered(token, ending),
-                Wake::Notice(notice) => self.handle_helper_result(notice),
-                Wake::Alarm => self.todo.push_back(Event::Tick),
+                DriverEvent::Response(token, ending) => self.answered(token, ending),
+                DriverEvent::Notice(notice) => self.handle_helper_result(notice),
+                DriverEvent::Timer => self.todo.push_back(Event::Tick),
             }
             self.work();
         }
@@ -216,7 +218,7 @@ impl Driver {
     fn work(&mut self) {
         while let Some(event) = self.todo.pop_front() {
             let mut commands = std::mem::take(&mut self.commands);
-            self.dispatcher.handle(self.workshop.now(), event, &mut commands);
+            self.dispatcher.handle(self.shared.now(), event, &mut commands);
             for command in commands.drain(..) {
                 self.execute_command(command);
             }
@@ -277,7 +279,7 @@ impl Driver {
             HelperResult::Routed(Ok(log)) if log.identity() == self.log.identity() => {
                 // From here on, the producer can open batches in the new partitions. Those batches are handled after
                 // the `Routed` event, so the dispatcher already knows their partitions.
-                self.workshop.grow(log.route.shards.len());
+                self.shared.grow(log.route.shards.len());
                 self.todo.push_back(Event::Routed { shards: log.route.shards });
             }
             HelperResult::Routed(Ok(_)) => self.todo.push_back(Event::LogReplaced),
@@ -292,11 +294,11 @@ impl Driver {
     }
 
     fn handle_connect_result(&mut self, shard: u16, result: Result<Link, ClientError>) {
-        let waiting = match self.roads.remove(&shard) {
+        let waiting = match self.connections.remove(&shard) {
             Some(ShardConnection::Building(waiting)) => waiting,
             // This is the late result of an abandoned connection attempt.
             Some(open) => {
-                self.roads.insert(shard, open);
+                self.connections.insert(shard, open);
                 return;
             }
             None => return,
@@ -314,7 +316,7 @@ impl Driver {
                 for outgoing in waiting.into_iter().filter(is_wanted) {
                     link.send(outgoing);
                 }
-                self.roads.insert(shard, ShardConnection::Open(link));
+                self.connections.insert(shard, ShardConnection::Open(link));
             }
             Err(error) => {
                 tracing::debug!(log = self.log.name(), shard, %error, "failed to connect");
@@ -326,7 +328,7 @@ impl Driver {
     fn execute_command(&mut self, command: Command) {
         match command {
             Command::Collect { partition, ordinal } => {
-                let slot = self.workshop.slot(partition.get());
+                let slot = self.shared.slot(partition.get());
                 if let Some(open) = slot.collect(ordinal) {
                     self.sealed(partition.get(), open);
                 }
@@ -336,11 +338,11 @@ impl Driver {
                 let request = Append {
                     log: self.log.route.id,
                     partition,
-                    durability: self.workshop.config.durability,
+                    durability: self.shared.config.durability,
                     acks: self.client.acks(),
                 };
                 if stamp.is_none() {
-                    self.workshop.ledger.retried();
+                    self.shared.ledger.retried();
                 }
                 let token = (partition.get(), ordinal.0, attempt.0);
                 let reply_to = ReplyTo::Queue(token, self.answer.clone());
@@ -359,7 +361,7 @@ impl Driver {
     /// lost. If it is still being opened, its queued requests fail as unsent.
     fn reset(&mut self, shard: u16) {
         tracing::warn!(log = self.log.name(), shard, "the request timed out: reconnecting");
-        match self.roads.remove(&shard) {
+        match self.connections.remove(&shard) {
             Some(ShardConnection::Open(link)) => link.reset(),
             Some(ShardConnection::Building(waiting)) => unsent(waiting, &ClientError::Closed),
             None => {}
@@ -375,7 +377,7 @@ impl Driver {
     ) -> Arc<Vec<u8>> {
         let batch = self.batches.get_mut(&(partition.get(), ordinal));
         let batch = batch.expect("the dispatcher refers only to batches that the driver holds");
-        let (spares, builders) = (&mut self.spares, &self.workshop.spares);
+        let (spares, builders) = (&mut self.spares, &self.shared.spares);
         batch.stage.bytes(stamp, |mut open, session| {
             let mut bytes = spares.pop().unwrap_or_default();
             let finished = open.builder.finish_into(&mut bytes, Some(session));
@@ -389,11 +391,11 @@ impl Driver {
     /// Sends a request to a shard, or queues it while the connection is being opened. The order of requests is
     /// preserved.
     fn send(&mut self, shard: u16, outgoing: Outgoing) {
-        match self.roads.get_mut(&shard) {
+        match self.connections.get_mut(&shard) {
             Some(ShardConnection::Open(link)) if !link.is_closed() => link.send(outgoing),
             Some(ShardConnection::Building(waiting)) => waiting.push(outgoing),
             Some(ShardConnection::Open(_)) | None => {
-                self.roads.insert(shard, ShardConnection::Building(vec![outgoing]));
+                self.connections.insert(shard, ShardConnection::Building(vec![outgoing]));
                 let (client, notice) = (self.client.clone(), self.notice.clone());
                 let log = self.log.clone();
                 self.client.host().spawn(Box::pin(async move {
@@ -406,7 +408,8 @@ impl Driver {
     }
 
     fn refresh(&mut self) {
-        self.roads.retain(|_, road| !matches!(road, ShardConnection::Open(link) if link.is_detour));
+        self.connections
+            .retain(|_, road| !matches!(road, ShardConnection::Open(link) if link.is_forwarding));
         let (client, notice) = (self.client.clone(), self.notice.clone());
         let name = self.log.name().to_owned();
         self.client.host().spawn(Box::pin(async move {
@@ -430,16 +433,16 @@ impl Driver {
                 let is_duplicate = appended.duplicate;
                 let delivered =
                     DeliveredBatch { records, bytes, payload: batch.payload, is_duplicate };
-                self.workshop.ledger.delivered(&delivered);
+                self.shared.ledger.delivered(&delivered);
                 let end = appended.base_offset.checked_add(records).unwrap_or(appended.base_offset);
-                self.workshop.slot(partition.get()).acknowledged(end);
+                self.shared.slot(partition.get()).acknowledged(end);
                 Ok(appended)
             }
             Outcome::Failed(failure) => {
-                let after = self.workshop.config.delivery_timeout;
+                let after = self.shared.config.delivery_timeout;
                 let error = ClientError::from_failure(failure, self.log.name(), after);
                 tracing::warn!(log = self.log.name(), %partition, records, %error, "failed to deliver records");
-                self.workshop.ledger.failed(records, &error);
+                self.shared.ledger.failed(records, &error);
                 self.failed += records;
                 self.first_failure.get_or_insert_with(|| error.clone());
                 Err(error)
@@ -456,11 +459,11 @@ impl Driver {
             Stage::Built(mut open) => {
                 open.builder.clear();
                 // An error means that the pool of spare builders is full.
-                self.workshop.spares.push(open).ok();
+                self.shared.spares.push(open).ok();
             }
             Stage::Stamped(_) | Stage::Nothing => {}
         }
-        self.workshop.ledger.release(batch.charged);
+        self.shared.ledger.release(batch.charged);
     }
 }
 

@@ -34,12 +34,16 @@ pub struct Outgoing<R> {
 
 /// The server's response and its payload.
 #[derive(Debug)]
-pub struct Answered {
+pub struct ReceivedReply {
     /// The response message.
     pub reply: Reply,
     /// The payload, such as the batches of a fetch.
     pub payload: Option<Buffer>,
 }
+
+/// The former name of [`ReceivedReply`].
+#[deprecated(since = "0.3.0", note = "renamed to `ReceivedReply`")]
+pub type Answered = ReceivedReply;
 
 /// The result of decoding the received bytes.
 #[derive(Debug)]
@@ -49,7 +53,7 @@ pub enum Got<R> {
     /// The handshake is complete, and requests can be submitted.
     Welcome(Welcome),
     /// A response arrived. The handle is `None` for requests that the exchange sent itself.
-    Reply(Option<R>, Answered),
+    Reply(Option<R>, ReceivedReply),
 }
 
 /// A request that was rejected without being sent, because it does not fit in a frame that this server accepts.
@@ -132,7 +136,7 @@ impl Outbox {
     }
 }
 
-/// The state machine of one connection. Invariant: every accepted request without a response is in `held` or `pending`.
+/// The state machine of one connection. Invariant: every accepted request without a response is in `awaiting_credit` or `pending`.
 #[derive(Debug)]
 pub struct Exchange<R> {
     machine: ClientConnection,
@@ -141,9 +145,9 @@ pub struct Exchange<R> {
     /// The handles of the requests that await a response. The handle is `None` for the exchange's own requests.
     pending: HashMap<Correlation, Option<R>>,
     /// A request that is waiting for credit.
-    held: Option<Outgoing<Option<R>>>,
+    awaiting_credit: Option<Outgoing<Option<R>>>,
     /// Whether a request was sent since the last tick.
-    spoke: bool,
+    sent_since_tick: bool,
 }
 
 impl<R> Exchange<R> {
@@ -159,8 +163,8 @@ impl<R> Exchange<R> {
             receiver: Receiver::new(),
             outbox: Outbox { frames: VecDeque::from([hello]) },
             pending: HashMap::new(),
-            held: None,
-            spoke: false,
+            awaiting_credit: None,
+            sent_since_tick: false,
         }
     }
 
@@ -173,13 +177,13 @@ impl<R> Exchange<R> {
     /// Returns whether every request has received its response.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.held.is_none()
+        self.pending.is_empty() && self.awaiting_credit.is_none()
     }
 
     /// Returns whether the exchange can accept a request now.
     #[must_use]
     pub fn takes(&self) -> bool {
-        self.held.is_none() && self.has_room()
+        self.awaiting_credit.is_none() && self.has_room()
     }
 
     /// Submits a request after the handshake. Requests are sent in the order of the calls, as soon as there is credit
@@ -202,10 +206,10 @@ impl<R> Exchange<R> {
     /// # Errors
     /// Fails like [`Exchange::hand`].
     pub fn resume(&mut self) -> Result<(), Refused<R>> {
-        match self.held.take() {
+        match self.awaiting_credit.take() {
             Some(held) if self.has_room() => self.send(held),
             held => {
-                self.held = held;
+                self.awaiting_credit = held;
                 Ok(())
             }
         }
@@ -214,23 +218,23 @@ impl<R> Exchange<R> {
     /// Queues a keepalive ping if nothing was sent since the last tick. Call this at intervals of a third of the
     /// server's idle timeout.
     pub fn tick(&mut self) {
-        if !std::mem::take(&mut self.spoke) {
+        if !std::mem::take(&mut self.sent_since_tick) {
             self.ask_for_life();
         }
     }
 
     /// Queues a ping, which is sent as soon as there is credit.
     pub fn ask_for_life(&mut self) {
-        if self.held.is_none() {
+        if self.awaiting_credit.is_none() {
             let request = Request::Ping(Ping { token: 0 });
-            self.held = Some(Outgoing { request, payload: None, reply_to: None });
+            self.awaiting_credit = Some(Outgoing { request, payload: None, reply_to: None });
         }
     }
 
     /// Returns whether a request is waiting for credit.
     #[must_use]
     pub const fn waits(&self) -> bool {
-        self.held.is_some()
+        self.awaiting_credit.is_some()
     }
 
     /// Records that `count` bytes of the outbox were written.
@@ -268,7 +272,7 @@ impl<R> Exchange<R> {
             Step::Reply { correlation, reply, payload } => {
                 // `ClientConnection` accepts only correlation ids that it issued itself.
                 let reply_to = self.pending.remove(&correlation).flatten();
-                Got::Reply(reply_to, Answered { reply, payload })
+                Got::Reply(reply_to, ReceivedReply { reply, payload })
             }
         })
     }
@@ -297,7 +301,7 @@ impl<R> Exchange<R> {
         lost.sort_unstable_by_key(|(correlation, _)| *correlation);
         let lost = lost.into_iter().filter_map(|(_, reply_to)| reply_to);
         fates.extend(lost.map(|reply_to| (reply_to, Fate::Lost)));
-        let held = self.held.and_then(|held| held.reply_to);
+        let held = self.awaiting_credit.and_then(|held| held.reply_to);
         fates.extend(held.map(|reply_to| (reply_to, Fate::Unsent)));
         fates
     }
@@ -313,7 +317,7 @@ impl<R> Exchange<R> {
         let mut head = Vec::with_capacity(128);
         match self.machine.send(&outgoing.request, payload, &mut head) {
             Ok(correlation) => {
-                self.spoke = true;
+                self.sent_since_tick = true;
                 self.pending.insert(correlation, outgoing.reply_to);
                 self.outbox.frames.push_back(Frame {
                     correlation: Some(correlation),
@@ -322,7 +326,7 @@ impl<R> Exchange<R> {
                     written: 0,
                 });
             }
-            Err(SendError::NoCredit) => self.held = Some(outgoing),
+            Err(SendError::NoCredit) => self.awaiting_credit = Some(outgoing),
             Err(error) => {
                 if let Some(reply_to) = outgoing.reply_to {
                     let code = match error {

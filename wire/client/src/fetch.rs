@@ -25,7 +25,7 @@ use crate::config::{ConsumerConfig, StartFrom, Stop};
 use crate::consumer::PartitionStart;
 use crate::cursor::{Cursor, Next};
 use crate::error::ClientError;
-use crate::exchange::Answered;
+use crate::exchange::ReceivedReply;
 use crate::fetched::FetchedBatch;
 use crate::link::{Link, Outgoing, ReplyTo, RequestResult};
 use crate::reading::Reading;
@@ -51,7 +51,7 @@ pub(crate) struct FetchReport {
 #[derive(Debug)]
 pub(crate) enum FetchEvent {
     /// The partition was added to the log and is now being read from its start.
-    Begun(mpsc::Sender<Seek>),
+    PartitionAdded(mpsc::Sender<Seek>),
     /// One or more fetched batches.
     Batches(Vec<FetchedBatch>),
     /// The partition was read to its end.
@@ -153,13 +153,13 @@ struct ConsumerDropped;
 
 /// The reason why reading a partition stopped.
 enum ReadStopReason {
-    Gone,
+    ConsumerDropped,
     Failed(ClientError),
 }
 
 impl From<ConsumerDropped> for ReadStopReason {
     fn from(_: ConsumerDropped) -> Self {
-        Self::Gone
+        Self::ConsumerDropped
     }
 }
 
@@ -191,7 +191,7 @@ impl Fetcher {
         let ended = match self.fetch_until_stopped().await {
             Ok(ended) => ended,
             Err(ReadStopReason::Failed(error)) => FetchEvent::Failed(error),
-            Err(ReadStopReason::Gone) => return ConsumerDropped,
+            Err(ReadStopReason::ConsumerDropped) => return ConsumerDropped,
         };
         if self.report(ended).await.is_ok() {
             std::future::pending::<()>().await;
@@ -211,7 +211,7 @@ impl Fetcher {
             let since = *failing.get_or_insert_with(|| self.client.host().now());
             let patience = AvailabilityDeadline::new(&self.client, &self.config, since);
             let next = match patience.bound(self.fetch(&mut ahead), &mut refusal).await? {
-                Ok((floor, Answered { reply, payload })) => {
+                Ok((floor, ReceivedReply { reply, payload })) => {
                     (failing, refusal) = match &reply {
                         Reply::Done(_) => (None, None),
                         Reply::Refused(reply) => (failing, Some(reply.clone())),
@@ -336,7 +336,7 @@ impl Fetcher {
     async fn fetch(
         &self,
         ahead: &mut Option<FetchInFlight>,
-    ) -> Result<(Offset, Answered), ClientError> {
+    ) -> Result<(Offset, ReceivedReply), ClientError> {
         let due = ahead.take().filter(|asked| asked.from == self.reading.from());
         let FetchInFlight { floor, link, head, whole, .. } = match due {
             Some(asked) => asked,

@@ -75,11 +75,11 @@ pub struct FileReader {
 /// The reason why parsing a buffer stopped.
 enum ParseStopReason {
     /// The next batch or commit mark needs this many contiguous bytes.
-    Short(usize),
+    NeedBytes(usize),
     /// The last record was reached.
     AtEnd,
     /// The data is not valid at this position of the file.
-    Foreign,
+    Invalid,
 }
 
 impl FileReader {
@@ -131,8 +131,12 @@ impl FileReader {
             self.spare = read;
             match stopped {
                 _ if self.position > before => return Some(()),
-                ParseStopReason::Short(needed) if needed > bytes && len == bytes => bytes = needed,
-                ParseStopReason::Short(_) | ParseStopReason::AtEnd | ParseStopReason::Foreign => {
+                ParseStopReason::NeedBytes(needed) if needed > bytes && len == bytes => {
+                    bytes = needed
+                }
+                ParseStopReason::NeedBytes(_)
+                | ParseStopReason::AtEnd
+                | ParseStopReason::Invalid => {
                     return None;
                 }
             }
@@ -155,9 +159,9 @@ impl FileReader {
         let mut at = 0;
         while self.expected < self.end {
             let taken = match split_first(&read[at..]) {
-                Ok(None) => return ParseStopReason::Short(HEADER_BYTES),
+                Ok(None) => return ParseStopReason::NeedBytes(HEADER_BYTES),
                 Err(BatchError::Truncated { expected, .. }) => {
-                    return ParseStopReason::Short(expected);
+                    return ParseStopReason::NeedBytes(expected);
                 }
                 Ok(Some((Item::Mark(mark), _))) => {
                     let mark = Mark::decode(mark, self.position, self.key).ok();
@@ -169,7 +173,7 @@ impl FileReader {
                 }
                 Err(_) => None,
             };
-            let Some(len) = taken else { return ParseStopReason::Foreign };
+            let Some(len) = taken else { return ParseStopReason::Invalid };
             at += len;
             self.position = self.position.plus(len as u64);
         }

@@ -216,7 +216,7 @@ struct Node {
     /// The number of failures since the node last returned ids.
     failures: u32,
     /// The end of the backoff. No request or connection attempt starts before it.
-    rest_until: Duration,
+    backoff_until: Duration,
     latencies: Latencies,
 }
 
@@ -230,15 +230,15 @@ struct InFlightRequest {
 
 /// The purpose of a lease: to refill the stock, or to serve one waiting caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
-    Stock,
+enum LeasePurpose {
+    Refill,
     Fresh { ticket: Ticket, until: Duration },
 }
 
 /// A block of ids that still has to be obtained.
 #[derive(Debug)]
 struct Lease {
-    purpose: Purpose,
+    purpose: LeasePurpose,
     count: u32,
     /// The in-flight requests for this lease, in the order in which they were sent.
     out: Vec<Attempt>,
@@ -280,7 +280,7 @@ impl Fleet {
             line: ConnectionState::Down,
             connection: 0,
             failures: 0,
-            rest_until: Duration::ZERO,
+            backoff_until: Duration::ZERO,
             latencies: Latencies::default(),
         };
         Self {
@@ -301,7 +301,7 @@ impl Fleet {
     /// Returns the number of callers waiting for fresh ids. At most [`FRESH_LEASES_MAX`] may be submitted at a time.
     #[must_use]
     pub fn fresh(&self) -> usize {
-        self.leases.iter().filter(|lease| lease.purpose != Purpose::Stock).count()
+        self.leases.iter().filter(|lease| lease.purpose != LeasePurpose::Refill).count()
     }
 
     /// Returns the number of connected addresses.
@@ -327,7 +327,7 @@ impl Fleet {
                     self.fresh() < FRESH_LEASES_MAX,
                     "too many callers are waiting for fresh ids"
                 );
-                let purpose = Purpose::Fresh { ticket, until };
+                let purpose = LeasePurpose::Fresh { ticket, until };
                 self.leases.push(Lease { purpose, count, out: Vec::new() });
             }
             Event::Connected { member, connection, identity } => {
@@ -356,10 +356,10 @@ impl Fleet {
         }
         let overdue = self.out.values().map(|out| out.sent + self.policy.lease_timeout);
         let redials = self.nodes.iter().filter(|node| node.line == ConnectionState::Down);
-        let redials = redials.map(|node| node.rest_until);
+        let redials = redials.map(|node| node.backoff_until);
         let late = self.leases.iter().filter_map(|lease| match lease.purpose {
-            Purpose::Fresh { until, .. } => Some(until),
-            Purpose::Stock => None,
+            LeasePurpose::Fresh { until, .. } => Some(until),
+            LeasePurpose::Refill => None,
         });
         let sends = self.leases.iter().filter_map(|lease| {
             let at = self.send_at(lease)?;
@@ -368,7 +368,7 @@ impl Fleet {
             }
             // No node is available, so wake up when the first backoff ends. Other changes arrive as events.
             let resting = self.nodes.iter().filter(|node| node.line == ConnectionState::Up);
-            resting.map(|node| node.rest_until).filter(|until| *until > self.now).min()
+            resting.map(|node| node.backoff_until).filter(|until| *until > self.now).min()
         });
         overdue.chain(redials).chain(late).chain(sends).min()
     }
@@ -386,7 +386,7 @@ impl Fleet {
         }
         node.line = ConnectionState::Up;
         // `failures` is kept until a probe request shows that the node issues ids.
-        node.rest_until = self.now;
+        node.backoff_until = self.now;
         if let Err(conflict) = self.ledger.record_handshake(member, identity) {
             self.fail(conflict, commands);
         }
@@ -408,7 +408,7 @@ impl Fleet {
                 // nothing to this node.
                 let node = &mut self.nodes[out.member.0];
                 let rest = self.policy.backoff.delay(node.failures.max(1), &mut self.rng);
-                node.rest_until = node.rest_until.max(self.now + rest);
+                node.backoff_until = node.backoff_until.max(self.now + rest);
             }
             Answer::Nonsense => {
                 self.ended(attempt);
@@ -443,10 +443,11 @@ impl Fleet {
         // The block fulfills the lease for which it was requested. If another response has already fulfilled that
         // lease, the block goes to the stock.
         let served = self.leases.iter().position(|lease| lease.out.contains(&attempt));
-        let purpose = served.map_or(Purpose::Stock, |index| self.leases.remove(index).purpose);
+        let purpose =
+            served.map_or(LeasePurpose::Refill, |index| self.leases.remove(index).purpose);
         match purpose {
-            Purpose::Fresh { ticket, .. } => commands.push(Command::Deliver(ticket, block)),
-            Purpose::Stock => {
+            LeasePurpose::Fresh { ticket, .. } => commands.push(Command::Deliver(ticket, block)),
+            LeasePurpose::Refill => {
                 self.stock += u64::from(block.count());
                 self.wanted = self.wanted.saturating_sub(u64::from(block.count()));
                 commands.push(Command::Store(block));
@@ -466,7 +467,7 @@ impl Fleet {
         let node = &mut self.nodes[member.0];
         node.failures = node.failures.saturating_add(1);
         let rest = self.policy.backoff.delay(node.failures, &mut self.rng).max(at_least);
-        node.rest_until = node.rest_until.max(self.now + rest);
+        node.backoff_until = node.backoff_until.max(self.now + rest);
     }
 
     /// Marks the connection to a node as closed and drops its in-flight requests.
@@ -494,7 +495,7 @@ impl Fleet {
     fn advance(&mut self, commands: &mut Vec<Command>) {
         self.expire_overdue(commands);
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            if node.line == ConnectionState::Down && node.rest_until <= self.now {
+            if node.line == ConnectionState::Down && node.backoff_until <= self.now {
                 node.line = ConnectionState::Connecting;
                 node.connection += 1;
                 let (member, connection) = (Member(index), node.connection);
@@ -503,12 +504,12 @@ impl Fleet {
         }
         // If the stock lease has no request in flight, drop it and recreate it below, because the demand may have
         // changed.
-        self.leases.retain(|lease| lease.purpose != Purpose::Stock || !lease.out.is_empty());
-        let stocking = self.leases.iter().any(|lease| lease.purpose == Purpose::Stock);
+        self.leases.retain(|lease| lease.purpose != LeasePurpose::Refill || !lease.out.is_empty());
+        let stocking = self.leases.iter().any(|lease| lease.purpose == LeasePurpose::Refill);
         if !stocking && (self.stock < self.policy.low_water || self.wanted > 0) {
             let wanted = u32::try_from(self.wanted).unwrap_or(u32::MAX);
             let count = wanted.clamp(self.policy.block, IDS_PER_REQUEST_MAX);
-            self.leases.push(Lease { purpose: Purpose::Stock, count, out: Vec::new() });
+            self.leases.push(Lease { purpose: LeasePurpose::Refill, count, out: Vec::new() });
         }
         for index in 0..self.leases.len() {
             self.send(index, commands);
@@ -524,7 +525,7 @@ impl Fleet {
             self.down(member);
         }
         self.leases.retain(|lease| match lease.purpose {
-            Purpose::Fresh { ticket, until } if until <= now => {
+            LeasePurpose::Fresh { ticket, until } if until <= now => {
                 commands.push(Command::Expire(ticket));
                 false
             }
@@ -568,7 +569,7 @@ impl Fleet {
             // A node whose last request failed gets a single probe request.
             let most = if node.failures > 0 { 1 } else { LEASES_PER_NODE_MAX };
             let free =
-                node.line == ConnectionState::Up && node.rest_until <= self.now && owed < most;
+                node.line == ConnectionState::Up && node.backoff_until <= self.now && owed < most;
             if !free || asked.contains(&member) {
                 return None;
             }

@@ -27,7 +27,7 @@ use crate::requests::{RoutedLog, answer};
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backoff after a failed heartbeat. Several retries fit into the shortest session timeout, which is one second.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The offset of the next record to read, by partition.
 type Positions = BTreeMap<PartitionId, Offset>;
@@ -38,7 +38,7 @@ type Positions = BTreeMap<PartitionId, Offset>;
 pub struct GroupConsumer {
     client: Client,
     config: ConsumerConfig,
-    orders: mpsc::Sender<HeartbeatCommand>,
+    commands: mpsc::Sender<HeartbeatCommand>,
     /// The receiver for the response to the heartbeat in flight. No batches are returned until that response arrives.
     pending: Option<oneshot::Receiver<Result<GroupAssignment, ClientError>>>,
     assigned: GroupAssignment,
@@ -118,12 +118,12 @@ impl Client {
             client: format!("{}, process {}", self.config().name, std::process::id()),
             positions: Vec::new(),
         };
-        let mut task = Heartbeats { client: self.clone(), log, request, interval: RETRY_PAUSE };
+        let mut task = Heartbeats { client: self.clone(), log, request, interval: RETRY_BACKOFF };
         let assigned = task.send_heartbeat(MemberIntent::Read).await?;
-        let (orders, receiver) = mpsc::channel(1);
+        let (commands, receiver) = mpsc::channel(1);
         self.host().spawn(Box::pin(task.run(receiver)));
         let client = self.clone();
-        Ok(GroupConsumer { client, config, orders, pending: None, assigned, consumer: None })
+        Ok(GroupConsumer { client, config, commands, pending: None, assigned, consumer: None })
     }
 }
 
@@ -222,7 +222,7 @@ impl GroupConsumer {
         let (reply, pending) = oneshot::channel();
         let order =
             HeartbeatCommand { intent, positions: self.positions().into_iter().collect(), reply };
-        self.orders.try_send(order).map_err(|_| ClientError::Closed)?;
+        self.commands.try_send(order).map_err(|_| ClientError::Closed)?;
         self.pending = Some(pending);
         Ok(())
     }
@@ -273,7 +273,7 @@ impl Heartbeats {
                             (self.request.member, self.request.epoch) = (host.entropy().max(1), 0);
                             self.request.from = FetchFrom::Earliest;
                         }
-                        Err(_) => host.sleep(RETRY_PAUSE).await,
+                        Err(_) => host.sleep(RETRY_BACKOFF).await,
                         Ok(_) => {}
                     }
                     ordered = host.now();

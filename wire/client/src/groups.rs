@@ -25,9 +25,9 @@ use crate::config::{ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Sto
 use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
 use crate::error::ClientError;
-use crate::exchange::Answered;
+use crate::exchange::ReceivedReply;
 use crate::fetched::FetchedBatch;
-use crate::keyed::KeyReader;
+use crate::key_reader::KeyReader;
 use crate::producer::Producer;
 use crate::record::Record;
 use crate::requests::{RoutedLog, answer};
@@ -104,7 +104,7 @@ impl Client {
         let producer = self.position_producer().await?;
         let subject = Subject::Reader(log.to_owned());
         let before = latest(&mut keys, group, subject, Reader::decode).await?;
-        let me = Reader {
+        let reader = Reader {
             log: read.route.id,
             member: self.host().entropy().max(1),
             name: format!("{}, process {}", self.config().name, std::process::id()),
@@ -113,15 +113,15 @@ impl Client {
             client: self.clone(),
             group: group.to_owned(),
             log: read,
-            is_log_replaced: before.as_ref().is_some_and(|before| before.log != me.log),
+            is_log_replaced: before.as_ref().is_some_and(|before| before.log != reader.log),
             previous: before.filter(|before| before.member != 0).map(|before| before.name),
-            me,
+            reader,
             positions: BTreeMap::new(),
-            set_back: Vec::new(),
+            rewound: Vec::new(),
             keys,
             producer,
         };
-        member.write_reader(member.me.clone()).await?;
+        member.write_reader(member.reader.clone()).await?;
         member.read_positions().await?;
         Ok(member)
     }
@@ -224,8 +224,8 @@ impl Client {
         let ask = AskCoordinator { log: log.route.id, partition: POSITIONS };
         let answered = self.request_on_link(&link, ask.into(), Some(Arc::new(request)), by).await;
         match answered.map_err(ClientError::from)? {
-            Answered { reply: Reply::Refused(reply), .. } => Err(ClientError::Server(reply)),
-            Answered { reply: Reply::Done(response), payload } => {
+            ReceivedReply { reply: Reply::Refused(reply), .. } => Err(ClientError::Server(reply)),
+            ReceivedReply { reply: Reply::Done(response), payload } => {
                 answer!(AskCoordinator, response, "a response from the group coordinator")?;
                 Ok(payload.unwrap_or_default().to_vec())
             }
@@ -371,12 +371,12 @@ pub struct GroupMember {
     client: Client,
     group: String,
     log: RoutedLog,
-    me: Reader,
+    reader: Reader,
     is_log_replaced: bool,
     previous: Option<String>,
     /// The committed offset of each partition.
     positions: BTreeMap<PartitionId, Offset>,
-    set_back: Vec<(PartitionId, Offset)>,
+    rewound: Vec<(PartitionId, Offset)>,
     keys: KeyReader,
     producer: Producer,
 }
@@ -406,7 +406,7 @@ impl GroupMember {
     /// paired with the offset at which reading resumed in the last call to [`GroupMember::consumer`].
     #[must_use]
     pub fn set_back(&self) -> &[(PartitionId, Offset)] {
-        &self.set_back
+        &self.rewound
     }
 
     /// Creates a consumer that resumes at the committed offsets. `config.from` applies only if the group has no
@@ -421,7 +421,7 @@ impl GroupMember {
     pub async fn consumer(&mut self, config: ConsumerConfig) -> Result<Consumer, ClientError> {
         config.check()?;
         let (log, mut starts) = (self.log.clone(), BTreeMap::new());
-        self.set_back.clear();
+        self.rewound.clear();
         self.read_positions().await?; // A transaction may have changed them.
         for partition in config.partitions_of(&log.route) {
             let start = match (self.positions.get(&partition), config.from) {
@@ -452,7 +452,7 @@ impl GroupMember {
         partition: PartitionId,
         next: Offset,
     ) -> Result<Offset, ClientError> {
-        let subject = Subject::Position(self.me.log, partition);
+        let subject = Subject::Position(self.reader.log, partition);
         let key = PositionKey { group: self.group.clone(), subject }.encode();
         let Some(committed) = self.keys.latest_in(POSITIONS, &key).await? else {
             return Ok(next); // The group was deleted. The next commit reports that as an error.
@@ -467,7 +467,7 @@ impl GroupMember {
                 group, log, %partition, position = %next, goes_on_at = %first,
                 "the server lost records that the group had read"
             );
-            self.set_back.push((partition, first));
+            self.rewound.push((partition, first));
         }
         Ok(first)
     }
@@ -489,7 +489,7 @@ impl GroupMember {
         let positions: Vec<_> = positions.into_iter().filter(is_new).collect();
         self.check().await?;
         for (partition, next) in &positions {
-            let subject = Subject::Position(self.me.log, *partition);
+            let subject = Subject::Position(self.reader.log, *partition);
             self.send(subject, &encode_position(*next)).await?;
         }
         flush(&mut self.producer).await?;
@@ -504,11 +504,11 @@ impl GroupMember {
     /// Fails like [`GroupMember::commit`].
     pub async fn leave(mut self) -> Result<(), ClientError> {
         self.check().await?;
-        self.write_reader(Reader { member: 0, ..self.me.clone() }).await
+        self.write_reader(Reader { member: 0, ..self.reader.clone() }).await
     }
 
     pub(crate) fn group_and_log(&self) -> (String, LogId) {
-        (self.group.clone(), self.me.log)
+        (self.group.clone(), self.reader.log)
     }
 
     /// Checks that this member owns the group, and that no previous owner has committed offsets for `partitions` since
@@ -520,7 +520,7 @@ impl GroupMember {
         self.check().await?;
         for partition in partitions {
             let Some(&known) = self.positions.get(&partition) else { continue };
-            let subject = Subject::Position(self.me.log, partition);
+            let subject = Subject::Position(self.reader.log, partition);
             if latest(&mut self.keys, &self.group, subject, decode_position).await? != Some(known) {
                 let problem = "another consumer has processed these records: abort, and create the consumer again";
                 return Err(ClientError::Transaction { problem });
@@ -534,7 +534,7 @@ impl GroupMember {
     async fn check(&mut self) -> Result<(), ClientError> {
         let subject = Subject::Reader(self.log.name().to_owned());
         let reader = latest(&mut self.keys, &self.group, subject, Reader::decode).await?;
-        if reader.as_ref().is_some_and(|reader| reader.member == self.me.member) {
+        if reader.as_ref().is_some_and(|reader| reader.member == self.reader.member) {
             return Ok(());
         }
         Err(ClientError::GroupTaken {
@@ -546,7 +546,7 @@ impl GroupMember {
 
     async fn read_positions(&mut self) -> Result<(), ClientError> {
         for partition in ConsumerConfig::default().partitions_of(&self.log.route) {
-            let subject = Subject::Position(self.me.log, partition);
+            let subject = Subject::Position(self.reader.log, partition);
             let next = latest(&mut self.keys, &self.group, subject, decode_position).await?;
             self.positions.extend(next.map(|next| (partition, next)));
         }

@@ -22,7 +22,7 @@ use crate::client::Client;
 use crate::config::ClientConfig;
 use crate::directory::{ClusterId, Target};
 use crate::error::ClientError;
-use crate::exchange::{Answered, Fate};
+use crate::exchange::{Fate, ReceivedReply};
 use crate::security::Security;
 
 mod staggered;
@@ -35,11 +35,15 @@ pub(crate) use tokio_host::Tokio;
 pub type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A future that resolves to a new connection.
-pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
+pub type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
+
+/// The former name of [`ConnectFuture`].
+#[deprecated(since = "0.3.0", note = "renamed to `ConnectFuture`")]
+pub type Dialling = ConnectFuture;
 
 /// A callback that receives the result of a request: either the response, or the request's `Fate` if no response
 /// arrived.
-pub type Listener = Box<dyn FnOnce(Result<&Answered, Fate>) + Send>;
+pub type Listener = Box<dyn FnOnce(Result<&ReceivedReply, Fate>) + Send>;
 
 /// The environment in which a client runs.
 pub trait Host: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
@@ -59,7 +63,7 @@ pub trait Host: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     fn entropy(&self) -> u64;
 
     /// Connects to `host:port`.
-    fn dial(&self, address: &str) -> Dialling;
+    fn dial(&self, address: &str) -> ConnectFuture;
 
     /// Returns the credentials and TLS settings for new connections.
     fn security(&self) -> Option<&Security> {
@@ -67,14 +71,14 @@ pub trait Host: fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     }
 
     /// Observes a request that is submitted to a connection. The returned listener, if any, receives its result.
-    fn asked(&self, _question: Question<'_>) -> Option<Listener> {
+    fn asked(&self, _question: SubmittedRequest<'_>) -> Option<Listener> {
         None
     }
 }
 
 /// A request that is being submitted to a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Question<'a> {
+pub struct SubmittedRequest<'a> {
     /// The cluster that the connection leads to.
     pub cluster: ClusterId,
     /// The request message.
@@ -82,6 +86,10 @@ pub struct Question<'a> {
     /// The payload of the request, or an empty slice if it has none.
     pub payload: &'a [u8],
 }
+
+/// The former name of [`SubmittedRequest`].
+#[deprecated(since = "0.3.0", note = "renamed to `SubmittedRequest`")]
+pub type Question<'a> = SubmittedRequest<'a>;
 
 /// A bidirectional byte stream to a server.
 pub trait Stream: Send {
@@ -123,7 +131,7 @@ pub async fn ask(
     target: Target,
     request: Request,
     payload: Option<Arc<Vec<u8>>>,
-) -> Result<Answered, (Fate, ClientError)> {
+) -> Result<ReceivedReply, (Fate, ClientError)> {
     let by = client.deadline(request.kind().name(), client.config().request_timeout);
     let link = client.link(target, None, by).await.map_err(|error| (Fate::Unsent, error))?;
     let ending = client.request_on_link(&link, request, payload, by).await;

@@ -50,13 +50,13 @@ enum Message {
         result: Result<Connected, ClientError>,
     },
     /// The client cannot reach a shard's own port and connects through another address instead.
-    Detour {
+    UseForwarding {
         own_port: String,
         through: String,
     },
     /// Drop the connections to shards that forward requests, because such a shard rejected a request for another shard
     /// or did not respond.
-    LeaveDetours,
+    DropForwarding,
     Learn {
         cluster: ClusterId,
         shards: Vec<ShardAddress>,
@@ -72,11 +72,11 @@ struct Connected {
 
 /// A handle to the connection manager task. It is cheap to clone, and the task exits when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Hub {
+pub(crate) struct ConnectionPool {
     messages: mpsc::Sender<Message>,
 }
 
-impl Hub {
+impl ConnectionPool {
     /// Starts the task. The returned receiver holds the server information from the most recent handshake.
     pub(crate) fn start(
         host: &Arc<dyn Host>,
@@ -84,15 +84,15 @@ impl Hub {
         config: Arc<ClientConfig>,
     ) -> (Self, watch::Receiver<Option<LastHandshake>>) {
         let (messages, inbox) = mpsc::channel(HUB_QUEUE_MAX);
-        let (welcomed, watching) = watch::channel(None);
-        let task = HubTask {
+        let (last_handshake, watching) = watch::channel(None);
+        let task = ConnectionPoolTask {
             host: Arc::clone(host),
             config,
             directory: Directory::new(addresses),
             links: BTreeMap::new(),
             waiting: BTreeMap::new(),
             messages: messages.downgrade(),
-            welcomed,
+            last_handshake,
             has_warned: false,
         };
         host.spawn(Box::pin(task.run(inbox)));
@@ -115,7 +115,7 @@ impl Hub {
     /// from the cluster since they were opened.
     pub(crate) async fn leave_detours(&self) {
         // If the task has exited, there are no connections to drop.
-        self.messages.send(Message::LeaveDetours).await.ok();
+        self.messages.send(Message::DropForwarding).await.ok();
     }
 
     /// Updates the addresses of the shards of `cluster`.
@@ -134,7 +134,7 @@ pub(crate) struct LastHandshake {
     pub(crate) at: Duration,
 }
 
-struct HubTask {
+struct ConnectionPoolTask {
     host: Arc<dyn Host>,
     config: Arc<ClientConfig>,
     directory: Directory,
@@ -142,19 +142,19 @@ struct HubTask {
     /// The callers that are waiting for each connection attempt in progress.
     waiting: BTreeMap<Target, Vec<oneshot::Sender<Result<Link, ClientError>>>>,
     messages: mpsc::WeakSender<Message>,
-    welcomed: watch::Sender<Option<LastHandshake>>,
+    last_handshake: watch::Sender<Option<LastHandshake>>,
     /// Whether the warning about forwarded requests was logged. It is logged only once.
     has_warned: bool,
 }
 
-impl HubTask {
+impl ConnectionPoolTask {
     async fn run(mut self, mut inbox: mpsc::Receiver<Message>) {
         while let Some(message) = inbox.recv().await {
             match message {
                 Message::Find { target, reply } => self.find(target, reply),
                 Message::Connected { target, result } => self.connected(target, result),
-                Message::Detour { own_port, through } => self.warn(&own_port, &through),
-                Message::LeaveDetours => self.links.retain(|_, link| !link.is_detour),
+                Message::UseForwarding { own_port, through } => self.warn(&own_port, &through),
+                Message::DropForwarding => self.links.retain(|_, link| !link.is_forwarding),
                 Message::Learn { cluster, shards } => self.directory.learn(cluster, &shards),
             }
         }
@@ -224,7 +224,7 @@ impl HubTask {
 
     fn welcome(&mut self, target: Target, connected: Connected) -> Link {
         let Connected { mut link, welcome, address } = connected;
-        link.is_detour = matches!(target, Target::Shard(wanted) if wanted != welcome.shard);
+        link.is_forwarding = matches!(target, Target::Shard(wanted) if wanted != welcome.shard);
         // This connection replaces any other connection that was opened to the shard in the meantime. Callers that hold
         // the replaced connection can keep using it.
         let shard = self.directory.welcomed(target, &address, &welcome);
@@ -240,7 +240,7 @@ impl HubTask {
         };
         let at = self.host.now();
         let server_time = welcome.server_time;
-        self.welcomed.send_replace(Some(LastHandshake { info, server_time, at }));
+        self.last_handshake.send_replace(Some(LastHandshake { info, server_time, at }));
         link
     }
 }
@@ -266,7 +266,7 @@ impl Connecting {
         // If the shard's own port refused the connection quickly, the server may still be starting. If the port did not
         // respond at all, assume that a firewall blocks it.
         let is_silent = self.host.now() >= began + ADDRESS_ALONE;
-        let detour = Message::Detour { own_port: own_port.clone(), through };
+        let detour = Message::UseForwarding { own_port: own_port.clone(), through };
         if is_silent {
             self.send(detour).await;
             self.report_result(result).await;

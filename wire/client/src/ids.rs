@@ -118,7 +118,7 @@ struct Shared {
     /// count.
     ready: AtomicU64,
     /// The number of ids that handles are waiting for.
-    wanted: AtomicU64,
+    demand: AtomicU64,
     /// Whether the source has permanently stopped issuing ids.
     failed: AtomicBool,
     /// Notified when blocks arrive or the task exits.
@@ -131,7 +131,7 @@ impl Shared {
             host,
             stock: ArrayQueue::new(ID_STOCK_BLOCKS_MAX),
             ready: AtomicU64::new(0),
-            wanted: AtomicU64::new(0),
+            demand: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             arrived: Notify::new(),
         }
@@ -207,9 +207,9 @@ pub struct IdSource {
     held: VecDeque<Block>,
     wait: Duration,
     /// The channel that wakes the task. The task exits when the last sender is dropped.
-    nudge: mpsc::Sender<()>,
-    asks: mpsc::Sender<FreshIdsRequest>,
-    trouble: watch::Receiver<IdSourceErrors>,
+    wake: mpsc::Sender<()>,
+    requests: mpsc::Sender<FreshIdsRequest>,
+    errors: watch::Receiver<IdSourceErrors>,
 }
 
 impl IdSource {
@@ -247,18 +247,18 @@ impl IdSource {
             return Err(ClientError::config("addresses", problem));
         }
         let shared = Arc::new(Shared::new(Tokio::host(security)));
-        let (nudge, nudges) = mpsc::channel(1);
-        let (asks, asked) = mpsc::channel(FRESH_LEASES_MAX);
-        let (troubles, trouble) = watch::channel(IdSourceErrors::default());
+        let (wake, wakeups) = mpsc::channel(1);
+        let (asks, requests) = mpsc::channel(FRESH_LEASES_MAX);
+        let (troubles, errors) = watch::channel(IdSourceErrors::default());
         let wait = config.wait;
         task::start(
             addresses,
             config,
             Arc::clone(&shared),
             troubles,
-            task::HandleChannels { nudges, asked },
+            task::HandleChannels { wakeups, requests },
         );
-        let mut source = Self { shared, held: VecDeque::new(), wait, nudge, asks, trouble };
+        let mut source = Self { shared, held: VecDeque::new(), wait, wake, requests: asks, errors };
         source.wait_for_ids(1).await?;
         Ok(source)
     }
@@ -337,7 +337,7 @@ impl IdSource {
         let asking = async {
             // A send error means that the task has exited, either after a conflict or because its runtime shut down.
             // Both cases are reported below.
-            self.asks.send(FreshIdsRequest { count, reply }).await.ok();
+            self.requests.send(FreshIdsRequest { count, reply }).await.ok();
             answer.await.unwrap_or(Err(ClientError::Closed))
         };
         match self.shared.host.within(self.wait, asking).await {
@@ -365,7 +365,7 @@ impl IdSource {
         self.held.extend(block);
         // A send error can be ignored. If the channel is full, the task wakes up anyway. If the channel is closed, the
         // task has exited, and `failure` reports that.
-        self.nudge.try_send(()).ok();
+        self.wake.try_send(()).ok();
         taken
     }
 
@@ -373,19 +373,19 @@ impl IdSource {
     async fn wait_for_ids(&mut self, count: u64) -> Result<(), ClientError> {
         let shared = Arc::clone(&self.shared);
         let gathered = shared.host.within(self.wait, async {
-            let mut want = DemandGuard { wanted: &shared.wanted, count: 0 };
+            let mut want = DemandGuard { demand: &shared.demand, count: 0 };
             loop {
                 // Register for the notification before checking the stock, so that no later block is missed.
                 let mut arrived = std::pin::pin!(shared.arrived.notified());
                 arrived.as_mut().enable();
                 while self.held_id_count() < count && self.take_block() {}
                 let missing = count.saturating_sub(self.held_id_count());
-                if shared.failed() || missing == 0 || self.nudge.is_closed() {
+                if shared.failed() || missing == 0 || self.wake.is_closed() {
                     return;
                 }
                 want.set(missing);
                 // The error can be ignored, as in `take_block`.
-                self.nudge.try_send(()).ok();
+                self.wake.try_send(()).ok();
                 arrived.await;
             }
         });
@@ -400,8 +400,8 @@ impl IdSource {
 
     /// Returns the error that explains why no ids are available.
     fn failure(&self) -> ClientError {
-        let trouble = self.trouble.borrow();
-        match (&trouble.conflict, self.nudge.is_closed()) {
+        let trouble = self.errors.borrow();
+        match (&trouble.conflict, self.wake.is_closed()) {
             (Some(conflict), _) => conflict.clone(),
             (None, true) => ClientError::Closed,
             (None, false) => {
@@ -418,9 +418,9 @@ impl Clone for IdSource {
             shared: Arc::clone(&self.shared),
             held: VecDeque::new(),
             wait: self.wait,
-            nudge: self.nudge.clone(),
-            asks: self.asks.clone(),
-            trouble: self.trouble.clone(),
+            wake: self.wake.clone(),
+            requests: self.requests.clone(),
+            errors: self.errors.clone(),
         }
     }
 }
@@ -431,23 +431,23 @@ impl Drop for IdSource {
     }
 }
 
-/// A guard that adds one caller's demand to the shared `wanted` count until it is dropped.
+/// A guard that adds one caller's demand to the shared `demand` count until it is dropped.
 struct DemandGuard<'a> {
-    wanted: &'a AtomicU64,
+    demand: &'a AtomicU64,
     count: u64,
 }
 
 impl DemandGuard<'_> {
     fn set(&mut self, count: u64) {
-        self.wanted.fetch_add(count, Ordering::Relaxed);
-        self.wanted.fetch_sub(self.count, Ordering::Relaxed);
+        self.demand.fetch_add(count, Ordering::Relaxed);
+        self.demand.fetch_sub(self.count, Ordering::Relaxed);
         self.count = count;
     }
 }
 
 impl Drop for DemandGuard<'_> {
     fn drop(&mut self) {
-        self.wanted.fetch_sub(self.count, Ordering::Relaxed);
+        self.demand.fetch_sub(self.count, Ordering::Relaxed);
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) struct DeliveredBatch {
 #[derive(Debug, Default)]
 pub(crate) struct ProducerCounters {
     released: AtomicUsize,
-    room: Notify,
+    buffer_freed: Notify,
     ended: AtomicBool,
     records_delivered: AtomicU64,
     records_failed: AtomicU64,
@@ -69,19 +69,19 @@ impl ProducerCounters {
     /// Releases the bytes of a resolved batch. Called by the task.
     pub(crate) fn release(&self, bytes: usize) {
         self.released.fetch_add(bytes, Ordering::Relaxed);
-        self.room.notify_one();
+        self.buffer_freed.notify_one();
     }
 
     /// Records that the task has exited and will release no more bytes.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
-        self.room.notify_one();
+        self.buffer_freed.notify_one();
     }
 
     /// Waits until the task releases buffer space. Returns immediately if space was released since the last wait.
     /// Called by the producer.
     pub(crate) async fn released(&self) {
-        self.room.notified().await;
+        self.buffer_freed.notified().await;
     }
 
     /// Counts an acknowledged batch. Called by the task.

@@ -31,8 +31,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::directory::{ClusterId, node_of};
 use crate::error::ClientError;
-use crate::exchange::{self, Answered, Exchange, Fate, Got, Refused};
-use crate::host::{Host, Job, Listener, Question, Stream};
+use crate::exchange::{self, Exchange, Fate, Got, ReceivedReply, Refused};
+use crate::host::{Host, Job, Listener, Stream, SubmittedRequest};
 use crate::limits::LINK_QUEUE_REQUESTS_MAX;
 use crate::security;
 
@@ -65,13 +65,13 @@ pub(crate) enum ReplyTo {
     /// connection already limit the requests.
     Queue(AttemptToken, mpsc::UnboundedSender<(AttemptToken, RequestResult)>),
     /// Notifies the host's listener first, and then the original recipient.
-    Heard(Listener, Box<Self>),
+    Observed(Listener, Box<Self>),
 }
 
 impl ReplyTo {
     /// Reports that a response has started to arrive.
     fn begun(&mut self, reply: &Reply) {
-        if let Self::Heard(_, inner) = self {
+        if let Self::Observed(_, inner) = self {
             inner.begun(reply);
         }
         if let Self::Fetch(head, _) = self
@@ -91,7 +91,7 @@ impl ReplyTo {
             // The caller may have stopped waiting.
             Self::One(to) | Self::Fetch(_, to) => drop(to.send(ending)),
             Self::Queue(token, to) => drop(to.send((token, ending))),
-            Self::Heard(listener, inner) => {
+            Self::Observed(listener, inner) => {
                 listener(ending.as_ref().map_err(RequestFailure::fate));
                 inner.send_result(ending);
             }
@@ -100,7 +100,7 @@ impl ReplyTo {
 }
 
 /// The result of a request.
-pub(crate) type RequestResult = Result<Answered, RequestFailure>;
+pub(crate) type RequestResult = Result<ReceivedReply, RequestFailure>;
 
 /// The reason why a request got no response.
 #[derive(Clone, Debug)]
@@ -142,14 +142,14 @@ pub(crate) struct Link {
     /// The shard that the connection leads to.
     shard: u16,
     /// Whether the connection was closed because the server was unresponsive.
-    fell_silent: Arc<AtomicBool>,
+    timed_out: Arc<AtomicBool>,
     /// Whether the node has rejected a request that another node may serve.
-    has_refused: Arc<AtomicBool>,
+    has_rejected: Arc<AtomicBool>,
     /// Whether the server belongs to a multi-node cluster.
-    pub(crate) has_others: bool,
+    pub(crate) is_clustered: bool,
     /// Whether the connection leads to a shard other than the target. That shard forwards the requests to the target
     /// while it is able to.
-    pub(crate) is_detour: bool,
+    pub(crate) is_forwarding: bool,
 }
 
 impl Link {
@@ -165,18 +165,19 @@ impl Link {
 
     /// Returns the connection's shard if the connection was closed because that shard was unresponsive.
     pub(crate) fn silent_shard(&self) -> Option<u16> {
-        self.fell_silent.load(Ordering::Relaxed).then_some(self.shard)
+        self.timed_out.load(Ordering::Relaxed).then_some(self.shard)
     }
 
     /// Records that the node has rejected a request that another node may serve.
     pub(crate) fn note_refusal(&self) {
-        self.has_refused.store(true, Ordering::Relaxed);
+        self.has_rejected.store(true, Ordering::Relaxed);
     }
 
     /// Returns the connection's shard if its node has rejected a request since the last call and another node may be
     /// able to serve that request.
     pub(crate) fn take_refusal(&self) -> Option<u16> {
-        (self.has_refused.swap(false, Ordering::Relaxed) && self.has_others).then_some(self.shard)
+        (self.has_rejected.swap(false, Ordering::Relaxed) && self.is_clustered)
+            .then_some(self.shard)
     }
 
     /// Returns the shard that the connection leads to.
@@ -198,9 +199,10 @@ impl Link {
     /// closed or its queue is full.
     pub(crate) fn send(&self, mut outgoing: Outgoing) {
         let payload = outgoing.payload.as_ref().map_or(&[][..], |payload| payload.as_slice());
-        let question = Question { cluster: self.cluster, request: &outgoing.request, payload };
+        let question =
+            SubmittedRequest { cluster: self.cluster, request: &outgoing.request, payload };
         if let Some(listener) = self.host.asked(question) {
-            outgoing.reply_to = ReplyTo::Heard(listener, Box::new(outgoing.reply_to));
+            outgoing.reply_to = ReplyTo::Observed(listener, Box::new(outgoing.reply_to));
         }
         match self.queue.try_send(outgoing) {
             Ok(()) => {}
@@ -260,14 +262,14 @@ pub(crate) async fn perform_handshake(
         exchange: Exchange::new(name),
         requests,
         resets,
-        is_wanted: true,
-        was_heard: true,
-        silent_looks: 0,
-        fell_silent: Arc::default(),
-        has_refused: Arc::default(),
+        has_handles: true,
+        has_received: true,
+        missed_checks: 0,
+        timed_out: Arc::default(),
+        has_rejected: Arc::default(),
     };
     let welcome = poll_fn(|cx| task.perform_handshake(cx)).await?;
-    let has_others = welcome.shards.iter().any(|other| node_of(other.shard) > 0);
+    let is_clustered = welcome.shards.iter().any(|other| node_of(other.shard) > 0);
     let third = Duration::from_millis((welcome.limits.idle_ms_max / 3).max(1).into());
     let link = Link {
         host: Arc::clone(host),
@@ -275,12 +277,12 @@ pub(crate) async fn perform_handshake(
         queue,
         reset,
         shard: welcome.shard,
-        fell_silent: Arc::clone(&task.fell_silent),
-        has_refused: Arc::clone(&task.has_refused),
-        has_others,
-        is_detour: false,
+        timed_out: Arc::clone(&task.timed_out),
+        has_rejected: Arc::clone(&task.has_rejected),
+        is_clustered,
+        is_forwarding: false,
     };
-    host.spawn(Box::pin(task.run(third, has_others)));
+    host.spawn(Box::pin(task.run(third, is_clustered)));
     Box::pin(security::log_in(&**host, &link)).await?;
     Ok((link, welcome))
 }
@@ -294,12 +296,12 @@ struct LinkTask {
     requests: mpsc::Receiver<Outgoing>,
     resets: mpsc::Receiver<()>,
     /// Whether any `Link` handle still exists.
-    is_wanted: bool,
+    has_handles: bool,
     /// Whether data has arrived since the last liveness check.
-    was_heard: bool,
-    silent_looks: u32,
-    fell_silent: Arc<AtomicBool>,
-    has_refused: Arc<AtomicBool>,
+    has_received: bool,
+    missed_checks: u32,
+    timed_out: Arc<AtomicBool>,
+    has_rejected: Arc<AtomicBool>,
 }
 
 impl LinkTask {
@@ -332,7 +334,7 @@ impl LinkTask {
                             return Poll::Pending;
                         }
                         if self.is_silent() {
-                            self.fell_silent.store(true, Ordering::Relaxed);
+                            self.timed_out.store(true, Ordering::Relaxed);
                             return Poll::Ready(self.lost(io::ErrorKind::TimedOut.into()));
                         }
                         look = Some(self.host.sleep(LIVENESS_CHECK_INTERVAL));
@@ -351,12 +353,12 @@ impl LinkTask {
     /// Runs one liveness check. Returns whether the client should switch to another node because the server has been
     /// unresponsive for too long.
     fn is_silent(&mut self) -> bool {
-        let owes_nothing = std::mem::take(&mut self.was_heard) || self.exchange.is_idle();
-        self.silent_looks = if owes_nothing { 0 } else { self.silent_looks + 1 };
-        if self.silent_looks == 1 {
+        let owes_nothing = std::mem::take(&mut self.has_received) || self.exchange.is_idle();
+        self.missed_checks = if owes_nothing { 0 } else { self.missed_checks + 1 };
+        if self.missed_checks == 1 {
             self.exchange.ask_for_life();
         }
-        self.silent_looks >= MISSED_LIVENESS_CHECKS_MAX && !self.exchange.waits()
+        self.missed_checks >= MISSED_LIVENESS_CHECKS_MAX && !self.exchange.waits()
     }
 
     /// Runs one round of non-blocking work. Returns whether it made progress.
@@ -368,7 +370,7 @@ impl LinkTask {
         let wrote = self.write(cx);
         // Process the data that arrived before the connection broke, even if the write failed.
         let read = self.read(cx)?.is_some();
-        if !self.is_wanted && self.exchange.is_idle() {
+        if !self.has_handles && self.exchange.is_idle() {
             return Err(ClientError::Closed);
         }
         Ok(read || wrote? || handed)
@@ -381,14 +383,14 @@ impl LinkTask {
             report_rejected_request(refused);
         }
         let mut handed = false;
-        while self.is_wanted
+        while self.has_handles
             && self.exchange.takes()
             && let Poll::Ready(request) = self.requests.poll_recv(cx)
         {
             match request.map(|outgoing| self.exchange.hand(outgoing)) {
                 Some(Ok(())) => {}
                 Some(Err(refused)) => report_rejected_request(refused),
-                None => self.is_wanted = false,
+                None => self.has_handles = false,
             }
             handed = true;
         }
@@ -426,14 +428,14 @@ impl LinkTask {
             }
         };
         self.exchange.received(received);
-        self.was_heard = true;
+        self.has_received = true;
         loop {
             match self.exchange.step() {
                 Ok(Got::Reply(Some(reply_to), answered)) => {
                     // A node that responds with `NotOwner` may be partitioned from the cluster, so the next route
                     // lookup should go to another node.
                     if matches!(&answered.reply, Reply::Refused(it) if it.is(ErrorCode::NotOwner)) {
-                        self.has_refused.store(true, Ordering::Relaxed);
+                        self.has_rejected.store(true, Ordering::Relaxed);
                     }
                     reply_to.send_result(Ok(answered));
                 }
@@ -475,7 +477,7 @@ impl LinkTask {
 
 fn report_rejected_request(refused: Refused<ReplyTo>) {
     let reply = Reply::Refused(refused.reply);
-    refused.reply_to.send_result(Ok(Answered { reply, payload: None }));
+    refused.reply_to.send_result(Ok(ReceivedReply { reply, payload: None }));
 }
 
 #[cfg(test)]
@@ -487,17 +489,17 @@ mod tests {
         let (queue, _requests) = mpsc::channel(1);
         let (reset, _resets) = mpsc::channel(1);
         let host = crate::host::Tokio::host(crate::Security::default());
-        let (cluster, fell_silent) = (ClusterId(1), Arc::default());
+        let (cluster, timed_out) = (ClusterId(1), Arc::default());
         let link = Link {
             host,
             cluster,
             queue,
             reset,
             shard: 0,
-            fell_silent,
-            has_refused: Arc::default(),
-            has_others: false,
-            is_detour: false,
+            timed_out,
+            has_rejected: Arc::default(),
+            is_clustered: false,
+            is_forwarding: false,
         };
         let other = link.clone();
         assert!(!other.is_closed());

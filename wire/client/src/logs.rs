@@ -26,7 +26,7 @@ impl Client {
     ) -> Result<LogDescription, ClientError> {
         name::check_existing(log).map_err(ClientError::Name)?;
         let request = CreateLogWith { name: log.to_owned(), options };
-        let created = self.call(request, RetrySafety::Harmful).await?;
+        let created = self.call(request, RetrySafety::NotIdempotent).await?;
         answer!(CreateLogWith, created, "the description of a log")
     }
 
@@ -45,7 +45,7 @@ impl Client {
             CreateEncryptedLog { name: checked_log_name(log)?, options, master: master.to_owned() };
         answer!(
             CreateEncryptedLog,
-            self.call(request, RetrySafety::Harmful).await?,
+            self.call(request, RetrySafety::NotIdempotent).await?,
             "the description of a log"
         )
     }
@@ -59,7 +59,7 @@ impl Client {
         let request = RewrapKey { name: checked_log_name(log)?, master: master.to_owned() };
         answer!(
             RewrapKey,
-            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?,
             "the description of a log"
         )
     }
@@ -76,7 +76,7 @@ impl Client {
     ) -> Result<Option<WrappedKey>, ClientError> {
         let response = match name_unknown_log(
             log,
-            self.call(DescribeKey { name: checked_log_name(log)? }, RetrySafety::Harmless).await,
+            self.call(DescribeKey { name: checked_log_name(log)? }, RetrySafety::Idempotent).await,
         ) {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
             response => response?,
@@ -105,7 +105,7 @@ impl Client {
         name::check_existing(log).map_err(ClientError::Name)?;
         let request = AddPartitions { name: log.to_owned(), partitions };
         // Setting the number of partitions is idempotent, so the request is safe to retry.
-        let grown = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
+        let grown = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
         answer!(AddPartitions, grown, "the description of a log")
     }
 
@@ -123,7 +123,7 @@ impl Client {
             let names =
                 rest.iter().take(NAMES_PER_REQUEST_MAX).map(|name| name.as_ref().to_owned());
             let request = MeasureLogs { names: names.collect() };
-            let response = self.call(request, RetrySafety::Harmless).await?;
+            let response = self.call(request, RetrySafety::Idempotent).await?;
             let measured = answer!(MeasureLogs, response, "the size of logs")?;
             let done = usize::try_from(measured.names).unwrap_or(usize::MAX).clamp(1, rest.len());
             rest = &rest[done..];
@@ -140,7 +140,7 @@ impl Client {
     pub async fn health(&self) -> Result<NodeHealth, ClientError> {
         answer!(
             Health,
-            self.call(Health {}, RetrySafety::Harmless).await?,
+            self.call(Health {}, RetrySafety::Idempotent).await?,
             "the health of the node"
         )
     }

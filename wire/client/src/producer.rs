@@ -82,7 +82,7 @@ impl ProducerShared {
 pub struct Producer {
     log: RoutedLog,
     partitions: u32,
-    workshop: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     handoff: mpsc::Sender<Handoff>,
     clock: Clock,
     /// The next ordinal of each partition.
@@ -91,7 +91,7 @@ pub struct Producer {
     /// this partition's batch is sealed.
     sticky: u32,
     /// Whether a record that can go to any partition has opened a batch in the `sticky` partition.
-    stuck: bool,
+    has_sticky_batch: bool,
     /// Whether the last `send` sealed a batch and the producer has not yet yielded to the background task.
     must_yield: bool,
     /// The total number of bytes charged to the buffer since the producer was created.
@@ -131,7 +131,7 @@ impl Producer {
         let mut rng = client.rng();
         let policy = config.policy(client.config());
         let dispatcher = Dispatcher::new(policy, &log.route.shards, rng.fork());
-        let workshop = Arc::new(ProducerShared {
+        let shared = Arc::new(ProducerShared {
             slots: (0..PARTITIONS_MAX.max(partitions)).map(|_| OnceLock::new()).collect(),
             partitions: AtomicU32::new(partitions),
             spares: ArrayQueue::new(SPARE_BUILDERS_MAX),
@@ -141,18 +141,18 @@ impl Producer {
             config,
         });
         let (clock, token) = (client.clock(), client.token(&log));
-        let handoff = driver::start(client, log.clone(), Arc::clone(&workshop), dispatcher);
+        let handoff = driver::start(client, log.clone(), Arc::clone(&shared), dispatcher);
         Ok(Self {
             ordinals: vec![Ordinal::default(); log.route.shards.len()],
             sticky: rng.u32(..partitions),
-            stuck: false,
+            has_sticky_batch: false,
             must_yield: false,
             charged: 0,
             flushes: Vec::new(),
             token,
             partitions,
             log,
-            workshop,
+            shared,
             handoff,
             clock,
         })
@@ -283,7 +283,7 @@ impl Producer {
     #[must_use]
     pub fn token(&self) -> SessionToken {
         let mut token = self.token.clone();
-        for (partition, slot) in (0..self.partitions).zip(&self.workshop.slots) {
+        for (partition, slot) in (0..self.partitions).zip(&self.shared.slots) {
             if let Some(end) = slot.get().map(|slot| slot.end()).filter(|end| *end > Offset::ZERO) {
                 token.note(PartitionId::new(partition), end);
             }
@@ -294,25 +294,24 @@ impl Producer {
     /// Returns the producer's statistics since it was created.
     #[must_use]
     pub fn stats(&self) -> ProducerStats {
-        self.workshop.ledger.stats(self.charged)
+        self.shared.ledger.stats(self.charged)
     }
 
     /// Returns the error of the first record that failed, as soon as the failure is known.
     #[must_use]
     pub fn first_failure(&self) -> Option<&ClientError> {
-        self.workshop.ledger.failure()
+        self.shared.ledger.failure()
     }
 
     /// Returns the total size of the keys and values of all acknowledged records, in bytes.
     #[must_use]
     pub fn payload_delivered(&self) -> u64 {
-        self.workshop.ledger.payload_delivered()
+        self.shared.ledger.payload_delivered()
     }
 
     fn has_room(&self) -> bool {
-        let buffered = self.workshop.ledger.buffered(self.charged);
-        buffered < self.workshop.config.buffer_bytes
-            && self.handoff.capacity() >= HANDOFFS_PER_RECORD
+        let buffered = self.shared.ledger.buffered(self.charged);
+        buffered < self.shared.config.buffer_bytes && self.handoff.capacity() >= HANDOFFS_PER_RECORD
     }
 
     /// Waits until the buffer and the queue to the task have room for a record.
@@ -321,7 +320,7 @@ impl Producer {
             if self.handoff.is_closed() {
                 return Err(ClientError::Closed);
             }
-            let (ledger, max) = (&self.workshop.ledger, self.workshop.config.buffer_bytes);
+            let (ledger, max) = (&self.shared.ledger, self.shared.config.buffer_bytes);
             if ledger.buffered(self.charged) >= max {
                 ledger.released().await;
             } else if self.handoff.capacity() < HANDOFFS_PER_RECORD {
@@ -336,7 +335,7 @@ impl Producer {
     /// Adds a record to the open batch of its partition. The queue to the task must have room for the resulting
     /// messages.
     fn push(&mut self, record: Record<'_>, tracked: bool) -> Result<Pushed, ClientError> {
-        let partitions = self.workshop.partitions.load(Ordering::Relaxed);
+        let partitions = self.shared.partitions.load(Ordering::Relaxed);
         if partitions > self.partitions {
             self.partitions = partitions;
             self.ordinals.resize(partitions as usize, Ordinal::default());
@@ -352,7 +351,7 @@ impl Producer {
         loop {
             let (mut batch, fresh) = match self.slot(partition).take() {
                 Some(batch) => (batch, false),
-                None if sticks && self.stuck => {
+                None if sticks && self.has_sticky_batch => {
                     partition = self.advance_sticky_partition();
                     continue;
                 }
@@ -367,7 +366,7 @@ impl Producer {
                         record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
                     batch.payload += payload as u64;
                     self.charged = self.charged.wrapping_add(charge);
-                    self.stuck |= sticks;
+                    self.has_sticky_batch |= sticks;
                     let delivery = tracked.then(|| track(&mut batch, partition));
                     self.put(partition, batch, fresh);
                     return Ok(Pushed { delivery, sealed });
@@ -383,7 +382,7 @@ impl Producer {
                 Err(error) => {
                     if fresh {
                         // An error means that the pool of spare builders is full.
-                        self.workshop.spares.push(batch).ok();
+                        self.shared.spares.push(batch).ok();
                     } else {
                         self.put(partition, batch, false);
                     }
@@ -398,7 +397,7 @@ impl Producer {
         let partitions = self.partitions();
         let named = record.partition.map(|partition| (partition, false));
         let (partition, sticks) =
-            named.unwrap_or_else(|| match (self.workshop.config.partitioner, record.key) {
+            named.unwrap_or_else(|| match (self.shared.config.partitioner, record.key) {
                 (Partitioner::Fixed(partition), _) => (partition, false),
                 (Partitioner::KeyHash, Some(key)) => (partition_of_key(key, partitions), false),
                 _ => (PartitionId::new(self.sticky), true),
@@ -412,22 +411,22 @@ impl Producer {
     /// Advances the sticky partition and returns the new one.
     fn advance_sticky_partition(&mut self) -> u32 {
         self.sticky = (self.sticky + 1) % self.partitions();
-        self.stuck = false;
+        self.has_sticky_batch = false;
         self.sticky
     }
 
     fn slot(&self, partition: u32) -> &Slot {
-        self.workshop.slot(partition)
+        self.shared.slot(partition)
     }
 
     /// Returns an empty batch that has not been announced to the task.
     fn fresh(&self, partition: u32) -> Box<OpenBatchBuilder> {
-        let (ordinal, opened) = (self.ordinals[partition as usize], self.workshop.now());
-        if let Some(mut open) = self.workshop.spares.pop() {
+        let (ordinal, opened) = (self.ordinals[partition as usize], self.shared.now());
+        if let Some(mut open) = self.shared.spares.pop() {
             (open.ordinal, open.opened) = (ordinal, opened);
             return open;
         }
-        let builder = RowsBuilder::new(self.workshop.config.builder());
+        let builder = RowsBuilder::new(self.shared.config.builder());
         Box::new(OpenBatchBuilder {
             builder,
             ordinal,
@@ -467,7 +466,7 @@ impl Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        let bytes = self.workshop.ledger.buffered(self.charged);
+        let bytes = self.shared.ledger.buffered(self.charged);
         if bytes > 0 {
             tracing::warn!(
                 log = self.log.name(),

@@ -19,7 +19,7 @@ use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 
 /// The time for which reads go to the leaders after a failure. It is long enough for an election to finish.
-const LEADERS_FOR: Duration = Duration::from_secs(5);
+const LEADER_FALLBACK_TIME: Duration = Duration::from_secs(5);
 
 /// The consistency level of reads; see [`Client::with_read_level`]. At every level, readers receive only committed
 /// records.
@@ -211,7 +211,8 @@ impl NearestReplicaCache {
     pub(crate) fn forget(&self, log: LogIdentity, now: Duration) {
         self.0.send_if_modified(|logs| {
             let Some(log) = logs.get_mut(&log) else { return false };
-            *log = NearestOfLog { shards: BTreeMap::new(), leaders_until: now + LEADERS_FOR };
+            *log =
+                NearestOfLog { shards: BTreeMap::new(), leaders_until: now + LEADER_FALLBACK_TIME };
             true
         });
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::client::Client;
 use crate::directory::{ClusterId, LogIdentity, Target};
 use crate::error::ClientError;
-use crate::exchange::Answered;
+use crate::exchange::ReceivedReply;
 use crate::fleet::backoff_after_error;
 use crate::link::{Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 
@@ -90,9 +90,9 @@ pub(crate) fn is_transient(error: &ClientError) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetrySafety {
     /// The request is read-only or idempotent, so a retry is safe.
-    Harmless,
+    Idempotent,
     /// The request changes state, so a retry is not safe.
-    Harmful,
+    NotIdempotent,
 }
 
 /// The deadline of an operation.
@@ -215,7 +215,7 @@ impl Client {
         partition: PartitionId,
         request: impl Into<Request>,
         by: Deadline,
-    ) -> Result<Option<Answered>, ClientError> {
+    ) -> Result<Option<ReceivedReply>, ClientError> {
         let request = request.into();
         self.request_from_source(log, (partition, request.level()), request, by).await
     }
@@ -228,7 +228,7 @@ impl Client {
         (partition, level): (PartitionId, pyralog_wire::message::ReadLevel),
         request: Request,
         by: Deadline,
-    ) -> Result<Option<Answered>, ClientError> {
+    ) -> Result<Option<ReceivedReply>, ClientError> {
         let target = self.source(log, partition, level).await;
         let error = match self.link(target, Some(log), by).await {
             Ok(link) => match self.request_on_link(&link, request, None, by).await {
@@ -268,13 +268,13 @@ impl Client {
                 Err(error) => Err(RequestFailure::Unsent(error)),
             };
             let error = match answered {
-                Ok(Answered { reply: Reply::Done(response), payload }) => {
+                Ok(ReceivedReply { reply: Reply::Done(response), payload }) => {
                     return RetriedCall {
                         result: Ok((response, payload.unwrap_or_default())),
                         unknown,
                     };
                 }
-                Ok(Answered { reply: Reply::Refused(reply), .. }) => {
+                Ok(ReceivedReply { reply: Reply::Refused(reply), .. }) => {
                     // `ShuttingDown` also leaves the outcome unknown: a partition that closes abruptly fails even the
                     // appends that it has already written.
                     if reply.retry == Retry::UnknownOutcome || reply.is(ErrorCode::ShuttingDown) {
@@ -343,7 +343,7 @@ impl Client {
     ) -> Result<CallResponse, ClientError> {
         let after = self.config().request_timeout;
         let called =
-            self.call_within(after, Some(log), request.into(), RetrySafety::Harmless).await;
+            self.call_within(after, Some(log), request.into(), RetrySafety::Idempotent).await;
         name_unknown_log(log.name(), called)
     }
 
@@ -381,17 +381,17 @@ impl Client {
                 failure.take().filter(|_| error.is_unavailable()).unwrap_or(error)
             })?;
             let (sent, may_repeat) =
-                (self.host().now(), is_first && repeat == RetrySafety::Harmless);
+                (self.host().now(), is_first && repeat == RetrySafety::Idempotent);
             match self.request_on_link(&link, request.clone(), None, by).await {
-                Ok(Answered { reply: Reply::Done(response), payload }) => {
+                Ok(ReceivedReply { reply: Reply::Done(response), payload }) => {
                     let payload = payload.unwrap_or_default();
                     return Ok(CallResponse { cluster: link.cluster(), response, payload });
                 }
-                Ok(Answered { reply: Reply::Refused(reply), .. }) => {
+                Ok(ReceivedReply { reply: Reply::Refused(reply), .. }) => {
                     // `DeadlineExceeded` means that the node forwarded the request and then lost the forwarding
                     // connection.
                     let is_lost = reply.is(ErrorCode::DeadlineExceeded) && may_repeat;
-                    let is_cluster = link.has_others || request.kind().is_about_cluster();
+                    let is_cluster = link.is_clustered || request.kind().is_about_cluster();
                     if !is_cluster || !is_temporary(&reply) && !is_lost {
                         return Err(ClientError::Server(reply));
                     }
@@ -415,7 +415,7 @@ impl Client {
                 }
                 Err(RequestFailure::Unsent(_)) if is_first => {}
                 Err(RequestFailure::Lost(error)) if may_repeat => {
-                    failure = Some(error).filter(|_| link.has_others);
+                    failure = Some(error).filter(|_| link.is_clustered);
                 }
                 Err(undone) => return Err(undone.into()),
             }

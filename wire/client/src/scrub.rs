@@ -20,7 +20,7 @@ impl Client {
         let known = self.route_to(log, partition).await?;
         let request = Scrub { log: known.route.id, partition }.into();
         let called =
-            self.call_within(TIMEOUT_MAX, Some(&known), request, RetrySafety::Harmless).await;
+            self.call_within(TIMEOUT_MAX, Some(&known), request, RetrySafety::Idempotent).await;
         answer!(Scrub, name_unknown_log(log, called)?.response, "the result of a scrub")
     }
 }

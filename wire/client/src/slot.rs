@@ -35,14 +35,14 @@ pub(crate) struct OpenBatchBuilder {
 pub(crate) struct Slot {
     place: ArrayQueue<Box<OpenBatchBuilder>>,
     /// The ordinal of the batch that the task has requested, plus one.
-    wanted: AtomicU64,
+    requested: AtomicU64,
     /// The offset after the partition's last acknowledged record.
     end: AtomicU64,
 }
 
 impl Slot {
     pub(crate) fn new() -> Self {
-        Self { place: ArrayQueue::new(1), wanted: AtomicU64::new(0), end: AtomicU64::new(0) }
+        Self { place: ArrayQueue::new(1), requested: AtomicU64::new(0), end: AtomicU64::new(0) }
     }
 
     /// Records that the records up to `end` were acknowledged. Called by the task.
@@ -66,7 +66,7 @@ impl Slot {
         assert!(self.place.push(open).is_ok(), "a partition has at most one open batch");
         // Both sides write, fence and then read, so either the producer sees the request or the task sees the batch.
         fence(Ordering::SeqCst);
-        let wanted = self.wanted.load(Ordering::Relaxed) == ordinal.next().0;
+        let wanted = self.requested.load(Ordering::Relaxed) == ordinal.next().0;
         if wanted { self.place.pop() } else { None }
     }
 
@@ -74,7 +74,7 @@ impl Slot {
     /// producer hands the batch over later. If the slot holds a newer batch than the requested one, that batch is taken
     /// and is sent slightly early.
     pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<OpenBatchBuilder>> {
-        self.wanted.store(ordinal.next().0, Ordering::Relaxed);
+        self.requested.store(ordinal.next().0, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         self.place.pop()
     }

@@ -9,7 +9,7 @@
     reason = "application threads share a route and a near cache, and never wait while holding the lock"
 )]
 
-mod near;
+mod near_cache;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -27,11 +27,11 @@ use pyralog_wire::{ErrorCode, Retry};
 
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
-use crate::exchange::Answered;
+use crate::exchange::ReceivedReply;
 use crate::limits::{SPACE_REQUEST_BYTES, SPACE_REQUEST_COMMANDS};
 use crate::link::RequestFailure;
 use crate::requests::{RetrySafety, RoutedLog, answer, name_unknown_log};
-use near::NearCache;
+use near_cache::NearCache;
 pub use watch::{KeyChange, KeyWatcher};
 
 const UNEXPECTED_REPLY: ClientError =
@@ -46,7 +46,8 @@ impl Client {
     pub async fn create_space(&self, create: CreateSpace) -> Result<SpaceInfo, ClientError> {
         let name = checked_log_name(&create.name)?;
         let config = create.config;
-        let log = answer!(CreateSpace, self.call(create, RetrySafety::Harmful).await?, "a space")?;
+        let log =
+            answer!(CreateSpace, self.call(create, RetrySafety::NotIdempotent).await?, "a space")?;
         let (partitions, durability) = (log.config.partitions, log.config.durability);
         Ok(SpaceInfo { name, log: log.id, partitions, durability, config })
     }
@@ -58,7 +59,7 @@ impl Client {
     /// error.
     pub async fn alter_space(&self, space: &str, config: SpaceConfig) -> Result<(), ClientError> {
         let alter = AlterSpace { name: checked_log_name(space)?, config };
-        name_unknown_log(space, self.call(alter, RetrySafety::Harmless).await).map(drop)
+        name_unknown_log(space, self.call(alter, RetrySafety::Idempotent).await).map(drop)
     }
 
     /// Returns the key-value spaces that the account is allowed to see, oldest first.
@@ -66,7 +67,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn list_spaces(&self) -> Result<Vec<SpaceInfo>, ClientError> {
-        match self.call(ListSpaces {}, RetrySafety::Harmless).await {
+        match self.call(ListSpaces {}, RetrySafety::Idempotent).await {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
             response => Ok(answer!(ListSpaces, response?, "a list of spaces")?.spaces),
         }
@@ -164,20 +165,20 @@ impl Space {
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         match &self.near {
             Some(near) => near.get(self, key).await,
-            None => value(self.execute_one(&[b"get", key], RetrySafety::Harmless).await?),
+            None => value(self.execute_one(&[b"get", key], RetrySafety::Idempotent).await?),
         }
     }
 
     /// Returns the values of several keys, in the order of `keys`.
     pub async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, ClientError> {
         let commands: Vec<_> = keys.iter().map(|key| [b"get", *key]).collect();
-        self.execute_all(&commands, RetrySafety::Harmless).await?.into_iter().map(value).collect()
+        self.execute_all(&commands, RetrySafety::Idempotent).await?.into_iter().map(value).collect()
     }
 
     /// Returns the value and the version of a key.
     pub async fn get_versioned(&self, key: &[u8]) -> Result<Versioned, ClientError> {
         let [found, version] =
-            pair(self.execute_one(&[b"getver", key], RetrySafety::Harmless).await?)?;
+            pair(self.execute_one(&[b"getver", key], RetrySafety::Idempotent).await?)?;
         Ok(Versioned { value: value(found)?, version: number(version)?.unsigned_abs() })
     }
 
@@ -200,7 +201,7 @@ impl Space {
         let ms = ttl.map(milliseconds);
         let set = |(key, value): &(_, _)| expiring(&[b"set", *key, *value], ms.as_ref());
         let commands: Vec<_> = pairs.iter().map(set).collect();
-        let replies = self.execute_all(&commands, RetrySafety::Harmful).await?;
+        let replies = self.execute_all(&commands, RetrySafety::NotIdempotent).await?;
         replies.into_iter().try_for_each(|reply| checked_reply(reply).map(drop))
     }
 
@@ -215,7 +216,7 @@ impl Space {
     ) -> Result<Option<u64>, ClientError> {
         let (version, ms) = (version.to_string(), ttl.map(milliseconds));
         let words = expiring(&[b"setver", key, version.as_bytes(), value], ms.as_ref());
-        match self.execute_one(&words, RetrySafety::Harmful).await? {
+        match self.execute_one(&words, RetrySafety::NotIdempotent).await? {
             Reply::Null => Ok(None),
             reply => Ok(Some(number(reply)?.unsigned_abs())),
         }
@@ -223,14 +224,17 @@ impl Space {
 
     /// Deletes a key. Returns whether the key existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, ClientError> {
-        Ok(number(self.execute_one(&[b"del", key], RetrySafety::Harmful).await?)? > 0)
+        Ok(number(self.execute_one(&[b"del", key], RetrySafety::NotIdempotent).await?)? > 0)
     }
 
     /// Adds `by` to the integer value of a key and returns the new value. A missing key counts as 0.
     pub async fn add(&self, key: &[u8], by: i64) -> Result<i64, ClientError> {
         number(
-            self.execute_one(&[b"incrby", key, by.to_string().as_bytes()], RetrySafety::Harmful)
-                .await?,
+            self.execute_one(
+                &[b"incrby", key, by.to_string().as_bytes()],
+                RetrySafety::NotIdempotent,
+            )
+            .await?,
         )
     }
 
@@ -238,13 +242,13 @@ impl Space {
     pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<bool, ClientError> {
         let ms = milliseconds(ttl);
         Ok(number(
-            self.execute_one(&[b"pexpire", key, ms.as_bytes()], RetrySafety::Harmful).await?,
+            self.execute_one(&[b"pexpire", key, ms.as_bytes()], RetrySafety::NotIdempotent).await?,
         )? > 0)
     }
 
     /// Returns the time until a key expires, or `None` if the key never expires or does not exist.
     pub async fn time_to_live(&self, key: &[u8]) -> Result<Option<Duration>, ClientError> {
-        let ms = number(self.execute_one(&[b"pttl", key], RetrySafety::Harmless).await?)?;
+        let ms = number(self.execute_one(&[b"pttl", key], RetrySafety::Idempotent).await?)?;
         Ok(u64::try_from(ms).ok().map(Duration::from_millis))
     }
 
@@ -255,7 +259,7 @@ impl Space {
         let at = cursor.to_string();
         let words = [b"scan", at.as_bytes(), b"match", &pattern, b"count", b"1000"];
         let replies = self
-            .execute_on_partition(partition_of_cursor(cursor), &[&words], RetrySafety::Harmless)
+            .execute_on_partition(partition_of_cursor(cursor), &[&words], RetrySafety::Idempotent)
             .await?;
         let [next, Reply::List(keys)] = pair(replies.into_iter().next().ok_or(UNEXPECTED_REPLY)?)?
         else {
@@ -269,8 +273,9 @@ impl Space {
 
     /// Returns the statistics of the space, summed over all partitions.
     pub async fn stats(&self) -> Result<SpaceStats, ClientError> {
-        let ask =
-            |partition| self.execute_on_partition(partition, &[&[b"stats"]], RetrySafety::Harmless);
+        let ask = |partition| {
+            self.execute_on_partition(partition, &[&[b"stats"]], RetrySafety::Idempotent)
+        };
         let mut stats = SpaceStats::default();
         for replies in try_join_all((0..self.log().partitions()).map(ask)).await? {
             for reply in &replies {
@@ -283,7 +288,7 @@ impl Space {
     /// Executes Redis commands. Each command runs on the partition of its first argument, and the commands of one
     /// partition run in order. Returns one reply per command, which may be an error. Requires the write permission.
     pub async fn run(&self, commands: &[&[&[u8]]]) -> Result<Vec<Reply>, ClientError> {
-        self.execute_all(commands, RetrySafety::Harmful).await
+        self.execute_all(commands, RetrySafety::NotIdempotent).await
     }
 
     fn log(&self) -> Arc<RoutedLog> {
@@ -308,7 +313,7 @@ impl Space {
         let _changing = self
             .near
             .as_ref()
-            .filter(|_| repeat == RetrySafety::Harmful)
+            .filter(|_| repeat == RetrySafety::NotIdempotent)
             .map(|near| near.invalidate_on_drop(keys.clone().collect()));
         let (partitions, mut groups) = (self.log().partitions(), BTreeMap::new());
         for ((place, words), key) in commands.iter().enumerate().zip(keys) {
@@ -363,7 +368,7 @@ impl Space {
         payload: Arc<Vec<u8>>,
         repeat: RetrySafety,
     ) -> Result<(SpaceAnswered, pyralog_formats::batch::Buffer), ClientError> {
-        let (client, may_write) = (&self.client, repeat == RetrySafety::Harmful);
+        let (client, may_write) = (&self.client, repeat == RetrySafety::NotIdempotent);
         let (by, mut failures) = (client.deadline("AskSpace", client.config().request_timeout), 0);
         loop {
             let log = self.log();
@@ -380,17 +385,17 @@ impl Space {
                 Err(error) => return Err(error),
             };
             let error = match ending {
-                Ok(Answered { reply: message::Reply::Done(response), payload }) => {
+                Ok(ReceivedReply { reply: message::Reply::Done(response), payload }) => {
                     let answered = answer!(AskSpace, response, "replies")?;
                     return Ok((answered, payload.unwrap_or_default()));
                 }
-                Ok(Answered { reply: message::Reply::Refused(reply), .. })
+                Ok(ReceivedReply { reply: message::Reply::Refused(reply), .. })
                     if reply.retry == Retry::Never
                         || reply.retry == Retry::UnknownOutcome && may_write =>
                 {
                     return name_unknown_log(log.name(), Err(ClientError::Server(reply)));
                 }
-                Ok(Answered { reply: message::Reply::Refused(reply), .. }) => {
+                Ok(ReceivedReply { reply: message::Reply::Refused(reply), .. }) => {
                     ClientError::Server(reply)
                 }
                 Err(RequestFailure::Lost(error)) if may_write => return Err(error),

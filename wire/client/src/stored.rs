@@ -22,7 +22,7 @@ use crate::config::{OnOutOfRange, StartFrom, Stop};
 use crate::cursor::{Cursor, Next};
 use crate::directory::ClusterId;
 use crate::error::ClientError;
-use crate::exchange::Answered;
+use crate::exchange::ReceivedReply;
 use crate::limits::STORED_BYTES;
 use crate::requests::{RetrySafety, RoutedLog, answer, is_transient};
 
@@ -105,7 +105,7 @@ impl Client {
 
 impl Client {
     /// Atomically appends batches at the offsets that they specify, for mirroring another log. Prepare the batches with
-    /// [`Placer`](pyralog_formats::batch::Placer). Returns the new end offset of the partition. Batches that already
+    /// [`Placer`](pyralog_formats::batch::MirrorBatchBuilder). Returns the new end offset of the partition. Batches that already
     /// exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
@@ -184,14 +184,14 @@ impl StoredReader {
             let asked =
                 self.client.request_from_source(&self.log, (partition, self.level), request, by);
             let next = match asked.await? {
-                Some(Answered {
+                Some(ReceivedReply {
                     reply: Reply::Done(Response::Fetch(fetched) | Response::FetchEncrypted(fetched)),
                     payload,
                 }) => match self.answered(&fetched, payload.unwrap_or_default())? {
                     Some(stored) => return Ok(stored),
                     None => self.cursor.failed(&mut self.rng),
                 },
-                Some(Answered { reply: Reply::Refused(reply), .. }) => {
+                Some(ReceivedReply { reply: Reply::Refused(reply), .. }) => {
                     self.cursor.refused(reply, &mut self.rng)
                 }
                 Some(_) => return Err(ClientError::Unexpected { expected: "batches" }),
@@ -264,7 +264,7 @@ impl Client {
         let mut all = CatalogExport::default();
         loop {
             let request = ExportCatalog { section, after: all.next };
-            let page = match self.call(request, RetrySafety::Harmless).await {
+            let page = match self.call(request, RetrySafety::Idempotent).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
                 response => answer!(ExportCatalog, response?, "a page of the catalog")?,
             };

@@ -155,9 +155,9 @@ impl Client {
         let until = self.host().now() + self.config().request_timeout;
         let (backoff, mut rng, mut failures) = (self.config().backoff(), self.rng(), 0);
         loop {
-            // With `Harmful`, `call` returns an unknown outcome as an error instead of retrying, so this loop sees
+            // With `NotIdempotent`, `call` returns an unknown outcome as an error instead of retrying, so this loop sees
             // every such attempt.
-            let error = match self.call(request.clone(), RetrySafety::Harmful).await {
+            let error = match self.call(request.clone(), RetrySafety::NotIdempotent).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

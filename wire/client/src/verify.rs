@@ -110,7 +110,7 @@ impl Verification {
             partition,
             verifier: Verifier::new(trust, self.choice.clone()),
             staleness_max: self.staleness_max,
-            keeper: self.kept.as_ref().map(|(_, keeper)| keeper.clone()),
+            trust_writer: self.kept.as_ref().map(|(_, keeper)| keeper.clone()),
             kept,
             is_pinned: !self.keys.is_empty() || kept.is_some(),
             rng: client.rng(),
@@ -126,7 +126,7 @@ pub(crate) struct PartitionVerification {
     partition: PartitionId,
     verifier: Verifier,
     staleness_max: Option<Duration>,
-    keeper: Option<TrustFileWriter>,
+    trust_writer: Option<TrustFileWriter>,
     /// The last checkpoint saved to the trust file or, without a trust file, the last one accepted.
     kept: Option<Stated>,
     is_pinned: bool,
@@ -194,7 +194,7 @@ impl PartitionVerification {
             let (log, partition, key) = (self.log.name(), self.partition, signed.key());
             tracing::warn!(log, %partition, %key, "no key is pinned: trusting the first key seen");
         }
-        if let Some(keeper) = &self.keeper {
+        if let Some(keeper) = &self.trust_writer {
             keeper.save(self.log.name(), last).await?;
         }
         self.kept = Some(last);

@@ -149,7 +149,7 @@ impl Choice {
 struct MismatchedWindow {
     before: Frontier,
     count: u64,
-    way: MismatchProof,
+    proof: MismatchProof,
     error: ProofError,
 }
 
@@ -332,9 +332,9 @@ impl Verifier {
         if after.root() == tree && count > 0 {
             self.proven(after, count);
         } else {
-            let (before, way) =
+            let (before, proof) =
                 (before.clone(), MismatchProof::Consistency(ConsistencyProof::default()));
-            self.suspect = Some(MismatchedWindow { before, count, way, error: ProofError::Root });
+            self.suspect = Some(MismatchedWindow { before, count, proof, error: ProofError::Root });
         }
         self.step()
     }
@@ -460,7 +460,7 @@ impl Verifier {
             Ok(()) => self.proven(after, count),
             Err(error) => {
                 let way = MismatchProof::Consistency(proof);
-                self.suspect = Some(MismatchedWindow { before, count, way, error });
+                self.suspect = Some(MismatchedWindow { before, count, proof: way, error });
             }
         }
         Ok(())
@@ -482,7 +482,7 @@ impl Verifier {
             Ok(_) => Err(Failure::changed(front.offsets.clone(), Change::Altered)),
             Err(error) => {
                 let way = MismatchProof::Inclusion(proof, offset);
-                self.suspect = Some(MismatchedWindow { before, count: 1, way, error });
+                self.suspect = Some(MismatchedWindow { before, count: 1, proof: way, error });
                 Ok(())
             }
         }
@@ -496,7 +496,7 @@ impl Verifier {
         };
         let is_whole = leaves.len() as u64 == suspect.count;
         let are_stated = is_whole
-            && match &suspect.way {
+            && match &suspect.proof {
                 MismatchProof::Inclusion(proof, offset) => proof.leads(&tree, *offset, leaves[0]),
                 MismatchProof::Consistency(proof) => {
                     let mut after = suspect.before.clone();

@@ -79,7 +79,7 @@ struct Entry {
     /// The producer session and sequence number, assigned when the batch is first sent.
     stamp: Option<Session>,
     /// The attempt that awaits its response, if any.
-    flight: Option<BatchInFlight>,
+    in_flight: Option<BatchInFlight>,
     /// The number of attempts so far.
     attempts: u32,
     /// Whether an attempt ended without a response, so that the server may have the batch or may still receive it.
@@ -96,7 +96,7 @@ struct BatchInFlight {
     sent: Duration,
     /// Whether all earlier batches were resolved when this attempt was sent. If so, reordering cannot explain a
     /// sequence gap.
-    led: bool,
+    was_first: bool,
     /// Whether a reset of the attempt's connection was already requested.
     reset: bool,
 }
@@ -195,7 +195,7 @@ impl Window {
                 // The deadline counts from the last record, which was added just now.
                 deadline: cx.now + cx.policy.delivery_timeout,
                 stamp: None,
-                flight: None,
+                in_flight: None,
                 attempts: 0,
                 unknown: false,
                 refusal: None,
@@ -221,11 +221,11 @@ impl Window {
     ) -> bool {
         let expected = |entry: &Entry| entry.sealed.ordinal == ordinal;
         let Some(index) = self.entries.iter().position(expected) else { return false };
-        let flight = match self.entries[index].flight {
+        let flight = match self.entries[index].in_flight {
             Some(flight) if flight.attempt == attempt => flight,
             _ => return false,
         };
-        self.entries[index].flight = None;
+        self.entries[index].in_flight = None;
         self.in_flight -= 1;
         match answer {
             Answer::Appended(appended) => {
@@ -241,7 +241,7 @@ impl Window {
                 self.schedule_resend(cx.policy.backoff.min);
                 true
             }
-            Answer::Refused(refusal) => self.refused(cx, index, flight.led, refusal),
+            Answer::Refused(refusal) => self.refused(cx, index, flight.was_first, refusal),
         }
     }
 
@@ -299,7 +299,7 @@ impl Window {
     pub(crate) fn fail_all(&mut self, cx: &mut Context<'_>, failure: &Failure) {
         while !self.entries.is_empty() {
             let entry = &mut self.entries[0];
-            let flying = entry.flight.take().is_some();
+            let flying = entry.in_flight.take().is_some();
             let ends = if entry.unknown || flying {
                 Failure::OutcomeUnknown { attempts: entry.attempts }
             } else {
@@ -312,7 +312,7 @@ impl Window {
 
     fn resolve(&mut self, cx: &mut Context<'_>, index: usize, outcome: Outcome) {
         let entry = self.entries.remove(index).expect("the caller looked up the index");
-        assert!(entry.flight.is_none(), "{:?} is resolved while it is in flight", entry.sealed);
+        assert!(entry.in_flight.is_none(), "{:?} is resolved while it is in flight", entry.sealed);
         let (partition, ordinal) = (self.partition, entry.sealed.ordinal);
         cx.out.push(Command::Resolve { partition, ordinal, outcome });
     }
@@ -348,7 +348,7 @@ impl Window {
         while let Some(entry) = self.entries.front_mut()
             && entry.deadline <= cx.now
         {
-            let flying = entry.flight.take().is_some();
+            let flying = entry.in_flight.take().is_some();
             let failure = Failure::TimedOut {
                 attempts: entry.attempts,
                 maybe_appended: flying || entry.unknown,
@@ -362,7 +362,7 @@ impl Window {
     /// Emits a reset for each connection with an overdue response. Its attempts then end as lost.
     fn reset_overdue_connections(&mut self, cx: &mut Context<'_>) {
         let near = self.entries.iter_mut().take(cx.policy.in_flight_max);
-        for flight in near.filter_map(|entry| entry.flight.as_mut()) {
+        for flight in near.filter_map(|entry| entry.in_flight.as_mut()) {
             if !flight.reset && flight.sent + cx.policy.request_timeout <= cx.now {
                 flight.reset = true;
                 cx.out.push(Command::Reset { shard: flight.shard });
@@ -405,12 +405,12 @@ impl Window {
 
     /// Sends batches in order while the window has room.
     fn send(&mut self, cx: &mut Context<'_>, shard: u16) {
-        let mut led = true;
+        let mut was_first = true;
         for entry in &mut self.entries {
             if self.in_flight == cx.policy.in_flight_max {
                 return;
             }
-            if entry.flight.is_none() {
+            if entry.in_flight.is_none() {
                 let fresh = entry.stamp.is_none();
                 let session = *entry.stamp.get_or_insert(Session {
                     id: self.session,
@@ -423,8 +423,8 @@ impl Window {
                 let attempt = Attempt(self.next_attempt);
                 self.next_attempt += 1;
                 entry.attempts += 1;
-                entry.flight =
-                    Some(BatchInFlight { attempt, shard, sent: cx.now, led, reset: false });
+                entry.in_flight =
+                    Some(BatchInFlight { attempt, shard, sent: cx.now, was_first, reset: false });
                 self.in_flight += 1;
                 cx.out.push(Command::Send {
                     partition: self.partition,
@@ -434,7 +434,7 @@ impl Window {
                     stamp: fresh.then_some(session),
                 });
             }
-            led = false;
+            was_first = false;
         }
     }
 
@@ -463,7 +463,7 @@ impl Window {
             .entries
             .iter()
             .take(policy.in_flight_max)
-            .filter_map(|entry| entry.flight.as_ref())
+            .filter_map(|entry| entry.in_flight.as_ref())
             .filter(|flight| !flight.reset)
             .map(|flight| flight.sent + policy.request_timeout)
             .min();

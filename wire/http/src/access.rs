@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::http::{HeaderMap, StatusCode, header};
 
-use crate::refusal::Refusal;
+use crate::api_error::ApiError;
 
 /// The settings of the HTTP listener for records.
 #[derive(Clone, Debug)]
@@ -41,13 +41,13 @@ impl HttpConfig {
     ///
     /// # Errors
     /// Fails if the `Host` header is unknown or the request is cross-site. The error explains the remedy.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         let host = text(headers, header::HOST.as_str()).unwrap_or_default();
         if !self.is_known_host(host) {
             let text = format!(
                 "unknown host name {host:?}: use the server's IP address, or set server.advertised to that name"
             );
-            return Err(Refusal::new(StatusCode::FORBIDDEN, "UnknownHost", text));
+            return Err(ApiError::new(StatusCode::FORBIDDEN, "UnknownHost", text));
         }
         check_origin(headers)
     }
@@ -65,7 +65,7 @@ impl HttpConfig {
 }
 
 /// Rejects cross-site requests, because a browser would attach the user's saved password to them.
-pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
+pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), ApiError> {
     let host = text(headers, header::HOST.as_str()).unwrap_or_default();
     let is_ours = text(headers, header::ORIGIN.as_str()).is_none_or(|origin| {
         let site = origin.strip_prefix("http://").or(origin.strip_prefix("https://"));
@@ -73,7 +73,7 @@ pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
     });
     if !is_ours || !matches!(text(headers, "sec-fetch-site"), None | Some("same-origin" | "none")) {
         let text = "cross-site request rejected: only programs and this server's own pages may access records";
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "ForeignPage", text));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "ForeignPage", text));
     }
     Ok(())
 }
@@ -83,7 +83,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 }
 
 /// Checks that the request body is uncompressed and has one of the common content types for newline-delimited JSON.
-pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
+pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), ApiError> {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
     let known =
@@ -93,13 +93,17 @@ pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
             "unsupported content type {kind:?}: send one JSON document per line, with the header \
              Content-Type: application/x-ndjson"
         );
-        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", text));
+        return Err(ApiError::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "UnsupportedMediaType",
+            text,
+        ));
     }
     match headers.get(header::CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => {
             let text =
                 format!("unsupported content encoding {encoding:?}: send the body uncompressed");
-            Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding", text))
+            Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding", text))
         }
         _ => Ok(()),
     }

@@ -28,7 +28,7 @@ pub(crate) struct Admission {
 /// A connection that releases its permit when it is dropped.
 pub(crate) struct Admitted {
     stream: Box<dyn tls::Stream>,
-    silence: Pin<Box<Sleep>>,
+    idle_timer: Pin<Box<Sleep>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -46,7 +46,7 @@ impl Listener for Admission {
         let permits = Arc::clone(&self.permits);
         let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
         let (stream, peer) = Listener::accept(&mut self.listener).await;
-        (Admitted { stream, silence: Box::pin(sleep(IDLE_MAX)), _permit: permit }, peer)
+        (Admitted { stream, idle_timer: Box::pin(sleep(IDLE_MAX)), _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
@@ -68,10 +68,10 @@ impl AsyncRead for Admitted {
     ) -> Poll<io::Result<()>> {
         let received = Pin::new(&mut self.stream).poll_read(context, buffer);
         if received.is_ready() {
-            self.silence.as_mut().reset(Instant::now() + IDLE_MAX);
+            self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
             return received;
         }
-        match self.silence.as_mut().poll(context) {
+        match self.idle_timer.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
         }
@@ -86,7 +86,7 @@ impl AsyncWrite for Admitted {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if written.is_ready() {
-            self.silence.as_mut().reset(Instant::now() + IDLE_MAX);
+            self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
         }
         written
     }
@@ -98,7 +98,7 @@ impl AsyncWrite for Admitted {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // A TLS shutdown sends a closing alert. If the peer does not read, that send would block forever, so apply the
         // idle timeout.
-        if self.silence.as_mut().poll(context).is_ready() {
+        if self.idle_timer.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Pin::new(&mut self.stream).poll_shutdown(context)

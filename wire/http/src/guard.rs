@@ -17,9 +17,9 @@ use pyralog_wire::service::Guest;
 use pyralog_wire::{ErrorCode, ErrorReply, Service, name};
 
 use crate::access::{HttpConfig, check_origin};
+use crate::api_error::ApiError;
 use crate::limits::ANSWER_MAX;
 use crate::records::{RecordsContext, ask};
-use crate::refusal::Refusal;
 use crate::tls::Peer;
 
 /// Checks access to the requested path, then runs its handler. `records` is the context with the server's own rights.
@@ -28,7 +28,7 @@ pub(crate) async fn guard(
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let login = credentials(request.headers()).map(|(name, secret)| Login::plain(&name, &secret));
     let (certified, address) = (peer.name.clone(), Some(peer.address));
     let guest = Guest { protocol: "http", peer: address, certified, login };
@@ -57,7 +57,7 @@ pub(crate) async fn guard(
                 let text = "this address is reachable from other hosts, so access to records and schemas \
                      requires accounts and TLS: run `pyralog user add` and `pyralog tls init`, or \
                      start the server with --insecure";
-                return Err(Refusal::new(StatusCode::FORBIDDEN, "NeedsInsecure", text));
+                return Err(ApiError::new(StatusCode::FORBIDDEN, "NeedsInsecure", text));
             }
             if !has_accounts {
                 config.check(request.headers())?; // No password protects against DNS rebinding.

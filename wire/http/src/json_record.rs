@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pyralog_formats::moment::{from_rfc3339, rfc3339};
 use pyralog_formats::scarab::ScarabId;
+use pyralog_formats::time_spec::{from_rfc3339, rfc3339};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 

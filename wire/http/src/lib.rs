@@ -21,6 +21,7 @@
 
 mod access;
 mod admission;
+mod api_error;
 mod exposition;
 mod guard;
 pub mod json_line;
@@ -28,7 +29,6 @@ pub mod json_record;
 pub mod limits;
 pub mod lines;
 mod records;
-mod refusal;
 mod registry;
 mod routes;
 mod server;
@@ -36,8 +36,8 @@ pub mod start;
 pub mod tls;
 
 pub use access::HttpConfig;
+pub use api_error::{ApiError, answer, json_line};
 pub use guard::credentials;
-pub use refusal::{Refusal, answer, json_line};
 pub use routes::{
     AdminSource, METRICS_CONTENT_TYPE, METRICS_TEXT_CONTENT_TYPE, Readiness, Unavailable,
 };

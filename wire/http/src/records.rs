@@ -27,8 +27,8 @@ use serde_json::json;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use crate::api_error::{ApiError, answer, json_line};
 use crate::limits::RECORD_CALLS_MAX;
-use crate::refusal::{Refusal, answer, json_line};
 use crate::registry;
 
 /// Sends a request to the service, and returns the response of the same kind with its payload.
@@ -61,18 +61,18 @@ pub(crate) struct RecordsContext {
 /// The node's clock, queried once per request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeClock {
-    asked: Instant,
+    read_at: Instant,
     time: Timestamp,
 }
 
 impl NodeClock {
     pub(crate) async fn from_service(service: &dyn Service) -> Result<Self, ErrorReply> {
         let (pong, _) = ask!(service, Ping, Ping { token: 0 })?;
-        Ok(Self { asked: Instant::now(), time: pong.server_time })
+        Ok(Self { read_at: Instant::now(), time: pong.server_time })
     }
 
     pub(crate) fn now(&self) -> Timestamp {
-        let passed = i64::try_from(self.asked.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let passed = i64::try_from(self.read_at.elapsed().as_micros()).unwrap_or(i64::MAX);
         self.time.checked_add_us(passed).unwrap_or(self.time)
     }
 }
@@ -88,14 +88,14 @@ impl RecordsContext {
     }
 
     /// Admits a request, which counts against the concurrency limit until the permit is dropped.
-    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, Refusal> {
+    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         self.calls
             .try_acquire()
-            .map_err(|_| Refusal::busy("too many concurrent record requests: try again"))
+            .map_err(|_| ApiError::busy("too many concurrent record requests: try again"))
     }
 
     /// Looks up a log by name.
-    async fn log(&self, name: &str) -> Result<LogRoute, Refusal> {
+    async fn log(&self, name: &str) -> Result<LogRoute, ApiError> {
         let (routes, _) = ask!(self.service, Metadata, Metadata { names: vec![name.to_owned()] })?;
         routes.logs.into_iter().next().ok_or_else(|| {
             let text = format!(
@@ -118,7 +118,7 @@ pub(crate) fn router(own: Arc<RecordsContext>) -> Router {
 async fn list(
     Extension(records): Extension<Arc<RecordsContext>>,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let _permit = records.admit()?;
     let mut after = String::new();
     for (name, value) in parameters(request.uri()) {
@@ -140,16 +140,16 @@ pub(crate) fn parameters(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, Cow<'
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
-fn unknown_parameter(name: &str, known: &str) -> Refusal {
-    Refusal::invalid(format!("unknown parameter {name:?}; expected {known}"))
+fn unknown_parameter(name: &str, known: &str) -> ApiError {
+    ApiError::invalid(format!("unknown parameter {name:?}; expected {known}"))
 }
 
 /// Parses the parameter `name` as an integer.
-fn number<N: std::str::FromStr>(name: &str, value: &str) -> Result<N, Refusal> {
-    value.parse().map_err(|_| Refusal::invalid(format!("{name}={value}: expected a whole number")))
+fn number<N: std::str::FromStr>(name: &str, value: &str) -> Result<N, ApiError> {
+    value.parse().map_err(|_| ApiError::invalid(format!("{name}={value}: expected a whole number")))
 }
 
-fn no_partition(log: &LogRoute, partition: u32) -> Refusal {
+fn no_partition(log: &LogRoute, partition: u32) -> ApiError {
     let text = format!(
         "log {} has {} partitions, so partition {partition} does not exist",
         log.name,

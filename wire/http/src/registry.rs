@@ -26,9 +26,9 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::api_error::{ApiError, answer, json_line};
 use crate::limits::{APPEND_LINGER, BUSY_MAX};
 use crate::records::{RecordsContext, parameters};
-use crate::refusal::{Refusal, answer, json_line};
 use store::SchemasLog;
 
 /// This node's copy of the registry.
@@ -48,8 +48,8 @@ impl From<RegistryError> for ErrorResponse {
     }
 }
 
-impl From<Refusal> for ErrorResponse {
-    fn from(refusal: Refusal) -> Self {
+impl From<ApiError> for ErrorResponse {
+    fn from(refusal: ApiError) -> Self {
         let (status, message) = refusal.into_parts();
         Self(RegistryError::new(status.as_u16(), status.as_u16().into(), message))
     }
@@ -57,7 +57,7 @@ impl From<Refusal> for ErrorResponse {
 
 impl From<ErrorReply> for ErrorResponse {
     fn from(error: ErrorReply) -> Self {
-        Refusal::from(error).into()
+        ApiError::from(error).into()
     }
 }
 
@@ -158,7 +158,7 @@ async fn read_request(request: Request) -> Result<RegistryRequest, ErrorResponse
     let (head, body) = request.into_parts();
     let decode = |part| percent_decode_str(part).decode_utf8().map(String::from);
     let path = head.uri.path().split('/').skip(1).map(decode).collect::<Result<_, _>>();
-    let path = path.map_err(|error| Refusal::invalid(format!("invalid path: {error}")))?;
+    let path = path.map_err(|error| ApiError::invalid(format!("invalid path: {error}")))?;
     let options = parameters(&head.uri).map(|(name, value)| (name.into(), value.into()));
     let options = options.collect();
     let mut asked =
@@ -182,6 +182,6 @@ async fn read_request(request: Request) -> Result<RegistryRequest, ErrorResponse
         RegistryError::new(413, 413, text)
     })?;
     asked.body = serde_json::from_slice(&body)
-        .map_err(|error| Refusal::invalid(format!("the body is not valid JSON: {error}")))?;
+        .map_err(|error| ApiError::invalid(format!("the body is not valid JSON: {error}")))?;
     Ok(asked)
 }

@@ -68,7 +68,7 @@ pub(crate) fn router<S: AdminSource>(source: Arc<S>) -> Router {
 async fn index(headers: HeaderMap) -> Response {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     if text(header::ACCEPT).is_some_and(|kinds| kinds.contains("text/html")) {
-        return crate::refusal::answer(StatusCode::OK, HTML, page(text(header::HOST)));
+        return crate::api_error::answer(StatusCode::OK, HTML, page(text(header::HOST)));
     }
     plain(
         StatusCode::OK,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use pyralog_formats::moment::Moment;
+use pyralog_formats::time_spec::TimeSpec;
 
 /// Maximum `N` in `last:N`. Each record counted needs 24 bytes of memory.
 const LAST_RECORDS_MAX: u64 = 1_000_000;
@@ -18,7 +18,7 @@ pub enum Start {
     /// The record at this offset, in each partition.
     Offset(u64),
     /// In each partition, the first record that was created at or after this time.
-    Time(Moment),
+    Time(TimeSpec),
     /// The newest `N` records of the log, counted across all partitions.
     Last(u64),
 }
@@ -71,12 +71,12 @@ mod tests {
             ("last:10", Start::Last(10), "last:10"),
             (
                 "time:1h ago",
-                Start::Time(Moment::Ago(std::time::Duration::from_hours(1))),
+                Start::Time(TimeSpec::Ago(std::time::Duration::from_hours(1))),
                 "time:1h ago",
             ),
             (
                 "time:1970-01-01T00:00:02Z",
-                Start::Time(Moment::At(2_000_000)),
+                Start::Time(TimeSpec::At(2_000_000)),
                 "time:1970-01-01T00:00:02.000000Z",
             ),
         ];

@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use crate::api_error::ApiError;
 use crate::limits::{HANDSHAKE_MAX, HANDSHAKES_MAX};
-use crate::refusal::Refusal;
 
 /// The first byte of every TLS connection. No HTTP request or `psql` startup message starts with this byte.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -148,12 +148,12 @@ pub async fn refuse_plain(
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
     if !peer.is_encrypted && !is_probe && certificates.are_required_of(peer.address.ip()) {
         let text =
             "this server requires TLS for clients on other hosts: use https:// with the same port";
-        return Err(Refusal::new(StatusCode::FORBIDDEN, "TlsRequired", text));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "TlsRequired", text));
     }
     Ok(next.run(request).await)
 }

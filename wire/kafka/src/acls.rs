@@ -12,7 +12,7 @@ use pyralog_wire::rights::{Grant, Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::broker::{Broker, ask};
-use crate::error::{self, Refusal, to_error_fields};
+use crate::error::{self, KafkaError, to_error_fields};
 use crate::messages::access::{
     Acl, AclCreationResult, AclDescription, AclFilter, CreateAclsRequest, CreateAclsResponse,
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
@@ -103,7 +103,7 @@ impl AccountGrant {
 
 impl Acl {
     /// Returns the account, scope and pattern of the grant for this ACL's principal and resource.
-    fn subject(&self) -> Result<(&str, Scope, String), Refusal> {
+    fn subject(&self) -> Result<(&str, Scope, String), KafkaError> {
         let refuse = |text: &str| Err((error::INVALID_REQUEST, text.to_owned()));
         let Some(account) = self.principal.strip_prefix("User:") else {
             return refuse("the principal must be User:NAME, where NAME is a user or a role");
@@ -140,7 +140,7 @@ impl Acl {
         is_companion && *self == Self { operation: self.operation, ..main.clone() }
     }
 
-    fn unsupported(&self) -> Refusal {
+    fn unsupported(&self) -> KafkaError {
         let name = usize::try_from(self.operation.saturating_sub(ALL)).ok();
         let name = name.and_then(|at| OPERATIONS.split(' ').nth(at)).unwrap_or("(unknown)");
         let text = format!(
@@ -174,7 +174,7 @@ impl AclFilter {
 
 impl Broker {
     /// Returns the grants that the client may see and that have an equivalent ACL.
-    async fn acls(&self) -> Result<Vec<(Acl, AccountGrant)>, Refusal> {
+    async fn acls(&self) -> Result<Vec<(Acl, AccountGrant)>, KafkaError> {
         let (mut acls, mut after) = (Vec::new(), String::new());
         loop {
             let list = ListAccounts { after: after.clone() };
@@ -194,7 +194,7 @@ impl Broker {
     }
 
     /// Creates the grant for an ACL. Returns `None` if the ACL has no equivalent grant.
-    async fn grant(&self, acl: &Acl) -> Option<Result<(), Refusal>> {
+    async fn grant(&self, acl: &Acl) -> Option<Result<(), KafkaError>> {
         let (account, scope, pattern) = match acl.subject() {
             // Every account may write idempotently, so no grant is needed.
             Ok((_, Scope::Server, _)) if acl.operation == IDEMPOTENT_WRITE => return Some(Ok(())),
@@ -209,7 +209,7 @@ impl Broker {
     }
 
     /// Revokes the grants that match a filter.
-    async fn revoke(&self, filter: &AclFilter) -> Result<Vec<DeleteAclsMatchingAcl>, Refusal> {
+    async fn revoke(&self, filter: &AclFilter) -> Result<Vec<DeleteAclsMatchingAcl>, KafkaError> {
         // Require admin rights. Other accounts see only their own grants, so they would get a misleading empty result
         // instead of an error.
         self.require(Admin, Scope::Server, "")?;
@@ -297,7 +297,7 @@ pub(crate) async fn delete(broker: Broker, request: DeleteAclsRequest) -> Delete
     answer
 }
 
-fn refusal(refused: ErrorReply) -> Refusal {
+fn refusal(refused: ErrorReply) -> KafkaError {
     let code = match error::of(&refused) {
         _ if refused.is(ErrorCode::Denied) => error::CLUSTER_AUTHORIZATION_FAILED,
         error::UNKNOWN => error::INVALID_REQUEST,

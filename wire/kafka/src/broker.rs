@@ -11,16 +11,16 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_groups::transactions::Connection;
-pub(crate) use pyralog_groups::{Answer, ask};
 use pyralog_groups::{Host, PartitionKey};
+pub(crate) use pyralog_groups::{ResponseFuture, ask};
 use pyralog_wire::message::LogRoute;
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, Request};
 
 use crate::api::{self, RequestHead};
+use crate::authorization::{self, AuthorizationDecision};
 use crate::brokers::{BrokerInfo, LeaderLocation, PartitionLeader};
 use crate::codec::{Field, Malformed, Reader};
-use crate::guard::{self, AuthorizationDecision};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
@@ -108,12 +108,12 @@ pub struct Broker {
     pub(crate) host: Rc<dyn Host>,
     pub(crate) core: Rc<dyn Core>,
     /// The core handle for calling the coordinator and reading the offsets log. It starts as a copy of `host`, and is
-    /// given the server's rights once the [`guard`] has authorized the request.
-    pub(crate) keeper: Rc<dyn Host>,
+    /// given the server's rights once the [`authorization`] has authorized the request.
+    pub(crate) internal_host: Rc<dyn Host>,
     pub(crate) settings: Rc<Settings>,
     /// The id by which the transaction coordinator identifies this connection.
     pub(crate) connection: Connection,
-    pub(crate) login: Rc<Cell<login::Stage>>,
+    pub(crate) login: Rc<Cell<login::SaslState>>,
     pub(crate) sequences: Rc<produce::Sequences>,
     pub(crate) pipelines: Rc<RefCell<produce::Pipelines>>,
     pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
@@ -124,7 +124,7 @@ impl Broker {
     #[must_use]
     pub fn new(host: Rc<dyn Host>, core: Rc<dyn Core>, settings: Settings) -> Self {
         Self {
-            keeper: Rc::clone(&host),
+            internal_host: Rc::clone(&host),
             connection: Connection::new(&settings.client, host.now_ms()),
             host,
             core,
@@ -144,7 +144,7 @@ impl Broker {
     /// Fails if the frame is malformed or unsupported. The caller must then close the connection.
     pub async fn begin(&self, frame: Bytes) -> Result<Pending, Malformed> {
         let (head, mut reader) = RequestHead::read(frame.clone())?;
-        if self.login.get() == login::Stage::Failed {
+        if self.login.get() == login::SaslState::Failed {
             return Ok(close());
         }
         if !head.is_supported_version() {
@@ -180,10 +180,10 @@ impl Broker {
         frame: Bytes,
     ) -> Result<Pending, Malformed> {
         let verdict = match self.core.rights() {
-            Ok(rights) if rights.are_unlimited() => AuthorizationDecision::ForCore,
-            Ok(rights) => guard::authorize_request(self, rights, head.api, frame.clone())?,
+            Ok(rights) if rights.are_unlimited() => AuthorizationDecision::Delegated,
+            Ok(rights) => authorization::authorize_request(self, rights, head.api, frame.clone())?,
             Err(refused) => {
-                self.complain(&format!(
+                self.log_client_error(&format!(
                     "a request without SASL authentication ({})",
                     refused.message
                 ));
@@ -191,12 +191,12 @@ impl Broker {
             }
         };
         match verdict {
-            AuthorizationDecision::ForCore => self.dispatch_request(head, reader, frame).await,
-            AuthorizationDecision::Refused(answer) => Ok(ready(answer)),
+            AuthorizationDecision::Delegated => self.dispatch_request(head, reader, frame).await,
+            AuthorizationDecision::Denied(answer) => Ok(ready(answer)),
             AuthorizationDecision::Allowed(frame, amend) => {
-                let keeper = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.host));
+                let internal_host = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.host));
                 let (head, reader) = RequestHead::read(frame.clone())?;
-                Self { keeper, ..self.clone() }
+                Self { internal_host, ..self.clone() }
                     .dispatch_request(head, reader, frame)
                     .await
                     .map(amend)
@@ -271,7 +271,7 @@ impl Broker {
         Ok(Box::pin(async move { Reply::Frame(head.encode_response_buffers(&answer.await)) }))
     }
 
-    pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> Answer {
+    pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> ResponseFuture {
         self.host.ask(request, payload).await
     }
 
@@ -287,8 +287,8 @@ impl Broker {
     }
 
     /// Logs a problem with this client for the operator.
-    pub(crate) fn complain(&self, problem: &str) {
-        self.host.complain(&self.settings.client, problem);
+    pub(crate) fn log_client_error(&self, problem: &str) {
+        self.host.log_client_error(&self.settings.client, problem);
     }
 
     /// Looks up logs by name, and omits those that do not exist.

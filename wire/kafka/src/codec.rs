@@ -21,9 +21,9 @@ macro_rules! messages {
         }
 
         #[cfg(test)]
-        impl $crate::hostile::RandomField for $name {
+        impl $crate::fuzz::RandomField for $name {
             fn thrown(dice: &mut quickcheck::Gen) -> Self {
-                Self { $($field: $crate::hostile::RandomField::thrown(dice),)* }
+                Self { $($field: $crate::fuzz::RandomField::thrown(dice),)* }
             }
         }
     )+};

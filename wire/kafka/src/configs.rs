@@ -27,10 +27,10 @@ const BROKER: i8 = 4;
 pub(crate) const GROUP: i8 = 32;
 
 // Config sources.
-const OF_TOPIC: i8 = 1;
-const OF_SERVER: i8 = 4;
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_BROKER: i8 = 4;
 const DEFAULT: i8 = 5;
-const OF_GROUP: i8 = 8;
+const SOURCE_GROUP: i8 = 8;
 
 // Operations of `IncrementalAlterConfigs`.
 const SET: i8 = 0;
@@ -233,7 +233,7 @@ fn config_entries(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsR
             name: (*name).to_owned(),
             value: Some(value),
             read_only: matches!(setting, Fixed(_) | BatchBytes),
-            config_source: if is_default { DEFAULT } else { OF_TOPIC },
+            config_source: if is_default { DEFAULT } else { SOURCE_TOPIC },
             config_type: setting.kind(),
             ..Default::default()
         }
@@ -312,21 +312,22 @@ impl Broker {
                     name: name.to_owned(),
                     value: Some(value),
                     read_only: true,
-                    config_source: OF_SERVER,
+                    config_source: SOURCE_BROKER,
                     config_type: kind,
                     ..Default::default()
                 });
                 Ok(settings.into())
             }
             GROUP if is_name(&resource.resource_name) => {
-                let read = async || self.keeper.share_settings(&resource.resource_name).await;
+                let read =
+                    async || self.internal_host.share_settings(&resource.resource_name).await;
                 let set = self.retry_while_busy(read, error::of).await;
                 let set = set.map_err(|refused| (error::of(&refused), refused.message))?;
                 let settings =
                     DEFAULTS.map(|(name, default, kind)| DescribeConfigsResourceResult {
                         name: name.to_owned(),
                         value: Some(set.get(name).map_or(default, String::as_str).to_owned()),
-                        config_source: if set.contains_key(name) { OF_GROUP } else { DEFAULT },
+                        config_source: if set.contains_key(name) { SOURCE_GROUP } else { DEFAULT },
                         config_type: kind,
                         ..Default::default()
                     });

@@ -76,10 +76,10 @@ pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
 pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
 /// The reason why a request is rejected: a Kafka error code and a human-readable message.
-pub(crate) type Refusal = (i16, String);
+pub(crate) type KafkaError = (i16, String);
 
 /// Converts a result to the `error_code` and `error_message` fields of a response.
-pub(crate) fn to_error_fields(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
+pub(crate) fn to_error_fields(outcome: Result<(), KafkaError>) -> (i16, Option<String>) {
     outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
 }
 
@@ -126,7 +126,7 @@ pub(crate) fn code_of(outcome: Result<(), CoordinatorError>) -> i16 {
 }
 
 /// Maps a coordinator's error and its message to their Kafka form.
-pub(crate) fn refusal((error, text): Rejection) -> Refusal {
+pub(crate) fn refusal((error, text): Rejection) -> KafkaError {
     (code(error), text)
 }
 

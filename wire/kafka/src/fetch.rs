@@ -27,7 +27,7 @@ const PART_BYTES_MIN: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 struct PartitionFetch {
     /// The indexes of the topic and the partition in the response.
-    place: (usize, usize),
+    response_index: (usize, usize),
     log: Result<LogId, i16>,
     index: i32,
     offset: i64,
@@ -48,13 +48,13 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     let mut wanted = Vec::new();
     for topic in request.topics {
         let log = broker.log(&topic.topic, topic.topic_id).await;
-        let place = answer.responses.len();
+        let response_index = answer.responses.len();
         wanted.extend(topic.partitions.iter().enumerate().map(|(at, it)| {
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
             let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share);
             let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
             let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
-            PartitionFetch { place: (place, at), log, index, offset, bytes_max }
+            PartitionFetch { response_index: (response_index, at), log, index, offset, bytes_max }
         }));
         answer.responses.push(FetchableTopicResponse {
             topic: topic.topic,
@@ -64,10 +64,10 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     }
     let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
     let (mut total, mut has_failed) = (0, false);
-    let mut put = |PartitionFetch { place, .. }: PartitionFetch, data: PartitionData| {
+    let mut put = |PartitionFetch { response_index, .. }: PartitionFetch, data: PartitionData| {
         total += data.records.len();
         has_failed |= data.error_code != error::NONE;
-        answer.responses[place.0].partitions[place.1] = data;
+        answer.responses[response_index.0].partitions[response_index.1] = data;
         total >= enough || has_failed
     };
     let mut is_enough = enough == 0 || wanted.is_empty();
@@ -115,8 +115,12 @@ pub(crate) async fn read_from(
     bytes_max: u32,
     wait_ms: u32,
 ) -> PartitionData {
-    read(broker, PartitionFetch { place: (0, 0), log: Ok(log), index, offset, bytes_max }, wait_ms)
-        .await
+    read(
+        broker,
+        PartitionFetch { response_index: (0, 0), log: Ok(log), index, offset, bytes_max },
+        wait_ms,
+    )
+    .await
 }
 
 /// Reads a partition from an offset, and waits up to `wait_ms` for records.

@@ -97,7 +97,7 @@ impl Broker {
 
     pub(crate) async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
         let (log, partition) = (self.host.offsets_log().await?, PartitionId::ZERO);
-        Ok(ask!(self.keeper, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
+        Ok(ask!(self.internal_host, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }
 
     /// Returns a group's committed offsets for the given partitions, or for all partitions if `topics` is `None`.
@@ -124,7 +124,8 @@ impl Broker {
                     return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
                 // An error for one partition fails the whole group, because clients retry only group-level errors.
-                let found = self.keeper.committed_offset(positions, group, (log, number)).await?;
+                let found =
+                    self.internal_host.committed_offset(positions, group, (log, number)).await?;
                 Ok::<_, ErrorReply>(
                     found.map_or(none, |committed| response_partition(committed, index)),
                 )
@@ -154,8 +155,10 @@ impl Broker {
         positions: LogId,
     ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorReply> {
         let mut found: Vec<OffsetFetchResponseTopic> = Vec::new();
-        let (records, names) =
-            (self.keeper.group_entries(positions, |of| of == group).await?, self.names().await?);
+        let (records, names) = (
+            self.internal_host.group_entries(positions, |of| of == group).await?,
+            self.names().await?,
+        );
         for (key, committed) in records {
             let Subject::Position(log, partition) = key.subject else { continue };
             let (Some(name), Some(committed)) = (names.get(&log), committed) else { continue };

@@ -11,6 +11,7 @@
 
 mod acls;
 mod api;
+mod authorization;
 mod broker;
 mod brokers;
 mod codec;
@@ -18,10 +19,9 @@ mod configs;
 pub mod coordinator;
 mod error;
 mod fetch;
-mod groups;
-mod guard;
 #[cfg(test)]
-mod hostile;
+mod fuzz;
+mod groups;
 pub mod limits;
 mod login;
 pub mod members;

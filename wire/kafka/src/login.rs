@@ -10,12 +10,12 @@ use crate::messages::access::{
 
 /// The authentication state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum SaslState {
     /// No authentication is in progress.
     #[default]
     Idle,
     /// The client has chosen this mechanism.
-    Begun(Mechanism),
+    InProgress(Mechanism),
     /// Authentication has failed. The next request closes the connection.
     Failed,
 }
@@ -32,10 +32,10 @@ pub(crate) fn handshake(
     let (stage, error_code) = match (broker.login.get(), chosen) {
         // Version 0 is rejected, because after such a handshake the SASL messages come without a Kafka header. That
         // version is advertised only because librdkafka checks for it.
-        _ if version == 0 => (Stage::Failed, error::UNSUPPORTED_VERSION),
-        (Stage::Idle, Some(mechanism)) => (Stage::Begun(mechanism), error::NONE),
-        (Stage::Idle, None) => (Stage::Idle, error::UNSUPPORTED_SASL_MECHANISM),
-        _ => (Stage::Failed, error::ILLEGAL_SASL_STATE),
+        _ if version == 0 => (SaslState::Failed, error::UNSUPPORTED_VERSION),
+        (SaslState::Idle, Some(mechanism)) => (SaslState::InProgress(mechanism), error::NONE),
+        (SaslState::Idle, None) => (SaslState::Idle, error::UNSUPPORTED_SASL_MECHANISM),
+        _ => (SaslState::Failed, error::ILLEGAL_SASL_STATE),
     };
     broker.login.set(stage);
     let mechanisms = Mechanism::ALL.map(|it| it.name().to_owned()).into();
@@ -53,12 +53,16 @@ pub(crate) async fn authenticate(
         error_message: Some(text),
         ..Default::default()
     };
-    let Stage::Begun(mechanism) = broker.login.replace(Stage::Failed) else {
+    let SaslState::InProgress(mechanism) = broker.login.replace(SaslState::Failed) else {
         return failed(error::ILLEGAL_SASL_STATE, "send SaslHandshake first".to_owned());
     };
     match ask!(broker, Login, Login { mechanism, message: request.auth_bytes.into() }) {
         Ok((step, _)) => {
-            broker.login.set(if step.is_done { Stage::Idle } else { Stage::Begun(mechanism) });
+            broker.login.set(if step.is_done {
+                SaslState::Idle
+            } else {
+                SaslState::InProgress(mechanism)
+            });
             SaslAuthenticateResponse { auth_bytes: step.message.into(), ..Default::default() }
         }
         Err(refused) => match error::of(&refused) {

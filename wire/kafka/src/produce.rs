@@ -20,7 +20,7 @@ use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Response};
 
 use crate::api::RequestHead;
-use crate::broker::{Answer, Broker, Pending, Reply, ask, partition};
+use crate::broker::{Broker, Pending, Reply, ResponseFuture, ask, partition};
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
 use crate::limits::ELEMENTS_MAX;
@@ -107,9 +107,9 @@ pub(crate) async fn produce(
             Err((error::INVALID_REQUIRED_ACKS, text))
         }
     };
-    let wants_answer = request.acks != 0;
+    let expects_response = request.acks != 0;
     let transaction = request.transactional_id.unwrap_or_default();
-    let terms = RequestTerms { version: head.version, wants_answer, transaction };
+    let terms = RequestTerms { version: head.version, expects_response, transaction };
     if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
         return Err(Malformed(
             "too many producers on this connection have not retried a failed batch",
@@ -155,7 +155,7 @@ pub(crate) async fn produce(
     }
     Ok(Box::pin(async move {
         let answer = ProduceResponse { responses: join_all(topics).await, throttle_time_ms: 0 };
-        if wants_answer {
+        if expects_response {
             Reply::Frame(head.encode_response_buffers(&answer))
         } else {
             Reply::Nothing
@@ -192,7 +192,7 @@ fn partition_response(
 /// The fields of a request that apply to each of its batches.
 struct RequestTerms {
     version: i16,
-    wants_answer: bool,
+    expects_response: bool,
     /// The transactional id, or an empty string.
     transaction: String,
 }
@@ -208,7 +208,7 @@ struct PendingProduce {
     /// original.
     checksums: Option<RecordChecksums>,
     /// The pending response, or an error code if the records were not submitted to the core.
-    answer: Result<Answer, i16>,
+    answer: Result<ResponseFuture, i16>,
 }
 
 fn key(producer: Producer, append: &Append) -> ProducerPartition {
@@ -226,7 +226,7 @@ impl PendingProduce {
             (terms.version <= KAFKAJS_VERSION_MAX, &terms.transaction);
         let bad = |bad: BadRecords| {
             let text = bad.to_string();
-            broker.complain(&text);
+            broker.log_client_error(&text);
             (error::of_records(&bad), text)
         };
         // All clients send one batch per partition in a request.
@@ -255,7 +255,7 @@ impl PendingProduce {
         let checksums =
             is_compared.then(|| RecordChecksums::of(&batch)).transpose().map_err(bad)?;
         // If the producer cannot be redirected, its records are forwarded to the leader.
-        let can_redirect = terms.wants_answer && !may_be_kafkajs;
+        let can_redirect = terms.expects_response && !may_be_kafkajs;
         let answer = match can_redirect.then(|| broker.check_leader(append.log, append.partition)) {
             Some(Err(code)) => Err(code),
             _ => Ok(broker.ask(append.into(), batch.keep(session).map_err(bad)?).await),

@@ -37,7 +37,7 @@ const READ_COMMITTED: i8 = 1;
 /// The config resource type of a topic.
 const TOPIC: i8 = 2;
 /// The config source of a value that was set explicitly for the topic.
-const OF_TOPIC: i8 = 1;
+const SOURCE_TOPIC: i8 = 1;
 
 /// An error from a request to the source cluster.
 #[derive(Debug)]
@@ -260,7 +260,7 @@ impl<S: Read + Write> Source<S> {
             let settings = topic.configs.into_iter().map(|it| Setting {
                 name: it.name,
                 value: it.value.unwrap_or_default(),
-                is_of_topic: it.config_source == OF_TOPIC,
+                is_of_topic: it.config_source == SOURCE_TOPIC,
             });
             Ok((topic.resource_name, settings.collect()))
         });

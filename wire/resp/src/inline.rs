@@ -10,18 +10,16 @@ use crate::limits::LINE_BYTES_MAX;
 pub(crate) fn read_inline(input: &[u8]) -> Result<(Vec<u8>, usize), CommandParseError> {
     let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
         return Err(match input.len() {
-            len @ ..LINE_BYTES_MAX => CommandParseError::Short(len + 1),
-            _ => CommandParseError::Broken("too big inline request".to_owned()),
+            len @ ..LINE_BYTES_MAX => CommandParseError::Incomplete(len + 1),
+            _ => CommandParseError::Protocol("too big inline request".to_owned()),
         });
     };
     let (mut line, mut words) = (input[..end].trim_ascii(), Vec::new());
     while !line.is_empty() {
         let word = inline_word(&mut line);
-        words.push(
-            word.ok_or_else(|| {
-                CommandParseError::Broken("unbalanced quotes in request".to_owned())
-            })?,
-        );
+        words.push(word.ok_or_else(|| {
+            CommandParseError::Protocol("unbalanced quotes in request".to_owned())
+        })?);
         line = line.trim_ascii_start();
     }
     let mut command = Vec::new();
@@ -76,6 +74,6 @@ mod tests {
             (&command[..], len),
             (&b"*3\r\n$3\r\nset\r\n$4\r\nit's\r\n$3\r\nkA\n\r\n"[..], 24)
         );
-        assert!(matches!(read_inline(b"get \"a\"b\n"), Err(CommandParseError::Broken(_))));
+        assert!(matches!(read_inline(b"get \"a\"b\n"), Err(CommandParseError::Protocol(_))));
     }
 }

@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
+use pyralog_kv::arguments::{
+    Args, CommandError, check_names, check_value, lower, printable_argument, refuse,
+};
 use pyralog_kv::commands::{
     self, CROSS_SLOT_ERROR, Command, CommandResult, CommandRouting, Effect, Keys, server,
 };
 use pyralog_kv::limits::{DATABASES_MADE_MAX, PATIENCE};
 use pyralog_kv::reply::ReplyWriter;
 use pyralog_kv::request::{self, CommandParseError};
-use pyralog_kv::words::{
-    CommandError, Words, check_names, check_value, lower, printable_argument, refuse,
-};
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
@@ -41,7 +41,7 @@ use transaction::Transaction;
 const OUTPUT_BYTES: usize = 256 << 10;
 /// The maximum number of commands that are batched in one round.
 const ROUND_COMMANDS_MAX: usize = 4096;
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 
 /// A future that resolves to the response to a request and its payload.
 pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
@@ -107,7 +107,7 @@ pub struct RedisConnection {
     subscriber: Subscriber,
     /// The blocking command in progress, if any. Dropping it cancels the wait.
     blocked: Option<LocalBoxFuture<'static, Replies>>,
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// Sends commands to a partition for execution, and retries for up to `PATIENCE` while the error is `Busy`.
@@ -134,7 +134,7 @@ fn send(
                     // Retries are limited by a deadline and not by a count, because a single attempt may itself take
                     // seconds.
                     let deadline = deadline.get_or_insert_with(|| core.sleep(PATIENCE));
-                    if let Either::Left(_) = select(deadline, core.sleep(RETRY_PAUSE)).await {
+                    if let Either::Left(_) = select(deadline, core.sleep(RETRY_BACKOFF)).await {
                         return Err(error.into());
                     }
                 }
@@ -169,7 +169,7 @@ impl RedisConnection {
             watched,
             subscriber,
             blocked,
-            is_over: false,
+            is_closed: false,
         }
     }
 
@@ -181,7 +181,7 @@ impl RedisConnection {
     /// Returns whether to close the connection once the output has been sent.
     #[must_use]
     pub fn should_close(&self) -> bool {
-        self.is_over && self.round.len() == 0
+        self.is_closed && self.round.len() == 0
     }
 
     /// Returns whether a blocking command awaits its reply.
@@ -202,7 +202,7 @@ impl RedisConnection {
             self.round.finish(&self.core, &mut self.out).await;
         }
         while self.round.len() < ROUND_COMMANDS_MAX && input.len() - rest.len() < OUTPUT_BYTES {
-            if self.is_over || self.blocked.is_some() {
+            if self.is_closed || self.blocked.is_some() {
                 needed = usize::MAX;
                 break;
             }
@@ -228,15 +228,15 @@ impl RedisConnection {
                     rest = &rest[len..];
                 }
                 Ok(_) => break,
-                Err(CommandParseError::Short(len)) => {
+                Err(CommandParseError::Incomplete(len)) => {
                     needed = len;
                     break;
                 }
-                Err(CommandParseError::Broken(problem)) => {
+                Err(CommandParseError::Protocol(problem)) => {
                     self.round.push_local_reply(self.out.is_resp3, |out| {
                         out.error(&format!("ERR Protocol error: {problem}"));
                     });
-                    self.is_over = true;
+                    self.is_closed = true;
                 }
             }
         }
@@ -246,7 +246,7 @@ impl RedisConnection {
 
     /// Routes a command to the single partition that owns its keys. This is the fast path for most commands. Returns
     /// `false` if the command needs the general path.
-    fn try_fast_path(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
+    fn try_fast_path(&mut self, bytes: &[u8], words: Args<'_>) -> bool {
         let is_plain = |it: &&Command| it.routing == CommandRouting::Plain && it.keys != Keys::None;
         let Some(command) = commands::find(words, false).ok().filter(is_plain) else {
             return false;
@@ -276,7 +276,7 @@ impl RedisConnection {
     }
 
     /// Handles a command on the general path. Returns `false` if pending replies must be sent before it can run.
-    async fn step(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
+    async fn step(&mut self, bytes: &[u8], words: Args<'_>) -> bool {
         let found = self.admit(words).await;
         let is_queued = self.transaction.is_some()
             && !found.as_ref().is_ok_and(|it| {
@@ -311,11 +311,11 @@ impl RedisConnection {
 
     /// Looks up a command and checks that the client may run it now. If the command needs the selected key-value space,
     /// also opens that space.
-    async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, CommandError> {
+    async fn admit(&mut self, words: Args<'_>) -> Result<&'static Command, CommandError> {
         let command = commands::find(words, false).inspect_err(|_| {
             // A command named `POST` or `Host:` means that a web page made a browser send an HTTP request. Close the
             // connection, because the request's body could contain commands.
-            self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
+            self.is_closed |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
         let needs_space = command.routing != CommandRouting::Session
@@ -359,7 +359,7 @@ impl RedisConnection {
             if let Some(space) = self.core.space(&self.selected) {
                 return Ok(space);
             }
-            self.core.sleep(RETRY_PAUSE).await;
+            self.core.sleep(RETRY_BACKOFF).await;
         }
         let why = created.err().map(|error| error.message).unwrap_or_default();
         refuse(format_args!(
@@ -383,7 +383,7 @@ impl RedisConnection {
     }
 
     /// Sends one command to a partition, and returns its reply in RESP2.
-    async fn ask(&self, partition: u32, words: Words<'_>) -> Result<Reply, CommandError> {
+    async fn ask(&self, partition: u32, words: Args<'_>) -> Result<Reply, CommandError> {
         let (_, replies) = send(
             &self.core,
             AskSpace { is_resp3: false, ..self.partition_request(partition) },
@@ -397,7 +397,7 @@ impl RedisConnection {
     }
 
     /// Queues a command for the partitions that must execute it.
-    fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> CommandResult {
+    fn route(&mut self, found: &Command, bytes: &[u8], words: Args<'_>) -> CommandResult {
         let partitions = self.partitions();
         let partition = match (found.partition(words, partitions), found.routing, found.keys) {
             (Err(refusal), CommandRouting::Split(merge), Keys::At(_, _, step))
@@ -407,7 +407,7 @@ impl RedisConnection {
                 // another partition has already executed its part.
                 check_names(found.keys(words))?;
                 words.iter().try_for_each(|word| check_value(word.len()))?;
-                let part = |part: Words<'_>| {
+                let part = |part: Args<'_>| {
                     (
                         self.partition_request(partition_of(part[0], partitions)),
                         command(&[&words[..1], part].concat()),
@@ -417,7 +417,7 @@ impl RedisConnection {
                 self.round.push_split_command(merge, parts);
                 return Ok(());
             }
-            (_, CommandRouting::Everywhere(merge), _)
+            (_, CommandRouting::AllPartitions(merge), _)
                 if partitions > 1 || found.name == "dbsize" =>
             {
                 let all = || (0..partitions).collect();
@@ -474,7 +474,7 @@ impl RedisConnection {
     }
 
     /// Executes a command that concerns the connection itself.
-    async fn own(&mut self, name: &str, words: Words<'_>) -> CommandResult {
+    async fn own(&mut self, name: &str, words: Args<'_>) -> CommandResult {
         match (name, words) {
             ("ping", [_] | [_, _]) if self.subscriber.is_active() && !self.out.is_resp3 => {
                 self.out.bulks([b"pong", *words.get(1).unwrap_or(&&[][..])].into_iter());
@@ -498,7 +498,7 @@ impl RedisConnection {
             ("auth", [_, password]) => self.log_in(None, password).await?,
             ("auth", [_, user, password]) => self.log_in(Some(user), password).await?,
             ("select", _) => self.select(words[1])?,
-            ("quit", _) => self.is_over = true,
+            ("quit", _) => self.is_closed = true,
             ("readonly" | "readwrite", _) => {}
             // Functions are not supported, so there is nothing to flush.
             ("function", [_, sub, ..]) if *lower(sub) == *b"flush" => {}

@@ -14,10 +14,10 @@ mod handshake;
 #[cfg(test)]
 mod hostile;
 #[cfg(test)]
+mod independent_client;
+#[cfg(test)]
 mod pipeline;
 #[cfg(test)]
 mod requests;
 #[cfg(test)]
 mod samples;
-#[cfg(test)]
-mod stranger;

@@ -33,7 +33,8 @@ impl ArrowRows {
         let batch = Batch::parse(bytes)?;
         #[cfg(feature = "kafka")]
         if batch.header().body_kind == super::BodyKind::Kafka {
-            let columns = super::kafka::to_columns(&batch, super::kafka::Packing::Plain)?;
+            let columns =
+                super::kafka::to_columns(&batch, super::kafka::ConversionCompression::Plain)?;
             return Self::open(&Buffer::from_slice_ref(&columns), decoder);
         }
         let (header, body) = (*batch.header(), decoder.shared_body(&batch, bytes)?);

@@ -15,7 +15,7 @@ use core::fmt;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 use super::header::{BODY_BYTES_MAX, header_bytes_mut, write_body_crc};
-use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_behind_gap};
+use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_after_gap};
 
 /// Random bytes that are generated for a single encryption.
 pub type Salt = [u8; 16];
@@ -166,7 +166,7 @@ fn complete(header: &BatchHeader, out: &mut Vec<u8>, start: usize) -> Result<(),
     header.write(header_bytes_mut(batch));
     write_body_crc(batch);
     if header.is_sealed() {
-        seal_behind_gap(batch, header.owner, header.gap_before);
+        seal_after_gap(batch, header.owner, header.gap_before);
     }
     out.resize(start + header.total_len(), 0);
     Ok(())

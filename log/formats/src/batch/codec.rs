@@ -118,7 +118,8 @@ impl Decoder {
         }
         #[cfg(feature = "kafka")]
         if batch.header().body_kind == BodyKind::Kafka {
-            self.buffer = super::kafka::to_columns(batch, super::kafka::Packing::Plain)?;
+            self.buffer =
+                super::kafka::to_columns(batch, super::kafka::ConversionCompression::Plain)?;
             let columns = Batch::parse(&self.buffer)?;
             return Rows::open(columns.header(), columns.stored_body());
         }

@@ -285,7 +285,7 @@ pub fn record_count(batch: &[u8]) -> u32 {
 /// Panics if `batch` is shorter than a header, does not start with the magic, or has offsets that would overflow. The
 /// caller must have verified the batch.
 pub fn seal(batch: &mut [u8], owner: Owner) {
-    seal_behind_gap(batch, owner, 0);
+    seal_after_gap(batch, owner, 0);
 }
 
 /// Seals a batch like [`seal`], and notes in its header that the `gap_before` offsets directly before the batch have no
@@ -293,7 +293,7 @@ pub fn seal(batch: &mut [u8], owner: Owner) {
 ///
 /// # Panics
 /// Panics in the same cases as [`seal`], and if `gap_before` exceeds the base offset.
-pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
+pub fn seal_after_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
     assert!(
         gap_before <= owner.base_offset.get(),
         "a gap of {gap_before} offsets does not fit before offset {}",
@@ -344,7 +344,7 @@ pub(super) fn header_bytes_mut(batch: &mut [u8]) -> &mut [u8; HEADER_BYTES] {
 /// The accessors read fields in place and copy only the values that they return.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch<'a> {
-    line: &'a [u8; HEADER_BYTES],
+    header_bytes: &'a [u8; HEADER_BYTES],
     bytes: &'a [u8],
     header: BatchHeader,
 }
@@ -371,11 +371,11 @@ impl<'a> Batch<'a> {
     /// Returns the errors of [`BatchHeader::parse`], or [`BatchError::Truncated`] if the stream ends within the batch.
     #[inline]
     pub fn split_first(stream: &'a [u8]) -> Result<(Self, &'a [u8]), BatchError> {
-        let line = header_of(stream)?;
-        let header = BatchHeader::parse(line)?;
+        let header_bytes = header_of(stream)?;
+        let header = BatchHeader::parse(header_bytes)?;
         let expected = header.total_len();
         match stream.split_at_checked(expected) {
-            Some((bytes, rest)) => Ok((Self { line, bytes, header }, rest)),
+            Some((bytes, rest)) => Ok((Self { header_bytes, bytes, header }, rest)),
             None => Err(BatchError::Truncated { expected, found: stream.len() }),
         }
     }
@@ -395,8 +395,8 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// Returns the errors of [`Self::verify_unsealed`].
     pub fn check_unsealed(&self) -> Result<(), BatchError> {
-        check_all_zero(self.line, HEADER_CRC, BODY_CRC)?;
-        check_all_zero(self.line, REMOVED, HEADER_BYTES)?;
+        check_all_zero(self.header_bytes, HEADER_CRC, BODY_CRC)?;
+        check_all_zero(self.header_bytes, REMOVED, HEADER_BYTES)?;
         self.verify_body()
     }
 
@@ -406,7 +406,7 @@ impl<'a> Batch<'a> {
     /// Returns [`BatchError::HeaderChecksum`], [`BatchError::BodyChecksum`] or [`BatchError::NotZero`] if a check
     /// fails.
     pub fn verify(self) -> Result<Self, BatchError> {
-        verify_header(self.line)?;
+        verify_header(self.header_bytes)?;
         self.verify_body()?;
         Ok(self)
     }
@@ -432,7 +432,7 @@ impl<'a> Batch<'a> {
     /// Returns the raw bytes of the header.
     #[must_use]
     pub const fn header_bytes(&self) -> &'a [u8; HEADER_BYTES] {
-        self.line
+        self.header_bytes
     }
 
     /// Returns the bytes of the whole batch, including padding.

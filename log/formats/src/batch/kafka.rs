@@ -19,7 +19,7 @@ use super::{Codec, Record};
 use crate::ids::Timestamp;
 use crate::limits::HEADERS_PER_RECORD_MAX;
 use compression::Compression;
-pub use stored::{Packing, to_columns};
+pub use stored::{ConversionCompression, to_columns};
 
 /// Length of a Kafka batch header in bytes.
 pub const HEADER_BYTES: usize = 61;
@@ -180,7 +180,10 @@ impl<'a> KafkaBatch<'a> {
             let create_time = Timestamp::new(time.saturating_mul(1000));
             let record =
                 Record { key: found.key, value: found.value, create_time, headers: &headers };
-            take(found.delta, found.unfit.map_or(Ok(&record), |unfit| Err(unfit.into())))?;
+            take(
+                found.delta,
+                found.unsupported_headers.map_or(Ok(&record), |unfit| Err(unfit.into())),
+            )?;
         }
         if rest.0.is_empty() {
             Ok(())
@@ -216,7 +219,7 @@ struct DecodedKafkaRecord<'a> {
     delta: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
-    unfit: Option<UnsupportedHeaders>,
+    unsupported_headers: Option<UnsupportedHeaders>,
 }
 
 /// A property of record headers that Kafka allows but Pyralog does not.
@@ -258,17 +261,20 @@ impl<'a> KafkaRecordReader<'a> {
         let (time, delta) = (fields.number::<64>()?, fields.number::<32>()?);
         let (key, value) = (fields.bytes()?, fields.bytes()?);
         let count = usize::try_from(fields.number::<32>()?).ok()?;
-        let found = DecodedKafkaRecord { time, delta, key, value, unfit: None };
+        let found = DecodedKafkaRecord { time, delta, key, value, unsupported_headers: None };
         headers.clear();
         if count > HEADERS_PER_RECORD_MAX {
             return Some(DecodedKafkaRecord {
-                unfit: Some(UnsupportedHeaders::Count(count)),
+                unsupported_headers: Some(UnsupportedHeaders::Count(count)),
                 ..found
             });
         }
         for _ in 0..count {
             let Ok(name) = str::from_utf8(fields.bytes()??) else {
-                return Some(DecodedKafkaRecord { unfit: Some(UnsupportedHeaders::Name), ..found });
+                return Some(DecodedKafkaRecord {
+                    unsupported_headers: Some(UnsupportedHeaders::Name),
+                    ..found
+                });
             };
             headers.push((name, fields.bytes()?));
         }

@@ -6,8 +6,7 @@
 use std::ops::Range;
 
 use super::{
-    BatchHeader, BuilderConfig, Codec, Flags, Owner, PushError, Record, RowsBuilder,
-    seal_behind_gap,
+    BatchHeader, BuilderConfig, Codec, Flags, Owner, PushError, Record, RowsBuilder, seal_after_gap,
 };
 use crate::ids::Offset;
 use crate::limits::RECORDS_PER_BATCH_MAX;
@@ -29,7 +28,7 @@ use crate::limits::RECORDS_PER_BATCH_MAX;
 /// assert_eq!(offsets.collect::<Vec<_>>(), [0..10, 10..20]);
 /// # Ok::<(), pyralog_formats::batch::PushError>(())
 /// ```
-pub struct Placer {
+pub struct MirrorBatchBuilder {
     builder: RowsBuilder,
     /// The end offset of the last finished batch.
     end: Offset,
@@ -38,7 +37,7 @@ pub struct Placer {
     batch: Vec<u8>,
 }
 
-impl Placer {
+impl MirrorBatchBuilder {
     /// Creates a placer for a log whose end offset is `end`.
     #[must_use]
     pub fn new(end: Offset) -> Self {
@@ -105,7 +104,7 @@ impl Placer {
             .finish_into(&mut self.batch, None)
             .expect("the batch has records and no session");
         let owner = Owner { base_offset: self.base, ..Owner::default() };
-        seal_behind_gap(&mut self.batch, owner, self.base.since(self.end));
+        seal_after_gap(&mut self.batch, owner, self.base.since(self.end));
         let header = BatchHeader::parse(&self.batch).expect("it was just created");
         self.end = header.next_offset();
         out.extend_from_slice(&self.batch);
@@ -124,6 +123,6 @@ pub fn nothing_in(offsets: Range<Offset>) -> Vec<u8> {
     let mut batch = builder.finish(None).expect("a batch of one record is valid");
     let gap_before = offsets.end.since(offsets.start) - 1;
     let base_offset = Offset::new(offsets.end.get() - 1);
-    seal_behind_gap(&mut batch, Owner { base_offset, ..Owner::default() }, gap_before);
+    seal_after_gap(&mut batch, Owner { base_offset, ..Owner::default() }, gap_before);
     batch
 }

@@ -37,7 +37,7 @@ pub(crate) enum SingleRecordError {
     /// The available parts of the body are invalid.
     Batch(BatchError),
     /// A required part of the body is not available.
-    Hidden,
+    PartUnavailable,
 }
 
 impl From<BatchError> for SingleRecordError {
@@ -50,7 +50,7 @@ impl fmt::Display for SingleRecordError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Batch(error) => error.fmt(formatter),
-            Self::Hidden => formatter.write_str("a part of the record is not disclosed"),
+            Self::PartUnavailable => formatter.write_str("a part of the record is not disclosed"),
         }
     }
 }
@@ -106,11 +106,12 @@ fn directory(header: &BatchHeader, body: Reader<'_, '_>) -> Result<Extents, Sing
     if end < LENGTH_BYTES {
         return Err(truncated(LENGTH_BYTES).into());
     }
-    let len = u32_at(body(0..LENGTH_BYTES).ok_or(SingleRecordError::Hidden)?, 0) as usize;
+    let len = u32_at(body(0..LENGTH_BYTES).ok_or(SingleRecordError::PartUnavailable)?, 0) as usize;
     if len > DIRECTORY_BYTES_MAX || LENGTH_BYTES + len > end {
         return Err(truncated(LENGTH_BYTES + len).into());
     }
-    let archive = body(LENGTH_BYTES..LENGTH_BYTES + len).ok_or(SingleRecordError::Hidden)?;
+    let archive =
+        body(LENGTH_BYTES..LENGTH_BYTES + len).ok_or(SingleRecordError::PartUnavailable)?;
     Ok(Extents::read_archive(archive, end)?)
 }
 
@@ -159,7 +160,7 @@ impl<'a> PartialBody<'_, 'a> {
             return Ok(&[]);
         }
         (self.body)(place.start + range.start..place.start + range.end)
-            .ok_or(SingleRecordError::Hidden)
+            .ok_or(SingleRecordError::PartUnavailable)
     }
 
     /// Reads the byte range of one entry from an offsets column. The range is at most `max` bytes long and ends at or

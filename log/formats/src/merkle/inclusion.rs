@@ -30,7 +30,7 @@ pub struct InclusionProof {
 
 /// The position of a batch in a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LeafPosition {
     /// The leaf index, which is the number of preceding batches.
     pub index: u64,
     /// The offsets of the batch's records.
@@ -51,7 +51,12 @@ impl InclusionProof {
     ///
     /// # Errors
     /// Fails if the proof does not establish that the batch is in the tree.
-    pub fn verify(&self, root: &Root, offset: Offset, batch: Hash) -> Result<Place, ProofError> {
+    pub fn verify(
+        &self,
+        root: &Root,
+        offset: Offset,
+        batch: Hash,
+    ) -> Result<LeafPosition, ProofError> {
         let records = root.node.records;
         if root.is_impossible() {
             return Err(ProofError::Size);
@@ -113,7 +118,7 @@ impl InclusionProof {
         part: &SubtreeRange,
         steps: &[Step],
         wanted: (Offset, &dyn Fn(u64) -> Node),
-    ) -> Result<(Node, Place), ProofError> {
+    ) -> Result<(Node, LeafPosition), ProofError> {
         let size = part.leaves.end - part.leaves.start;
         let records = part.records.end - part.records.start;
         let Some((step, below)) = steps.split_first() else {
@@ -121,7 +126,7 @@ impl InclusionProof {
                 return Err(ProofError::Steps { found: self.steps.len() });
             }
             let offsets = Offset::new(part.records.start)..Offset::new(part.records.end);
-            return Ok(((wanted.1)(records), Place { index: part.leaves.start, offsets }));
+            return Ok(((wanted.1)(records), LeafPosition { index: part.leaves.start, offsets }));
         };
         if size == 1 {
             return Err(ProofError::Steps { found: self.steps.len() });

@@ -23,7 +23,7 @@ const FIXED_BYTES: usize = 8 + 2 * CHECKPOINT_BYTES + 8;
 
 /// The kind of misbehavior that the evidence proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misdeed {
+pub enum Misbehavior {
     /// Two conflicting histories were signed.
     Fork,
     /// The node signed a history that is shorter than one it had signed earlier.
@@ -32,15 +32,15 @@ pub enum Misdeed {
 
 /// The error for evidence that is malformed or does not prove a contradiction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoEvidence;
+pub struct InvalidEvidence;
 
-impl fmt::Display for NoEvidence {
+impl fmt::Display for InvalidEvidence {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("the evidence does not show two checkpoints that contradict each other")
     }
 }
 
-impl std::error::Error for NoEvidence {}
+impl std::error::Error for InvalidEvidence {}
 
 /// Two signed checkpoints that may contradict each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,25 +80,29 @@ impl Equivocation {
     ///
     /// # Errors
     /// Fails if the checkpoints can both be true, or if they have different keys or partitions.
-    pub fn verify(&self) -> Result<Misdeed, NoEvidence> {
+    pub fn verify(&self) -> Result<Misbehavior, InvalidEvidence> {
         let (first, second) = (self.first.checkpoint(), self.second.checkpoint());
         if self.first.key() != self.second.key() || Subject::of(first) != Subject::of(second) {
-            return Err(NoEvidence);
+            return Err(InvalidEvidence);
         }
         if first.tree_size == second.tree_size {
-            return if first.tree() == second.tree() { Err(NoEvidence) } else { Ok(Misdeed::Fork) };
+            return if first.tree() == second.tree() {
+                Err(InvalidEvidence)
+            } else {
+                Ok(Misbehavior::Fork)
+            };
         }
         if let Some((past, proof)) = &self.past {
             let was = Root { size: first.tree_size, node: *past };
             let is_fork = *past != first.tree().node && proof.verify(&was, &second.tree()).is_ok();
-            return if is_fork { Ok(Misdeed::Fork) } else { Err(NoEvidence) };
+            return if is_fork { Ok(Misbehavior::Fork) } else { Err(InvalidEvidence) };
         }
         let (larger, smaller) =
             if first.tree_size > second.tree_size { (first, second) } else { (second, first) };
         if smaller.time > larger.time || smaller.end_offset >= larger.end_offset {
-            Ok(Misdeed::Rollback)
+            Ok(Misbehavior::Rollback)
         } else {
-            Err(NoEvidence)
+            Err(InvalidEvidence)
         }
     }
 
@@ -121,24 +125,25 @@ impl Equivocation {
     ///
     /// # Errors
     /// Fails if the bytes are not a valid encoding.
-    pub fn decode(bytes: &[u8]) -> Result<Self, NoEvidence> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidEvidence> {
         if bytes.len() < FIXED_BYTES || bytes[..8] != MAGIC {
-            return Err(NoEvidence);
+            return Err(InvalidEvidence);
         }
         let (fixed, rest) = bytes.split_at(FIXED_BYTES);
         let checkpoint = |at: usize| {
-            SignedCheckpoint::decode(&fixed[at..at + CHECKPOINT_BYTES]).map_err(|_| NoEvidence)
+            SignedCheckpoint::decode(&fixed[at..at + CHECKPOINT_BYTES]).map_err(|_| InvalidEvidence)
         };
         let (first, second) = (checkpoint(8)?, checkpoint(8 + CHECKPOINT_BYTES)?);
         let at = FIXED_BYTES - 8;
         let past = match (u32_at(fixed, at), u32_at(fixed, at + 4), rest) {
             (0, 0, []) => None,
             (1, 0, rest) => {
-                let (node, proof) = rest.split_first_chunk::<NODE_BYTES>().ok_or(NoEvidence)?;
-                let proof = ConsistencyProof::decode(proof).map_err(|_| NoEvidence)?;
+                let (node, proof) =
+                    rest.split_first_chunk::<NODE_BYTES>().ok_or(InvalidEvidence)?;
+                let proof = ConsistencyProof::decode(proof).map_err(|_| InvalidEvidence)?;
                 Some((Node::decode(node), proof))
             }
-            _ => return Err(NoEvidence),
+            _ => return Err(InvalidEvidence),
         };
         Ok(Self { first, second, past })
     }
@@ -178,27 +183,27 @@ mod tests {
     #[test]
     fn two_checkpoints_that_can_both_be_true_are_no_evidence() {
         let (short, long) = (signed(&[1, 2], 10), signed(&[1, 2, 3], 20));
-        assert_eq!(Equivocation::pair(short, long).verify(), Err(NoEvidence));
+        assert_eq!(Equivocation::pair(short, long).verify(), Err(InvalidEvidence));
         assert_eq!(
             Equivocation::pair(long, short).verify(),
-            Err(NoEvidence),
+            Err(InvalidEvidence),
             "seen in another order"
         );
         let past =
             (crate::merkle::join(node(1), node(2)), ConsistencyProof { nodes: vec![node(3)] });
-        assert_eq!(Equivocation::with_past(short, long, past).verify(), Err(NoEvidence));
+        assert_eq!(Equivocation::with_past(short, long, past).verify(), Err(InvalidEvidence));
     }
 
     #[test]
     fn what_contradicts_itself_is_evidence_and_no_mutation_of_it_is_other_evidence() {
         let fork = Equivocation::pair(signed(&[1, 2], 10), signed(&[1, 9], 20));
-        assert_eq!(fork.verify(), Ok(Misdeed::Fork));
+        assert_eq!(fork.verify(), Ok(Misbehavior::Fork));
         let rollback = Equivocation::pair(signed(&[1, 2, 3], 10), signed(&[1, 2], 20));
-        assert_eq!(rollback.verify(), Ok(Misdeed::Rollback));
+        assert_eq!(rollback.verify(), Ok(Misbehavior::Rollback));
         let past =
             (crate::merkle::join(node(1), node(9)), ConsistencyProof { nodes: vec![node(3)] });
         let hidden = Equivocation::with_past(signed(&[1, 2], 10), signed(&[1, 9, 3], 20), past);
-        assert_eq!(hidden.verify(), Ok(Misdeed::Fork));
+        assert_eq!(hidden.verify(), Ok(Misbehavior::Fork));
         let mut dice = fastrand::Rng::with_seed(4);
         for evidence in [fork, rollback, hidden] {
             let bytes = evidence.encode();
@@ -208,7 +213,7 @@ mod tests {
                 let at = dice.usize(..other.len());
                 other[at] ^= 1 << dice.u8(..8);
                 let found = Equivocation::decode(&other).and_then(|evidence| evidence.verify());
-                assert_eq!(found, Err(NoEvidence), "byte {at}");
+                assert_eq!(found, Err(InvalidEvidence), "byte {at}");
             }
         }
     }

@@ -96,7 +96,7 @@ impl From<SingleRecordError> for RecordProofError {
     fn from(error: SingleRecordError) -> Self {
         match error {
             SingleRecordError::Batch(error) => Self::Batch(error),
-            SingleRecordError::Hidden => Self::Hidden,
+            SingleRecordError::PartUnavailable => Self::Hidden,
         }
     }
 }

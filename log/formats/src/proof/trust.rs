@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_fork_key_and_stranger_are_each_their_own_refusal() {
+    fn rollback_fork_key_and_other_mismatches_have_distinct_errors() {
         let (frontier, nodes) = tree(8, None);
         let believed = signed(&frontier, 5, 1);
         let mut trust = Trust::new(SUBJECT, Vec::new());

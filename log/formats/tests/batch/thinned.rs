@@ -3,7 +3,7 @@
 use arrow_array::types::UInt64Type;
 use arrow_array::{Array, PrimitiveArray};
 use pyralog_formats::batch::{
-    ArrowRows, Batch, BatchError, BatchHeader, Codec, Decoder, Thinner, seal, seal_behind_gap,
+    ArrowRows, Batch, BatchCompactor, BatchError, BatchHeader, Codec, Decoder, seal, seal_after_gap,
 };
 use pyralog_formats::ids::Offset;
 
@@ -18,8 +18,8 @@ pub(crate) fn thinned(batch: &[u8], keep: impl Fn(usize) -> bool, gap: u64) -> V
     let mut decoder = Decoder::new();
     let rows = decoder.rows(&batch).unwrap();
     let mut out = Vec::new();
-    assert!(Thinner::default().thin(batch.header(), &rows, keep, &mut out));
-    seal_behind_gap(&mut out, batch.header().owner, gap);
+    assert!(BatchCompactor::default().thin(batch.header(), &rows, keep, &mut out));
+    seal_after_gap(&mut out, batch.header().owner, gap);
     out
 }
 

@@ -2,7 +2,7 @@
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
-    ConsistencyProof, Descent, Hash, Node, Root, bag, consistency_ranges, cover, join, leaf,
+    ConsistencyProof, Hash, LeafSearch, Node, Root, bag, consistency_ranges, cover, join, leaf,
 };
 
 const BATCHES: u64 = 1_000_000_000;
@@ -29,7 +29,7 @@ fn a_record_of_a_trillion_is_proven_with_thirty_one_hashes() {
     assert_eq!(root.node.records, BATCHES * RECORDS);
     for index in [0, 1, BATCHES / 3, BATCHES - 2, BATCHES - 1] {
         let offset = Offset::new(index * RECORDS + 17);
-        let mut descent = Descent::new(BATCHES, offset).unwrap();
+        let mut descent = LeafSearch::new(BATCHES, offset).unwrap();
         let mut reads = 0;
         while !descent.wanted().is_empty() {
             let nodes: Vec<Node> =

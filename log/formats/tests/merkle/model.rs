@@ -2,8 +2,8 @@
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
-    ConsistencyProof, Descent, Frontier, Hash, Located, Node, Root, bag, consistency_ranges, cover,
-    join, leaf,
+    ConsistencyProof, Frontier, Hash, LeafSearch, LocatedBatch, Node, Root, bag,
+    consistency_ranges, cover, join, leaf,
 };
 
 /// Returns a hash for the batch at `index`. Any hash that differs from the others will do.
@@ -64,8 +64,8 @@ impl Tree {
         Root { size, node: self.over(0..size) }
     }
 
-    pub(crate) fn locate(&self, size: u64, offset: u64) -> Located {
-        let mut descent = Descent::new(size, Offset::new(offset)).unwrap();
+    pub(crate) fn locate(&self, size: u64, offset: u64) -> LocatedBatch {
+        let mut descent = LeafSearch::new(size, Offset::new(offset)).unwrap();
         while !descent.wanted().is_empty() {
             let nodes: Vec<Node> =
                 descent.wanted().iter().map(|id| self.node(id.number())).collect();

@@ -2,7 +2,7 @@
 
 use pyralog_formats::ids::Offset;
 use pyralog_formats::merkle::{
-    ConsistencyProof, Descent, Frontier, Hash, InclusionProof, NodeId, ProofError, Root, Step,
+    ConsistencyProof, Frontier, Hash, InclusionProof, LeafSearch, NodeId, ProofError, Root, Step,
     cover, nodes_before,
 };
 use quickcheck::{QuickCheck, TestResult};
@@ -92,7 +92,7 @@ fn every_offset_of_every_size_is_proven_with_its_place() {
         assert_eq!(last.proof.verify(&root, end, batch(size - 1)), beyond);
     }
     let beyond = ProofError::Beyond { offset: Offset::ZERO, end: Offset::ZERO };
-    assert_eq!(Descent::new(0, Offset::ZERO).err(), Some(beyond));
+    assert_eq!(LeafSearch::new(0, Offset::ZERO).err(), Some(beyond));
 }
 
 #[test]

@@ -130,7 +130,7 @@ pub(super) fn encode(
     let len = entries.len();
     let Some(least) = entries.iter().map(|entry| entry.value).min() else { return Ok(()) };
     if len > PARTITION_KEYS_MAX {
-        return Err(BuildError::Crowded { found: len });
+        return Err(BuildError::SkewedHashes { found: len });
     }
     let (attempt, pilots) = (0..ATTEMPTS_MAX)
         .find_map(|attempt| {

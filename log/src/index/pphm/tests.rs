@@ -154,7 +154,7 @@ fn keys_that_share_the_high_bits_by_design_are_refused_and_not_searched_for_ever
     let entries: Vec<_> =
         (0..=PARTITION_KEYS_MAX as u64).map(|hash| Entry { hash, key: &[], value: 0 }).collect();
     let found = entries.len();
-    assert_eq!(writer.partition(&entries, &mut out), Err(BuildError::Crowded { found }));
+    assert_eq!(writer.partition(&entries, &mut out), Err(BuildError::SkewedHashes { found }));
     // With one key fewer, the partition can be built, however badly the hashes are distributed.
     assert_eq!(writer.partition(&entries[1..], &mut out), Ok(()));
     assert_eq!(writer.partition(&[], &mut out), Ok(()));

@@ -117,7 +117,7 @@ pub enum BuildError {
     /// The sum of a key's values overflows `u64`.
     Overflow,
     /// A partition has more keys than can occur by chance: too many hashes have the same high bits.
-    Crowded {
+    SkewedHashes {
         /// The number of keys in the partition.
         found: usize,
     },
@@ -140,7 +140,7 @@ impl fmt::Display for BuildError {
                 write!(formatter, "a duplicate key has the values {first} and {second}")
             }
             Self::Overflow => formatter.write_str("the sum of a key's values overflows 64 bits"),
-            Self::Crowded { found } => {
+            Self::SkewedHashes { found } => {
                 write!(formatter, "too many keys in one hash partition: {found}")
             }
             Self::TooLarge => formatter.write_str("a hash partition exceeds 4 GiB"),

@@ -11,7 +11,7 @@ fn append_if(
 ) -> ImmediateAppendResult {
     let wanted = PartitionAppendRequest {
         batches,
-        is_sound: false,
+        is_verified: false,
         level: Durability::Synced,
         acks: Acks::Quorum,
         expected_end: Some(Offset::new(expected_end)),

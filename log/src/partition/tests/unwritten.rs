@@ -158,7 +158,7 @@ fn syncs_are_small_and_leave_the_writer_alone() {
         durability: Durability::Memory,
         segment_bytes: 1 << 30,
         memory: None,
-        life: crate::retention::SegmentLifecycle::default(),
+        lifecycle: crate::retention::SegmentLifecycle::default(),
         tiering: crate::partition::Tiering::default(),
     });
     burst(&mut world, Durability::Memory);
@@ -185,8 +185,9 @@ fn syncs_are_small_and_leave_the_writer_alone() {
 fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
     let age = Duration::from_secs(1);
     let life = crate::retention::SegmentLifecycle { segment_age: Some(age), ..Default::default() };
-    let mut world =
-        PartitionSimulation::with(Durability::Memory, 9 << 20, |settings| settings.life = life);
+    let mut world = PartitionSimulation::with(Durability::Memory, 9 << 20, |settings| {
+        settings.lifecycle = life
+    });
     burst(&mut world, Durability::Memory);
     let later = Timestamp::new(world.now.wall.get() + 2_000_000);
     let segment = world.machine.roll_if_older(later).unwrap();
@@ -195,6 +196,9 @@ fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
         let work = world.start_work();
         world.complete(work);
     }
-    assert!(!world.machine.upcoming.is_empty(), "more segments of the burst are still pending");
+    assert!(
+        !world.machine.queued_segments.is_empty(),
+        "more segments of the burst are still pending"
+    );
     assert!(!world.machine.is_rolling(segment));
 }

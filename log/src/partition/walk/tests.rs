@@ -70,7 +70,7 @@ fn walk(
         let at = usize::try_from(walk.current_start().position.get()).unwrap();
         let end = file.len().min(at + wanted);
         match walk.walk_pieces(&[Slice::of_shared(Rc::clone(&file), at..end)]) {
-            WalkOutcome::Need(needed) => wanted = needed.max(len),
+            WalkOutcome::NeedBytes(needed) => wanted = needed.max(len),
             walked => return walked,
         }
     }
@@ -86,7 +86,7 @@ fn offsets(
     let search = Search { start: start(segment, 0), target, from };
     match walk(segment, known, search, 1 << 20) {
         WalkOutcome::Found { offsets, .. } => Ok(offsets.start.get()..offsets.end.get()),
-        WalkOutcome::Damaged(at, None) => Err((at.position.get(), at.offset.get())),
+        WalkOutcome::Corrupt(at, None) => Err((at.position.get(), at.offset.get())),
         other => panic!("{other:?}"),
     }
 }
@@ -151,7 +151,7 @@ fn a_search_by_time_meets_a_misplaced_group_as_damage() {
     for time in 2..5 {
         let walked = search(time);
         assert!(
-            matches!(walked, WalkOutcome::Damaged(at, None) if at == start(&other, 2)),
+            matches!(walked, WalkOutcome::Corrupt(at, None) if at == start(&other, 2)),
             "{time}"
         );
     }
@@ -166,11 +166,11 @@ fn batches_that_a_walk_starts_with_are_told_by_their_offset() {
     let batch = IndexScanStart { position: group.position.plus(64), ..group };
     let search = Search { start: batch, target: ReadTarget::Offset(1 << 20), from: 6 };
     let walked = walk(&other, &known, search, 1 << 20);
-    assert!(matches!(walked, WalkOutcome::Damaged(at, None) if at == batch));
+    assert!(matches!(walked, WalkOutcome::Corrupt(at, None) if at == batch));
 }
 
 #[test]
-fn what_the_place_held_in_an_earlier_life_is_damage() {
+fn data_from_an_earlier_incarnation_is_corruption() {
     // A write of the current incarnation was lost. The position still holds an equally long write group from the
     // previous incarnation.
     let lives = [1, 1, 2, 2, 2, 2];

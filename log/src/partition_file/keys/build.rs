@@ -25,7 +25,7 @@ use crate::segment::keys_name;
 use crate::segment_file::remove_if_exists;
 
 /// The size of the chunks in which an index file is written, in bytes.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// An open key index file.
 pub(super) struct KeyFile {
@@ -36,7 +36,7 @@ pub(super) struct KeyFile {
 /// The next step of the indexing task.
 enum IndexingStep {
     /// Index the newly visible records.
-    ReadOn,
+    IndexNewRecords,
     /// Ensure that a closed segment has an index file.
     Check(ClosedSegment),
 }
@@ -86,7 +86,7 @@ pub(super) async fn run(partition: Partition, keys: Rc<PartitionKeyIndex>) {
             return;
         }
         match next_work(shell, &keys) {
-            Some(IndexingStep::ReadOn) => {
+            Some(IndexingStep::IndexNewRecords) => {
                 if let Err(error) = partition.index_new_records(&keys).await {
                     // The next lookup retries the read, and returns the error if it fails again.
                     tracing::warn!(%error, "cannot update the key index");
@@ -112,7 +112,7 @@ fn should_keep_indexing(shell: &PartitionShell, keys: &Rc<PartitionKeyIndex>) ->
 fn next_work(shell: &PartitionShell, keys: &PartitionKeyIndex) -> Option<IndexingStep> {
     let machine = shell.machine.borrow();
     if machine.readable_bytes(keys.end()) >= KEY_INDEX_LAG_BYTES {
-        return Some(IndexingStep::ReadOn);
+        return Some(IndexingStep::IndexNewRecords);
     }
     if matches!(machine.phase(), PartitionPhase::Poisoned(_)) {
         return None; // The disk has failed, so no index file can be written.
@@ -122,7 +122,7 @@ fn next_work(shell: &PartitionShell, keys: &PartitionKeyIndex) -> Option<Indexin
     let closed = machine.closed();
     let newer = closed.get(closed.partition_point(|closed| closed.base < end));
     let newer = newer.filter(|newer| newer.base < open).copied();
-    let again = keys.again.borrow().first().and_then(|segment| segment.next());
+    let again = keys.to_rebuild.borrow().first().and_then(|segment| segment.next());
     let again = || machine.closed_before(again?);
     newer.or_else(again).or_else(|| machine.closed_before(first)).map(IndexingStep::Check)
 }
@@ -241,7 +241,7 @@ impl Partition {
             };
         }
         if table.covered().is_empty() {
-            return Err(BuildError::Crowded { found: keys.held_max }.into());
+            return Err(BuildError::SkewedHashes { found: keys.held_max }.into());
         }
         Ok(table)
     }
@@ -429,7 +429,7 @@ impl KeyFileWriter {
         let bits_min = if whole { 0 } else { SHARDS.ilog2().try_into().unwrap_or(0) };
         let bits = partition_bits(all as u64).max(bits_min);
         let (mode, seed, tag) = (Mode::Fingerprint, keys.seed, tag(closed));
-        let mut bytes = Vec::with_capacity(PIECE_BYTES + (64 << 10));
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES + (64 << 10));
         let header = Header { mode, partition_bits: bits, seed, tag };
         Self { writer: Writer::begin(header, &mut bytes), bits, staged, bytes }
     }
@@ -443,11 +443,11 @@ impl KeyFileWriter {
 
     /// Writes the buffered bytes once they fill a chunk.
     async fn write_pieces(&mut self) -> Result<(), IoError> {
-        if self.bytes.len() < PIECE_BYTES {
+        if self.bytes.len() < CHUNK_BYTES {
             return Ok(());
         }
         let bytes =
-            std::mem::replace(&mut self.bytes, Vec::with_capacity(PIECE_BYTES + (64 << 10)));
+            std::mem::replace(&mut self.bytes, Vec::with_capacity(CHUNK_BYTES + (64 << 10)));
         file::append(&self.staged, bytes, Sync::No).await
     }
 

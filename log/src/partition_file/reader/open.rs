@@ -242,7 +242,7 @@ impl PartitionShell {
     /// Opens the file of a closed segment. Returns `None` if compaction has replaced the segment in the meantime.
     ///
     /// # Errors
-    /// Returns [`ReadError::Damaged`] if the file is an older copy or belongs to another segment. The state machine
+    /// Returns [`ReadError::Corrupt`] if the file is an older copy or belongs to another segment. The state machine
     /// does not record this as corruption, so reads succeed as soon as the correct file is restored.
     pub(in crate::partition_file) async fn open_segment_file(
         &self,
@@ -305,7 +305,7 @@ impl PartitionShell {
             (index, damages) = self.scan_handle(handle, closed).await?;
         }
         for damage in damages.into_iter().filter(|_| self.has_closed_segment(closed)) {
-            self.machine.borrow_mut().note_damage(damage);
+            self.machine.borrow_mut().record_corruption(damage);
         }
         Ok(index)
     }
@@ -339,7 +339,7 @@ impl PartitionShell {
             key: self.key(closed),
             file_len: closed.end_position.get(),
             last: false,
-            promised: closed.end,
+            durable_offset: closed.end,
             start: FilePosition::STREAM_START,
             start_offset: closed.base,
             incarnation: crate::mark::Incarnation::default(),

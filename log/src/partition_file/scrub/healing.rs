@@ -13,13 +13,13 @@ use std::pin::Pin;
 use pyralog_runtime::file;
 
 use super::super::{Partition, PartitionFiles, PartitionShell};
-use crate::batch::{Batch, BatchHeader, Flags, Items, seal_behind_gap};
+use crate::batch::{Batch, BatchHeader, Flags, Items, seal_after_gap};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::walk::ReadTarget;
 use crate::partition::{ClosedSegment, FilePlan, PartitionReadResult};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::recovery::CorruptRange;
 use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
 use crate::transactions::{Transactions, release};
@@ -55,7 +55,7 @@ impl Partition {
             let shell = &*self.shell;
             let Some(files) = &shell.files else { return Ok(0) };
             let Some(_pass) = shell.background.enter() else { return Ok(0) };
-            if shell.machine.borrow_mut().roll_if_damaged() {
+            if shell.machine.borrow_mut().roll_if_corrupt() {
                 shell.work.notify_all(); // Wake the writer to roll the corrupt active segment. A later call repairs the segment once it is closed.
             }
             let _turn = files.compacting.take().await;
@@ -237,7 +237,7 @@ async fn push_all(
         sealed.clear();
         sealed.extend_from_slice(batch.bytes());
         release(&mut sealed, header, transactions.readers(header))?;
-        seal_behind_gap(&mut sealed, header.owner, base.since(writer.end()));
+        seal_after_gap(&mut sealed, header.owner, base.since(writer.end()));
         writer.push(&sealed).await?;
     }
     Ok(())

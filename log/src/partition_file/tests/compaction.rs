@@ -13,7 +13,7 @@ use crate::batch::{BuilderConfig, Codec, Decoder, Items, Record, RowsBuilder, Se
 use crate::compaction::{CompactionPolicy, PROGRESS_NAME};
 use crate::ids::SessionId;
 use crate::manifest::SWAP_NAME;
-use crate::pace::BackgroundRateLimiter;
+use crate::rate_limit::BackgroundRateLimiter;
 
 /// A record in the model: its key, and the byte that fills its value.
 pub(super) type ModelRecord = (Option<u8>, Option<u8>);
@@ -219,7 +219,7 @@ fn run_steps(seed: u64, steps: &[Step]) {
 
 async fn live(bench: &PartitionFixture, steps: &[Step], model: &mut Model) {
     let (partition, report) = bench.open().await;
-    assert_eq!(report.damaged, vec![]);
+    assert_eq!(report.corrupt_ranges, vec![]);
     model.check(&partition).await;
     model.check_repeats(bench, &partition).await;
     for step in steps {
@@ -331,7 +331,7 @@ fn the_node_may_die_at_any_call_of_a_compaction() {
 /// Checks that after a crash the log is correct, can be compacted, and has no leftover files.
 async fn check_after_crash(bench: &PartitionFixture, model: &Model) {
     let (partition, report) = bench.open().await;
-    assert_eq!(report.damaged, vec![]);
+    assert_eq!(report.corrupt_ranges, vec![]);
     model.check(&partition).await;
     model.check_repeats(bench, &partition).await;
     partition.compact(&policy(6, Duration::ZERO), &unpaced()).await.unwrap();

@@ -95,7 +95,7 @@ async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
                 assert!(read.next_offset > next, "no progress at {next}");
                 next = read.next_offset;
             }
-            Err(ReadError::Damaged { offsets }) => {
+            Err(ReadError::Corrupt { offsets }) => {
                 assert!(offsets.contains(&next), "{offsets:?} at {next}");
                 damaged.push(offsets.start.get()..offsets.end.get());
                 next = offsets.end;
@@ -252,11 +252,11 @@ async fn run(bench: &PartitionFixture, case: &Case) {
         assert!(end >= seen);
     }
     if !case.blow.harms() {
-        assert_eq!((&damaged, &report.damaged), (&vec![], &vec![]));
+        assert_eq!((&damaged, &report.corrupt_ranges), (&vec![], &vec![]));
     }
     // Corruption that a read finds must be in the recovery report, or in a part that recovery did not scan.
     let reported = |range: &Range<u64>| {
-        report.damaged.iter().any(|damage| {
+        report.corrupt_ranges.iter().any(|damage| {
             damage.offsets.start.get() <= range.start && range.end <= damage.offsets.end.get()
         })
     };
@@ -270,7 +270,7 @@ async fn run(bench: &PartitionFixture, case: &Case) {
     longer.push((end.get(), end.get() + 2, bytes));
     let third = copy.crashed(true).await;
     let (again, report) = third.open().await;
-    assert_eq!((report.end, report.damaged_new), (appended.next_offset, 0), "{report:?}");
+    assert_eq!((report.end, report.new_corrupt_ranges), (appended.next_offset, 0), "{report:?}");
     let mut still = read_through(&again, &longer).await;
     damaged.retain(reported);
     still.retain(reported);
@@ -323,7 +323,7 @@ fn damage_below_the_checkpoint_is_met_by_readers_and_reported_with_its_range() {
         assert!(report.clean, "a clean restart reads no data");
         let damaged = read_through(&partition, &log).await;
         assert!(!damaged.is_empty() && damaged.iter().all(|range| range.end <= 5), "{damaged:?}");
-        assert!(partition.stats().damaged_records > 0);
+        assert!(partition.stats().corrupt_records > 0);
         partition.close().await;
     });
 }
@@ -347,7 +347,7 @@ fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
             let (partition, report) = bench.open().await;
             assert!(report.clean, "a clean restart reads no data");
             let found = partition.offset_at_time(Timestamp::new(2)).await;
-            let Err(ReadError::Damaged { offsets }) = found else { panic!("{found:?}") };
+            let Err(ReadError::Corrupt { offsets }) = found else { panic!("{found:?}") };
             assert_eq!(offsets.start.get()..offsets.end.get(), damage);
             assert_eq!(read_through(&partition, &log).await, vec![damage]);
             partition.close().await;
@@ -398,7 +398,7 @@ fn a_segment_whose_header_is_lost_is_quarantined_and_its_offsets_are_not_dealt_a
         spoil(&bench, &["checkpoint"], Vec::clear).await;
         spoil(&bench, &[&name], |bytes| bytes[..4096].fill(0x77)).await;
         let (partition, report) = bench.open().await;
-        assert_eq!((report.end.get(), report.damaged_new), (10, 1), "{report:?}");
+        assert_eq!((report.end.get(), report.new_corrupt_ranges), (10, 1), "{report:?}");
         assert_eq!(read_through(&partition, &log).await, vec![0..10]);
         let kept = bench.dir().join(recovery_file::QUARANTINE_NAME).join(&name);
         assert!(file::exists(kept).await.unwrap(), "the evidence is kept");
@@ -408,7 +408,7 @@ fn a_segment_whose_header_is_lost_is_quarantined_and_its_offsets_are_not_dealt_a
         partition.close().await;
         let (partition, report) = bench.open().await;
         assert_eq!(
-            (report.damaged.len(), report.damaged_new),
+            (report.corrupt_ranges.len(), report.new_corrupt_ranges),
             (1, 0),
             "the corruption is already listed and not reported as new"
         );
@@ -475,7 +475,7 @@ fn a_segment_whose_base_offset_was_never_written_is_known_by_its_name() {
                 spoil(&bench, &["checkpoint"], Vec::clear).await;
             }
             let (partition, report) = bench.open().await;
-            assert_eq!((report.end.get(), &report.damaged), (10, &vec![]), "{report:?}");
+            assert_eq!((report.end.get(), &report.corrupt_ranges), (10, &vec![]), "{report:?}");
             assert_eq!(read_through(&partition, &log).await, vec![]);
             assert_eq!(header_of(&bench).await.base_offset, Some(Offset::ZERO), "mended");
             partition.close().await;
@@ -484,7 +484,7 @@ fn a_segment_whose_base_offset_was_never_written_is_known_by_its_name() {
 }
 
 #[test]
-fn a_segment_with_the_header_of_a_former_life_is_damage_and_its_offsets_are_not_dealt_again() {
+fn a_segment_with_a_stale_header_is_corrupt_and_its_offsets_are_not_reused() {
     on_core(async |bench: PartitionFixture| {
         let lives = [(8, Some(Offset::ZERO)), (8, None), (7, Some(Offset::new(3)))];
         for (number, (log_id, base_offset)) in (0..).zip(lives) {
@@ -551,7 +551,7 @@ fn a_segment_that_is_gone_is_damage_of_all_its_offsets() {
         assert!(bases.len() > 2);
         spoil(&bench, &[&segment_name(bases[1])], Vec::clear).await;
         let (partition, report) = bench.open().await;
-        assert_eq!((report.end.get(), report.damaged_new), (30, 1), "{report:?}");
+        assert_eq!((report.end.get(), report.new_corrupt_ranges), (30, 1), "{report:?}");
         let gone = bases[1].get()..bases[2].get();
         assert_eq!(read_through(&partition, &log).await, vec![gone]);
         partition.close().await;

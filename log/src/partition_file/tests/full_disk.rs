@@ -9,8 +9,8 @@ use super::harness::PartitionFixture;
 use super::simulated::{Host, append_until, record};
 use super::tiering::{settle, tier_of};
 use super::*;
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::StorageFault;
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::memory::MemoryStore;
 
 /// More records than any of these tests can append.
@@ -58,7 +58,7 @@ fn truncation_frees_a_full_disk_and_appends_go_on_in_what_it_frees() {
             sim.set_disk_capacity(node, None);
             partition.close().await;
             let (partition, report) = bench.open().await;
-            assert_eq!((report.low, report.damaged), (low, vec![]));
+            assert_eq!((report.low, report.corrupt_ranges), (low, vec![]));
             partition.close().await;
         }
     }));
@@ -71,7 +71,7 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
     assert!(host.run_process(|bench, _| {
         let (bench, sim, store) = (place(&bench), Rc::clone(&sim), store.clone());
         async move {
-            let bench = bench.in_subdirectory("tiered", |config| config.tiering.is_on = true);
+            let bench = bench.in_subdirectory("tiered", |config| config.tiering.is_enabled = true);
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             append_until(&bench, &partition, Durability::Synced, 120).await;
             settle(&partition).await.unwrap();
@@ -167,7 +167,7 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
             let (bench, sim) = (place(&bench), Rc::clone(&sim));
             async move {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![]);
+                assert_eq!(report.corrupt_ranges, vec![]);
                 assert!(report.end.get() >= 120);
                 let expected: Vec<_> = (0..report.end.get()).map(record).collect();
                 assert!(bench.read_all(&partition).await == expected);
@@ -261,7 +261,7 @@ fn more_partitions_than_descriptors_lose_nothing() {
             async move {
                 for bench in benches {
                     let (partition, report) = bench.open().await;
-                    assert_eq!(report.damaged, vec![]);
+                    assert_eq!(report.corrupt_ranges, vec![]);
                     let expected: Vec<_> = (0..ROUNDS).map(record).collect();
                     assert!(bench.read_all(&partition).await == expected);
                 }
@@ -319,7 +319,7 @@ fn new_partitions_do_not_take_the_reserve() {
         let bench = place(&bench);
         async move {
             let (_partition, report) = bench.open().await;
-            assert_eq!(report.damaged, vec![]);
+            assert_eq!(report.corrupt_ranges, vec![]);
             assert!(report.end.get() >= 120);
         }
     }));

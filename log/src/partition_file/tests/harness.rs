@@ -84,9 +84,9 @@ impl PartitionFixture {
 
     /// Returns the settings of the configuration that can be changed at run time.
     pub(super) fn changes(&self) -> PartitionConfigChanges {
-        let PartitionConfig { durability, segment_bytes, life, tiering, .. } = self.config;
+        let PartitionConfig { durability, segment_bytes, lifecycle, tiering, .. } = self.config;
         let memory = settings_of(&self.config).memory;
-        PartitionConfigChanges { durability, segment_bytes, memory, life, tiering }
+        PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering }
     }
 
     pub(super) fn with(&self, change: impl FnOnce(&mut PartitionConfig)) -> Self {

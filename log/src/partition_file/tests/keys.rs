@@ -408,7 +408,7 @@ fn an_index_that_points_to_another_key_is_not_believed() {
 }
 
 #[test]
-fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
+fn a_key_lookup_that_meets_corrupt_records_reports_the_corruption() {
     on_core(async |bench: PartitionFixture| {
         for blow in ["rotten", "lost", "rotten head"] {
             let bench = indexed(&bench, blow);
@@ -443,7 +443,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
                         assert!(*offset > base, "{offset}: who knows what came later");
                         behind += 1;
                     }
-                    Err(ReadError::Damaged { offsets }) => {
+                    Err(ReadError::Corrupt { offsets }) => {
                         assert!(*offset < offsets.end, "{offset} is behind {offsets:?}");
                         before += 1;
                     }
@@ -452,7 +452,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
             }
             assert!(before > 0 && behind > 0);
             let absent = latest(&partition, b"absent").await;
-            assert!(matches!(absent, Err(ReadError::Damaged { .. })), "{absent:?}");
+            assert!(matches!(absent, Err(ReadError::Corrupt { .. })), "{absent:?}");
             if blow == "rotten head" {
                 a_closed_segment_goes_on_being_damaged(&bench, &partition).await;
             }
@@ -470,7 +470,7 @@ async fn a_closed_segment_goes_on_being_damaged(bench: &PartitionFixture, partit
         yield_now().await;
     }
     let absent = latest(partition, b"absent").await;
-    assert!(matches!(absent, Err(ReadError::Damaged { .. })), "{absent:?}");
+    assert!(matches!(absent, Err(ReadError::Corrupt { .. })), "{absent:?}");
     assert_eq!(partition.key_index_stats().failed, 1);
 }
 

@@ -67,7 +67,7 @@ async fn read_through(partition: &Partition) -> (Vec<u8>, Vec<Range<Offset>>) {
                 read.slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
                 read.next_offset
             }
-            Err(ReadError::Damaged { offsets }) => {
+            Err(ReadError::Corrupt { offsets }) => {
                 skipped.push(offsets.clone());
                 offsets.end
             }
@@ -99,7 +99,7 @@ fn a_file_that_is_not_the_segment_is_damage_until_the_right_one_is_back() {
             assert_eq!(range.start, first);
             let scrubbed = partition.scrub(&unpaced()).await.unwrap();
             let found: Vec<_> =
-                scrubbed.damaged.iter().map(|damage| damage.offsets.clone()).collect();
+                scrubbed.corrupt_ranges.iter().map(|damage| damage.offsets.clone()).collect();
             assert_eq!(found, damaged);
             here.put(here.new.join(&name), first).await;
             assert!(read_through(&partition).await == (expected.clone(), vec![]));
@@ -122,7 +122,8 @@ fn an_older_file_that_is_put_back_while_the_server_is_off_brings_no_record_back(
         let careful =
             bench.in_subdirectory("here", |config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = careful.open().await;
-        let listed: Vec<_> = report.damaged.iter().map(|damage| damage.offsets.clone()).collect();
+        let listed: Vec<_> =
+            report.corrupt_ranges.iter().map(|damage| damage.offsets.clone()).collect();
         assert_eq!(listed, damaged);
         partition.close().await;
     });
@@ -143,7 +144,7 @@ fn files_that_compaction_had_merged_away_have_no_say_when_they_are_put_back() {
             here.put(here.old.join(segment_name(*base)), *base).await;
         }
         let (partition, report) = here.bench.open().await;
-        assert_eq!(report.damaged, []);
+        assert_eq!(report.corrupt_ranges, []);
         assert!(read_through(&partition).await == expected);
         assert_eq!(bases(&here.bench.dir().join(QUARANTINE_NAME)), gone);
         partition.close().await;

@@ -142,7 +142,7 @@ fn a_cut_may_be_broken_off_at_any_call() {
                     let (old, new, is_cut) = (Rc::clone(&old), Rc::clone(&new), is_cut.get());
                     async move {
                         let (partition, report) = bench.open().await;
-                        assert_eq!(report.damaged, vec![], "cut at {at}, call {calls}");
+                        assert_eq!(report.corrupt_ranges, vec![], "cut at {at}, call {calls}");
                         let (end, is_new) =
                             (report.end.get(), matches_leader_log(&partition, &new).await);
                         let is_old = end == old.end() && matches_leader_log(&partition, &old).await;
@@ -176,7 +176,7 @@ async fn record_pending_truncation(bench: &PartitionFixture, at: u64, incarnatio
     let path = bench.dir().join(MANIFEST_NAME);
     let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap();
     let mut manifest = Manifest::read(&bytes).unwrap();
-    manifest.replica.as_mut().unwrap().cut =
+    manifest.replica.as_mut().unwrap().truncation =
         Some(PendingTruncation { at: Offset::new(at), incarnation });
     file::write_small_atomic(&path, manifest.encode()).await.unwrap();
 }
@@ -191,7 +191,7 @@ fn a_cut_near_the_end_of_a_long_segment_reads_little_of_it() {
         partition.close().await;
         record_pending_truncation(&bench, 98, opened.incarnation).await;
         let (partition, report) = bench.open().await;
-        assert_eq!((report.end.get(), report.damaged), (98, vec![]));
+        assert_eq!((report.end.get(), report.corrupt_ranges), (98, vec![]));
         assert!(report.scanned_bytes < 4 << 20, "{}", report.scanned_bytes);
         assert!(
             partition.stats().file_bytes > 8 << 20 && matches_leader_log(&partition, &old).await
@@ -240,7 +240,7 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
         let (bench, new) = (at_level(Durability::Memory)(bench), new.clone());
         async move {
             let (partition, report) = bench.open().await;
-            assert_eq!((report.end.get(), report.damaged), (new.end(), vec![]));
+            assert_eq!((report.end.get(), report.corrupt_ranges), (new.end(), vec![]));
             assert!(matches_leader_log(&partition, &new).await);
         }
     }));
@@ -293,7 +293,7 @@ async fn run_follower_once(bench: PartitionFixture, model: Rc<RefCell<Model>>) {
         forget_checkpoint(&bench).await;
     }
     let (partition, report) = bench.open().await;
-    assert_eq!(report.damaged, vec![]);
+    assert_eq!(report.corrupt_ranges, vec![]);
     let (leaders, synced) = (model.borrow().leaders.clone(), model.borrow().synced);
     let mut is_known = false;
     for leader in &leaders {

@@ -7,7 +7,7 @@ use super::tiering::{settle, tier_of};
 use super::tree::provable;
 use super::tree_replicas::stated;
 use super::*;
-use crate::batch::{BatchHeader, seal_behind_gap};
+use crate::batch::{BatchHeader, seal_after_gap};
 use crate::manifest::EpochStart;
 use crate::partition::{History, ReplicaError, TruncateError};
 use crate::remote::memory::MemoryStore;
@@ -26,7 +26,7 @@ fn an_append_may_be_found_at_the_next_leader_if_this_one_closes_before_it_is_fin
 }
 
 #[test]
-fn a_leader_answers_what_is_final_and_leads_an_epoch_once() {
+fn a_leader_acknowledges_committed_records_and_leads_an_epoch_once() {
     on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         partition.lead(Epoch::new(2)).await.unwrap();
@@ -62,7 +62,7 @@ fn a_leader_answers_what_is_final_and_leads_an_epoch_once() {
 }
 
 #[test]
-fn a_leader_does_not_take_for_final_what_never_came_to_it() {
+fn a_leader_does_not_commit_records_that_it_never_received() {
     on_core(async |bench: PartitionFixture| {
         let leader = Leader::default().next(0, 5);
         let (partition, _) = bench.open().await;
@@ -122,7 +122,7 @@ fn a_follower_takes_what_comes_next_from_its_leader_alone() {
         for offsets in [2..5, 4..6] {
             let refused = take(offsets);
             assert!(
-                matches!(refused, Err(ReplicaError::OutOfTurn { expected }) if expected.get() == 3)
+                matches!(refused, Err(ReplicaError::OffsetMismatch { expected }) if expected.get() == 3)
             );
         }
         let mut rotten = leader.bytes(3..4);
@@ -140,7 +140,7 @@ fn a_follower_takes_what_comes_next_from_its_leader_alone() {
         commit(6);
         let other = leader.next(5, 1);
         let refused = partition.follow(other.epoch(), &other.history()).await;
-        assert!(matches!(refused, Err(ReplicaError::Final { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(ReplicaError::LeaderMissingCommitted { .. })), "{refused:?}");
         let earlier = History { end: Offset::new(7), ..leader.history() };
         let partition = partition.follow(leader.epoch(), &earlier).await.unwrap();
         assert_eq!(partition.watermarks().end.get(), 9, "the leader has more than it had");
@@ -196,15 +196,15 @@ fn a_follower_that_lags_may_lead_without_the_epoch_that_it_has_not_reached() {
 }
 
 #[test]
-fn nothing_is_signed_uploaded_or_removed_before_it_is_final() {
+fn nothing_is_signed_uploaded_or_removed_before_it_is_committed() {
     on_core(async |bench: PartitionFixture| {
         let (store, leader) = (MemoryStore::new(), Leader::default().next(0, 35));
         let mut bench = provable(&bench, "here");
         bench = bench.with(|config| {
-            config.tiering.is_on = true;
-            config.life = SegmentLifecycle {
+            config.tiering.is_enabled = true;
+            config.lifecycle = SegmentLifecycle {
                 retention: RetentionLimits { age: None, bytes: Some(1) },
-                ..config.life
+                ..config.lifecycle
             };
         });
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
@@ -330,7 +330,7 @@ fn after_a_crash_a_replica_below_synced_lacks_records_until_it_has_what_its_lead
 fn a_follower_removes_what_its_leader_removed_and_nothing_else() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.in_subdirectory("removes", |config| {
-            config.life.retention = RetentionLimits { age: None, bytes: Some(1) };
+            config.lifecycle.retention = RetentionLimits { age: None, bytes: Some(1) };
         });
         let (leader, (partition, _)) = (Leader::default().next(0, 35), bench.open().await);
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
@@ -356,20 +356,20 @@ fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
         let last = leader.batches[7].clone();
         let owner = BatchHeader::parse(&last).unwrap().owner;
         let mut behind_gap = last.clone();
-        seal_behind_gap(&mut behind_gap, owner, 5);
+        seal_after_gap(&mut behind_gap, owner, 5);
         let end =
             partition.append_replicated(leader.epoch(), &behind_gap, Durability::Synced).unwrap();
         partition.flush(Durability::Synced).await.unwrap();
         assert_eq!(end.get(), 8);
         let rest = leader.batches.split_off(5);
-        seal_behind_gap(&mut behind_gap, owner, 2);
+        seal_after_gap(&mut behind_gap, owner, 2);
         leader.batches.push(behind_gap);
         let expected = leader.batches.concat();
         assert_eq!((held(&partition).await, rest.len()), (expected.clone(), 3));
         partition.close().await;
         forget_checkpoint(&bench).await;
         let (partition, report) = bench.open().await;
-        assert_eq!((report.end.get(), report.damaged), (8, vec![]));
+        assert_eq!((report.end.get(), report.corrupt_ranges), (8, vec![]));
         assert_eq!(held(&partition).await, expected);
         partition.close().await;
     });

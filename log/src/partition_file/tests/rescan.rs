@@ -28,24 +28,24 @@ async fn flip(path: PathBuf, at: usize) {
 }
 
 #[test]
-fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten() {
+fn a_full_recovery_finds_corruption_in_checkpointed_segments() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|_| {});
         closed(&bench).await;
         // Flip a byte in the body of the first batch, after the header block, the mark and the batch header.
         flip(bench.dir().join(segment_name(Offset::ZERO)), 4096 + 64 + 128 + 1000).await;
         let (partition, report) = bench.open().await;
-        assert!(report.clean && report.damaged.is_empty(), "a start trusts the checkpoint");
+        assert!(report.clean && report.corrupt_ranges.is_empty(), "a start trusts the checkpoint");
         assert!(report.segments > 2, "{report:?}");
         partition.close().await;
 
         let everything = bench.with(|config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = everything.open().await;
-        let [damage] = &report.damaged[..] else { panic!("{report:?}") };
+        let [damage] = &report.corrupt_ranges[..] else { panic!("{report:?}") };
         assert_eq!(damage.offsets, Offset::ZERO..Offset::new(2));
-        assert_eq!((report.damaged_new, report.end), (1, Offset::new(2 * BATCHES)));
+        assert_eq!((report.new_corrupt_ranges, report.end), (1, Offset::new(2 * BATCHES)));
         let read = partition.read(Offset::ZERO, 1 << 20).await;
-        assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
+        assert!(matches!(read, Err(ReadError::Corrupt { .. })), "{read:?}");
         let positions = (damage.positions.start, damage.positions.end);
         let copy = format!("quarantine/{:020}-{}-{}.bin", 0, positions.0, positions.1);
         assert!(std::fs::exists(bench.dir().join(copy)).unwrap());
@@ -55,13 +55,17 @@ fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten(
         partition.close().await;
 
         let (partition, report) = everything.open().await;
-        assert_eq!((report.damaged.len(), report.damaged_new), (1, 0), "it is not found twice");
+        assert_eq!(
+            (report.corrupt_ranges.len(), report.new_corrupt_ranges),
+            (1, 0),
+            "it is not found twice"
+        );
         partition.close().await;
     });
 }
 
 #[test]
-fn a_recovery_of_everything_changes_nothing_that_is_sound() {
+fn a_full_recovery_does_not_change_intact_data() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|_| {});
         closed(&bench).await;
@@ -70,7 +74,7 @@ fn a_recovery_of_everything_changes_nothing_that_is_sound() {
         partition.close().await;
         let everything = bench.with(|config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = everything.open().await;
-        assert_eq!((report.damaged.len(), report.cut), (0, None));
+        assert_eq!((report.corrupt_ranges.len(), report.truncation), (0, None));
         assert!(report.scanned_bytes > BATCHES * BATCH_BYTES as u64);
         assert!(report.rewritten_bytes <= 4096, "of what is promised nothing is written again");
         assert_eq!(bench.read_all(&partition).await, before);

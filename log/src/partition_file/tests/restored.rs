@@ -3,7 +3,7 @@
 
 use super::harness::unsealed_batches;
 use super::*;
-use crate::batch::{BatchHeader, Items, Owner, seal_behind_gap};
+use crate::batch::{BatchHeader, Items, Owner, seal_after_gap};
 use crate::restore::{PartitionRestore, RestoreError, RestoredPartition};
 
 /// Returns `count` sealed batches of two records each, starting at offset zero.
@@ -57,7 +57,7 @@ fn batches_come_back_byte_for_byte_over_several_segments_with_their_sessions() {
         let batches = kept(&bench, 60).await;
         let other = restored(&bench, &batches, (0, 120)).await.unwrap();
         let (partition, report) = other.open().await;
-        assert!(report.segments > 2 && report.damaged.is_empty(), "{report:?}");
+        assert!(report.segments > 2 && report.corrupt_ranges.is_empty(), "{report:?}");
         let read = partition.read(Offset::ZERO, 1 << 20).await.unwrap();
         let bytes: Vec<u8> = read
             .slices
@@ -85,7 +85,7 @@ fn a_log_that_begins_inside_a_batch_keeps_its_low_watermark() {
         let (partition, report) = other.open().await;
         let marks = partition.watermarks();
         assert_eq!((marks.low.get(), marks.high.get()), (7, 20));
-        assert!(report.damaged.is_empty(), "{report:?}");
+        assert!(report.corrupt_ranges.is_empty(), "{report:?}");
         partition.close().await;
     });
 }
@@ -96,7 +96,7 @@ fn an_empty_partition_goes_on_at_its_offset() {
         let other = restored(&bench, &[], (77, 77)).await.unwrap();
         let (partition, report) = other.open().await;
         let marks = partition.watermarks();
-        assert_eq!((marks.low.get(), marks.high.get(), report.damaged.len()), (77, 77, 0));
+        assert_eq!((marks.low.get(), marks.high.get(), report.corrupt_ranges.len()), (77, 77, 0));
         let batch = unsealed(1, 100, 1, None);
         let appended = other.append(&partition, &batch, Durability::Synced).await.unwrap();
         assert_eq!(appended.base_offset.get(), 77);
@@ -112,7 +112,7 @@ fn what_is_missing_is_told_as_damaged_and_read_around() {
         let other = restored(&bench, &with_hole, (0, 20)).await.unwrap();
         let (partition, report) = other.open().await;
         let missing: Vec<_> = report
-            .damaged
+            .corrupt_ranges
             .iter()
             .map(|damage| damage.offsets.start.get()..damage.offsets.end.get())
             .collect();
@@ -131,12 +131,12 @@ fn a_gap_that_reaches_back_over_what_is_there_is_made_shorter() {
         // Simulate a compaction during the copy. It removed the batches at offsets 4, 6 and 8, but the batches at 4 and
         // 6 had already been copied.
         let owner: Owner = BatchHeader::parse(&batches[5]).unwrap().owner;
-        seal_behind_gap(&mut batches[5], owner, 6);
+        seal_after_gap(&mut batches[5], owner, 6);
         batches.remove(4);
         assert_eq!(base(&batches[4]), 10);
         let other = restored(&bench, &batches, (0, 20)).await.unwrap();
         let (partition, report) = other.open().await;
-        assert!(report.damaged.is_empty(), "{report:?}");
+        assert!(report.corrupt_ranges.is_empty(), "{report:?}");
         assert_eq!(partition.watermarks().high.get(), 20);
         let again = restored(
             &bench.in_subdirectory("again", |_| {}),

@@ -74,7 +74,10 @@ fn truncation_removes_whole_segments_and_hides_what_is_left_before_it() {
         partition.close().await;
         for (bench, clean) in [(bench, true), (killed, false)] {
             let (partition, report) = bench.open().await;
-            assert_eq!((report.clean, report.low.get(), report.damaged.len()), (clean, inside, 0));
+            assert_eq!(
+                (report.clean, report.low.get(), report.corrupt_ranges.len()),
+                (clean, inside, 0)
+            );
             check_from(&bench, &partition, inside).await;
             partition.close().await;
         }
@@ -97,7 +100,7 @@ fn a_log_that_is_truncated_to_its_end_goes_on_there_after_a_restart() {
             partition.close().await;
             for bench in [bench, killed] {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![]);
+                assert_eq!(report.corrupt_ranges, vec![]);
                 let marks = partition.watermarks();
                 assert_eq!((marks.low, marks.end), (low, low), "{level}");
                 let appended = bench.append(&partition, &record(0), level).await.unwrap();
@@ -148,7 +151,7 @@ fn a_segment_that_is_read_when_it_goes_is_not_recycled_under_the_reader() {
 }
 
 #[test]
-fn a_manifest_with_one_sound_copy_is_mended_and_one_with_none_says_what_to_do() {
+fn a_manifest_is_repaired_from_one_intact_copy_or_fails_with_advice() {
     on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
         partition.truncate_before(Offset::new(60)).await.unwrap();
@@ -218,7 +221,7 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
             let done = done.get();
             async move {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![], "nothing was damaged");
+                assert_eq!(report.corrupt_ranges, vec![], "nothing was damaged");
                 let found = partition.watermarks().low.get();
                 assert!(found == low || found == 0 && !done, "{found}, {low} was {done}");
                 check_from(&bench, &partition, found).await;
@@ -263,7 +266,7 @@ fn the_power_may_fail_at_any_call_of_a_recovery_that_finishes_a_swap() {
         host.lose_power();
         assert!(host.run_process(|bench, _| async move {
             let (partition, report) = bench.open().await;
-            assert_eq!(report.damaged, vec![], "nothing was damaged");
+            assert_eq!(report.corrupt_ranges, vec![], "nothing was damaged");
             let first = partition.shell.machine.borrow().closed()[0].end.get();
             assert_eq!(first, bases(bench.dir()).await[1]);
             check_from(&bench, &partition, 0).await;
@@ -290,7 +293,7 @@ fn a_swap_whose_segment_is_not_there_is_undone() {
             let name = if is_named { SWAP_NAME } else { MANIFEST_NAME };
             file::remove_file(bench.dir().join(name)).await.unwrap();
             let (partition, report) = bench.open().await;
-            assert_eq!(report.damaged, vec![]);
+            assert_eq!(report.corrupt_ranges, vec![]);
             assert_eq!(bases(bench.dir()).await, before, "they stay");
             assert!(!file::exists(bench.dir().join(SWAP_NAME)).await.unwrap());
             check_from(&bench, &partition, 0).await;
@@ -318,7 +321,7 @@ fn a_segment_that_is_in_the_object_store_is_not_missing() {
         // The first file is due for deletion, the second is lost, and the third is intact.
         file::remove_file(bench.dir().join(segment_name(Offset::new(all[1])))).await.unwrap();
         let (partition, report) = bench.open().await;
-        assert_eq!((report.low.get(), &report.damaged), (0, &vec![]));
+        assert_eq!((report.low.get(), &report.corrupt_ranges), (0, &vec![]));
         assert_eq!(
             bases(bench.dir()).await,
             all[2..],
@@ -341,7 +344,7 @@ fn later(seconds: u64) -> Timestamp {
 fn an_idle_log_is_rolled_and_goes_by_age_whatever_its_clients_say_about_time() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.in_subdirectory("aged", |config| {
-            config.life.retention.age = Some(Duration::from_mins(1));
+            config.lifecycle.retention.age = Some(Duration::from_mins(1));
         });
         // The create times of these records are far from the wall clock.
         let partition = filled(&bench).await;
@@ -372,7 +375,7 @@ fn an_idle_log_is_rolled_and_goes_by_age_whatever_its_clients_say_about_time() {
 fn a_log_that_was_rolled_while_it_was_idle_is_closed_cleanly() {
     on_core(async |bench: PartitionFixture| {
         let bench = bench.in_subdirectory("idle", |config| {
-            config.life.segment_age = Some(Duration::from_secs(1));
+            config.lifecycle.segment_age = Some(Duration::from_secs(1));
         });
         let partition = filled(&bench).await;
         partition.roll_if_older(later(9)).await;
@@ -392,12 +395,12 @@ fn a_log_beyond_its_size_loses_its_oldest_segments_and_a_new_bound_counts_at_onc
         assert_eq!(partition.apply_retention(later(0)).await.unwrap(), 0, "no bound");
         let mut changes = bench.changes();
         let before = partition.stats().file_bytes;
-        changes.life.retention.bytes = Some(before - 1);
+        changes.lifecycle.retention.bytes = Some(before - 1);
         partition.alter(changes).await.unwrap();
         let all = bases(bench.dir()).await;
         assert_eq!(partition.apply_retention(later(0)).await.unwrap(), all[1]);
         assert_eq!(bases(bench.dir()).await, all[1..]);
-        changes.life.retention.bytes = Some(1);
+        changes.lifecycle.retention.bytes = Some(1);
         partition.alter(changes).await.unwrap();
         partition.apply_retention(later(0)).await.unwrap();
         let head = *all.last().unwrap();
@@ -414,7 +417,7 @@ fn appends_that_race_with_a_roll_all_arrive_in_order() {
         for level in Durability::ALL {
             let bench = bench.with(|config| {
                 config.durability = level;
-                config.life.segment_age = Some(Duration::from_secs(1));
+                config.lifecycle.segment_age = Some(Duration::from_secs(1));
             });
             let (partition, _) = bench.open().await;
             let mut sent = Vec::new();
@@ -437,7 +440,7 @@ fn appends_that_race_with_a_roll_all_arrive_in_order() {
             partition.close().await;
             for bench in [bench, killed] {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![]);
+                assert_eq!(report.corrupt_ranges, vec![]);
                 assert!(bench.read_all(&partition).await == sent, "{level}");
                 partition.close().await;
             }

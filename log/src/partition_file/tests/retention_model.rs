@@ -237,9 +237,10 @@ struct Process {
 
 impl Process {
     async fn live(mut self, steps: &[Step]) -> Model {
-        self.bench = self.bench.in_subdirectory("here", |config| config.life = self.model.life);
+        self.bench =
+            self.bench.in_subdirectory("here", |config| config.lifecycle = self.model.life);
         let (partition, report) = self.bench.open().await;
-        assert_eq!(report.damaged, vec![]);
+        assert_eq!(report.corrupt_ranges, vec![]);
         assert_eq!(report.low.get(), self.model.low);
         self.model.discard();
         self.model.learn(&partition);
@@ -281,7 +282,7 @@ impl Process {
                 self.model.life.retention.age = seconds(age);
                 self.model.life.retention.bytes = bytes.0.map(|units| units * UNIT_BYTES);
                 let changes =
-                    PartitionConfigChanges { life: self.model.life, ..self.bench.changes() };
+                    PartitionConfigChanges { lifecycle: self.model.life, ..self.bench.changes() };
                 partition.alter(changes).await.unwrap();
             }
             Step::Housekeeping => self.housekeep(partition).await,

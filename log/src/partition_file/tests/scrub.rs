@@ -2,7 +2,7 @@
 
 use super::harness::{PartitionFixture, on_core};
 use super::*;
-use crate::pace::BackgroundRateLimiter;
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::segment::segment_name;
 
 const BATCH_BYTES: usize = 60_000;
@@ -36,18 +36,18 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         let (partition, pace) = (filled(&bench).await, BackgroundRateLimiter::new(1 << 40));
         let sound = partition.scrub(&pace).await.unwrap();
         assert!(sound.segments > 1 && sound.bytes > 1 << 20, "{sound:?}");
-        assert!(sound.damaged.is_empty() && sound.new_records == 0, "{sound:?}");
-        assert_eq!(partition.stats().damaged_records, 0);
+        assert!(sound.corrupt_ranges.is_empty() && sound.new_records == 0, "{sound:?}");
+        assert_eq!(partition.stats().corrupt_records, 0);
 
         // Flip a byte in the body of the first batch, after the header block, the mark and the batch header.
         let path = bench.dir().join(segment_name(Offset::ZERO));
         spoil(path, |path| flip(path, 4096 + 64 + 128 + 1000)).await;
         let first = partition.scrub(&pace).await.unwrap();
-        let [damage] = &first.damaged[..] else { panic!("{first:?}") };
+        let [damage] = &first.corrupt_ranges[..] else { panic!("{first:?}") };
         assert_eq!(damage.offsets, Offset::ZERO..Offset::new(2));
         assert_eq!((first.segments, first.new_records), (sound.segments, 2));
         let read = partition.read(Offset::ZERO, 1 << 20).await;
-        let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
+        let Err(ReadError::Corrupt { offsets }) = read else { panic!("{read:?}") };
         assert_eq!(offsets, damage.offsets, "readers are told");
         assert!(
             partition.read(Offset::new(2), 1).await.is_ok(),
@@ -55,18 +55,18 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         );
 
         let again = partition.scrub(&pace).await.unwrap();
-        assert_eq!((&again.damaged, again.new_records), (&first.damaged, 0));
-        assert_eq!(partition.stats().damaged_records, 2);
+        assert_eq!((&again.corrupt_ranges, again.new_records), (&first.corrupt_ranges, 0));
+        assert_eq!(partition.stats().corrupt_records, 2);
         partition.close().await;
         assert!(matches!(partition.scrub(&pace).await, Err(ReadError::Closed)));
 
         // After a clean close, opening the partition reads no closed segment, but still reports the corruption.
         let (partition, report) = bench.open().await;
-        assert_eq!((report.clean, report.scanned_bytes, report.damaged_new), (true, 0, 0));
-        assert_eq!(report.damaged, first.damaged);
+        assert_eq!((report.clean, report.scanned_bytes, report.new_corrupt_ranges), (true, 0, 0));
+        assert_eq!(report.corrupt_ranges, first.corrupt_ranges);
         assert_eq!(partition.damaged_ranges(), std::slice::from_ref(&damage.offsets));
         let again = partition.scrub(&pace).await.unwrap();
-        assert_eq!((&again.damaged, again.new_records), (&first.damaged, 0));
+        assert_eq!((&again.corrupt_ranges, again.new_records), (&first.corrupt_ranges, 0));
         partition.close().await;
     });
 }
@@ -80,7 +80,7 @@ fn a_segment_whose_file_is_gone_is_damaged_as_a_whole_and_the_others_are_read() 
         spoil(path, |path| std::fs::remove_file(path).unwrap()).await;
         let found = partition.scrub(&pace).await.unwrap();
         assert_eq!((found.segments, found.new_records), (sound.segments - 1, 0));
-        let [damage] = &found.damaged[..] else { panic!("{found:?}") };
+        let [damage] = &found.corrupt_ranges[..] else { panic!("{found:?}") };
         assert_eq!((damage.segment, damage.offsets.start), (Offset::ZERO, Offset::ZERO));
         partition.close().await;
     });
@@ -113,25 +113,25 @@ fn damaged_records_come_back_from_another_replica_and_lost_segments_too() {
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 2);
         let nobody: Box<super::ReplicaReadFn> = Box::new(|_| Box::pin(async { None }));
         assert_eq!(partition.repair_from_replicas(&*nobody, &[], &pace).await.unwrap(), 0);
-        assert_eq!(partition.stats().damaged_records, 2, "no other replica responds");
+        assert_eq!(partition.stats().corrupt_records, 2, "no other replica responds");
         assert_eq!(partition.repair_from_replicas(&*others, &[], &pace).await.unwrap(), 2);
         assert_eq!(partition.damaged_ranges(), []);
         assert_eq!(bench.read_all(&partition).await, content);
 
         spoil(first, |path| std::fs::remove_file(path).unwrap()).await;
-        let found = partition.scrub(&pace).await.unwrap().damaged;
+        let found = partition.scrub(&pace).await.unwrap().corrupt_ranges;
         partition.repair_from_replicas(&*others, &found, &pace).await.unwrap();
-        assert_eq!(partition.scrub(&pace).await.unwrap().damaged, []);
+        assert_eq!(partition.scrub(&pace).await.unwrap().corrupt_ranges, []);
         partition.close().await;
 
         let second = bench.dir().join(segment_name(second));
         spoil(second, |path| std::fs::remove_file(path).unwrap()).await;
         let (partition, report) = bench.open().await;
-        assert_eq!(report.damaged.len(), 1);
+        assert_eq!(report.corrupt_ranges.len(), 1);
         partition.repair_from_replicas(&*others, &[], &pace).await.unwrap();
         partition.close().await;
         let (partition, report) = bench.open().await;
-        assert_eq!(report.damaged, []);
+        assert_eq!(report.corrupt_ranges, []);
         assert_eq!(bench.read_all(&partition).await, content);
         partition.close().await;
     });
@@ -151,7 +151,7 @@ fn a_segment_is_healed_at_its_end_if_segments_are_shorter_by_now() {
         let (partition, _) = long.with(|config| config.segment_bytes /= 2).open().await;
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 2);
         assert_eq!(partition.repair_from_replicas(&*others, &[], &pace).await.unwrap(), 2);
-        assert_eq!(partition.scrub(&pace).await.unwrap().damaged, []);
+        assert_eq!(partition.scrub(&pace).await.unwrap().corrupt_ranges, []);
         partition.close().await;
     });
 }

@@ -98,7 +98,7 @@ pub(super) async fn append_until(
 
 /// Checks that a recovered log of test records has no corruption and is fully readable.
 async fn check(bench: &PartitionFixture, partition: &Partition, report: &RecoveryReport) {
-    assert_eq!(report.damaged, vec![], "nothing was damaged");
+    assert_eq!(report.corrupt_ranges, vec![], "nothing was damaged");
     let expected: Vec<_> = (0..report.end.get()).map(record).collect();
     assert!(bench.read_all(partition).await == expected);
 }
@@ -279,7 +279,7 @@ fn what_is_written_again_is_written_in_bounded_pieces() {
         let bench = place(bench);
         async move {
             let (partition, report) = bench.open().await;
-            assert_eq!((report.end.get(), report.damaged), (RECORDS, vec![]));
+            assert_eq!((report.end.get(), report.corrupt_ranges), (RECORDS, vec![]));
             partition.close().await;
         }
     }));
@@ -416,7 +416,7 @@ fn a_new_partition_may_be_broken_off_at_any_call_and_keeps_its_first_record() {
             let acked = acked.get();
             async move {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![], "call {calls}");
+                assert_eq!(report.corrupt_ranges, vec![], "call {calls}");
                 assert!(report.end.get() >= acked, "call {calls}: {report:?}");
                 bench.append(&partition, &record(1), Durability::Synced).await.unwrap();
                 partition.close().await;

@@ -6,7 +6,7 @@ use super::simulated::{Host, append_until, record};
 use super::*;
 use crate::batch::{Codec, Items};
 use crate::limits::{FETCH_READ_BYTES_MAX, ORPHAN_AGE_MIN, REMOTE_BLOCK_BYTES};
-use crate::pace::BackgroundRateLimiter;
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::remote::{Operation, RemoteErrorKind};
 use crate::segment::{index_name, segment_name};
@@ -24,7 +24,7 @@ pub(super) fn tier_of(store: &MemoryStore) -> Tier {
 /// Returns a fixture whose closed segments are uploaded to the object store. Local copies are kept up to `local_bytes`.
 pub(super) fn tiered(bench: &PartitionFixture, local_bytes: u64) -> PartitionFixture {
     bench.in_subdirectory("tiered", |config| {
-        config.tiering.is_on = true;
+        config.tiering.is_enabled = true;
         config.tiering.local_bytes = local_bytes;
         config.tail_bytes = 0;
     })
@@ -88,7 +88,7 @@ fn segments_go_to_the_store_out_of_the_directory_and_are_read_like_files() {
         }
         for bench in [bench, killed] {
             let (partition, report) = bench.open_in(&tier_of(&store)).await;
-            assert_eq!((report.low, report.damaged), (Offset::ZERO, vec![]));
+            assert_eq!((report.low, report.corrupt_ranges), (Offset::ZERO, vec![]));
             check(&bench, &partition).await;
             assert_eq!(partition.offset_at_time(Timestamp::MIN).await.unwrap(), Offset::ZERO);
             partition.close().await;
@@ -184,7 +184,7 @@ fn a_point_read_fetches_far_less_than_a_twentieth_of_a_segment() {
 }
 
 #[test]
-fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
+fn a_sequential_reader_has_the_next_blocks_prefetched() {
     // The test uses simulated time, which advances only while a task waits for the object store.
     let host = Host::new(21);
     assert!(host.run_process(|bench, _| async move {
@@ -200,7 +200,7 @@ fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
         let started = time::now();
         let latency = Duration::from_millis(50);
         store.set_faults(move |_, operation, _| match operation {
-            Operation::Get => CallBehaviour::Late(latency),
+            Operation::Get => CallBehaviour::Delayed(latency),
             _ => CallBehaviour::Done,
         });
         let mut next = Offset::ZERO;
@@ -319,7 +319,7 @@ fn a_store_that_is_away_costs_remote_reads_a_clear_error_and_local_ones_nothing(
         let partition = filled(&bench, &store).await;
         settle(&partition).await.unwrap();
         store.set_faults(|_, operation, _| match operation {
-            Operation::Get => CallBehaviour::Fails(RemoteErrorKind::Away),
+            Operation::Get => CallBehaviour::Fails(RemoteErrorKind::Unavailable),
             _ => CallBehaviour::Done,
         });
         let Err(ReadError::Remote(error)) = partition.read(Offset::ZERO, 1).await else {
@@ -344,14 +344,14 @@ fn an_upload_that_fails_is_tried_again_and_holds_up_nobody_for_longer_than_a_cal
     on_core(async |bench: PartitionFixture| {
         for operation in [Operation::Put, Operation::Write, Operation::Finish, Operation::Length] {
             let bench = bench.in_subdirectory(&format!("{operation:?}"), |config| {
-                config.tiering.is_on = true;
+                config.tiering.is_enabled = true;
             });
             let store = MemoryStore::new();
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             append_until(&bench, &partition, Durability::Synced, RECORDS).await;
             store.set_faults(move |_, asked, _| {
                 if asked == operation {
-                    CallBehaviour::Fails(RemoteErrorKind::Away)
+                    CallBehaviour::Fails(RemoteErrorKind::Unavailable)
                 } else {
                     CallBehaviour::Done
                 }
@@ -381,11 +381,11 @@ fn an_object_that_is_shorter_than_what_was_sent_is_not_named() {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         store.set_faults(|_, operation, _| match operation {
-            Operation::Finish => CallBehaviour::Lies,
+            Operation::Finish => CallBehaviour::WrongResult,
             _ => CallBehaviour::Done,
         });
         let failed = partition.tier(&BackgroundRateLimiter::new(1 << 40)).await;
-        assert!(matches!(failed, Err(TierError::Unsound { .. })), "{failed:?}");
+        assert!(matches!(failed, Err(TierError::ObjectMismatch { .. })), "{failed:?}");
         assert_eq!(partition.tier_use().segments, 0);
         check(&bench, &partition).await;
         partition.close().await;
@@ -403,7 +403,7 @@ fn the_last_copy_never_goes_when_somebody_has_emptied_the_store() {
         let tiering = crate::partition::Tiering { local_bytes: 1, ..bench.config().tiering };
         partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
         let kept = partition.tier(&BackgroundRateLimiter::new(1 << 40)).await;
-        assert!(matches!(kept, Err(TierError::Unsound { .. })), "{kept:?}");
+        assert!(matches!(kept, Err(TierError::ObjectMismatch { .. })), "{kept:?}");
         assert_eq!(local_segments(&bench).await, before);
         check(&bench, &partition).await;
         partition.close().await;
@@ -426,10 +426,10 @@ fn rot_is_not_uploaded_and_the_rest_is() {
         .unwrap();
         settle(&partition).await.unwrap();
         let held = partition.tier_use();
-        assert_eq!((held.waiting, held.held_back), (1, 1), "{held:?}");
+        assert_eq!((held.waiting, held.corrupt_segments), (1, 1), "{held:?}");
         assert_eq!(held.segments, bases.len() as u64 - 2);
         assert!(local_segments(&bench).await.contains(&rotten), "it stays");
-        assert!(partition.stats().damaged_records > 0);
+        assert!(partition.stats().corrupt_records > 0);
         partition.close().await;
     });
 }
@@ -446,7 +446,7 @@ fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_da
         store.set_faults(move |_, operation, key| {
             let is_segment = operation == Operation::Get && !key.contains(".idx");
             if is_segment && !once.replace(true) {
-                CallBehaviour::Lies
+                CallBehaviour::WrongResult
             } else {
                 CallBehaviour::Done
             }
@@ -463,7 +463,7 @@ fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_da
         while next < high {
             match partition.read(next, 300_000).await {
                 Ok(read) => next = read.next_offset,
-                Err(ReadError::Damaged { offsets }) => {
+                Err(ReadError::Corrupt { offsets }) => {
                     assert_eq!(offsets.start, next);
                     next = offsets.end;
                     damaged.push(offsets);
@@ -473,7 +473,7 @@ fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_da
         }
         let records: u64 = damaged.iter().map(|range| range.end.since(range.start)).sum();
         assert_eq!((damaged.len(), records), (1, 1), "{damaged:?}");
-        assert!(tier.stats().unsound >= 1);
+        assert!(tier.stats().corrupt_reads >= 1);
         partition.close().await;
     });
 }
@@ -525,7 +525,7 @@ fn what_a_log_had_in_the_store_goes_though_it_is_tiered_no_more_when_the_server_
         let store = MemoryStore::new();
         let bench = bench.in_subdirectory("untiered", |config| config.tail_bytes = 0);
         let partition = filled(&bench, &store).await;
-        let tiering = crate::partition::Tiering { is_on: true, ..bench.config().tiering };
+        let tiering = crate::partition::Tiering { is_enabled: true, ..bench.config().tiering };
         partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
         settle(&partition).await.unwrap();
         partition.alter(bench.changes()).await.unwrap();
@@ -556,7 +556,7 @@ fn closing_does_not_wait_for_a_store_that_does_not_answer() {
         store.set_faults(move |_, operation, _| match operation {
             Operation::Finish => {
                 flag.set(true);
-                CallBehaviour::Silent
+                CallBehaviour::HangsBefore
             }
             _ => CallBehaviour::Done,
         });

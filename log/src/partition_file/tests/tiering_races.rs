@@ -8,8 +8,8 @@ use super::*;
 use crate::batch::Codec;
 use crate::compaction::CompactionPolicy;
 use crate::manifest::SWAP_NAME;
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::{ClosedSegment, Tiering};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::Operation;
 use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::segment::segment_name;
@@ -30,9 +30,9 @@ fn what_is_in_the_store_only_counts_once_against_the_bytes_that_retention_keeps(
         let head = partition.shell.machine.borrow().head().position.get();
         let stored = partition.tier_use().remote_only_bytes + head;
         for (bytes, is_kept) in [(stored, true), (stored - 1, false)] {
-            let mut life = bench.changes().life;
-            life.retention.bytes = Some(bytes);
-            partition.alter(PartitionConfigChanges { life, ..bench.changes() }).await.unwrap();
+            let mut lifecycle = bench.changes().lifecycle;
+            lifecycle.retention.bytes = Some(bytes);
+            partition.alter(PartitionConfigChanges { lifecycle, ..bench.changes() }).await.unwrap();
             partition.apply_retention(Timestamp::new(time::unix_us())).await.unwrap();
             let low = partition.watermarks().low;
             assert_eq!(
@@ -61,7 +61,7 @@ fn a_file_that_comes_back_below_what_is_only_in_the_store_goes_again() {
         file::rename(before.dir().join(&name), bench.dir().join(&name)).await.unwrap();
 
         let (partition, report) = bench.open_in(&tier_of(&store)).await;
-        assert_eq!((report.low, report.damaged), (first.end, vec![]));
+        assert_eq!((report.low, report.corrupt_ranges), (first.end, vec![]));
         assert!(!file::exists(bench.dir().join(&name)).await.unwrap());
         check(&bench, &partition).await;
         partition.close().await;
@@ -116,7 +116,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
             count.set(count.get() + u32::from(operation == Operation::Length));
             let is_second = operation == Operation::Length && count.get() == 2;
             if is_second {
-                CallBehaviour::Late(Duration::from_millis(300))
+                CallBehaviour::Delayed(Duration::from_millis(300))
             } else {
                 CallBehaviour::Done
             }
@@ -146,7 +146,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         partition.close().await;
 
         let (partition, report) = bench.open_in(&tier_of(&store)).await;
-        assert_eq!(report.damaged, vec![]);
+        assert_eq!(report.corrupt_ranges, vec![]);
         assert!(all(&partition).await == seen);
         partition.close().await;
     });

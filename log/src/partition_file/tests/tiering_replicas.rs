@@ -12,8 +12,8 @@ use super::tiering::{check, settle, tier_of};
 use super::*;
 use crate::batch::Items;
 use crate::limits::{ORPHAN_AGE_MIN, SWEEP_INTERVAL};
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::{History, PartitionReadResult, ReplicaError, Tiering};
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::remote::memory::MemoryStore;
 use crate::tier::AgreedObjects;
 
@@ -37,7 +37,7 @@ impl Replicas {
         let place = bench.in_subdirectory(&number.to_string(), |config| {
             config.segment_bytes += number as u64 * (256 << 10);
             config.tail_bytes = 0;
-            config.tiering = Tiering { is_on: true, local_bytes: 1, ..config.tiering };
+            config.tiering = Tiering { is_enabled: true, local_bytes: 1, ..config.tiering };
         });
         let (partition, _) = place.open_in(&tier_of(&self.store)).await;
         self.all.push((place, partition));
@@ -248,7 +248,7 @@ fn a_log_that_was_tiered_before_it_had_replicas_keeps_its_objects() {
         // After a restart, the replica finds its records without help from the others.
         partition.close().await;
         let (partition, report) = place.open_in(&tier_of(&replicas.store)).await;
-        assert_eq!((report.low, report.damaged), (Offset::ZERO, vec![]));
+        assert_eq!((report.low, report.corrupt_ranges), (Offset::ZERO, vec![]));
         check(&place, &partition).await;
     });
 }
@@ -271,10 +271,10 @@ async fn catch_up(
     let bench = bench.in_subdirectory("follower", |config| {
         config.segment_bytes += 256 << 10;
         config.tail_bytes = 0;
-        config.tiering = Tiering { is_on: true, local_bytes: 1, ..config.tiering };
+        config.tiering = Tiering { is_enabled: true, local_bytes: 1, ..config.tiering };
     });
     let (partition, report) = bench.open_in(&tier_of(&store)).await;
-    assert_eq!(report.damaged, vec![]);
+    assert_eq!(report.corrupt_ranges, vec![]);
     let (history, epoch) = (sent.history.unwrap(), Epoch::new(1));
     if partition.watermarks().end == Offset::ZERO {
         // The follower has not been informed of any object yet.

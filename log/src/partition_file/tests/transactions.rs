@@ -152,7 +152,7 @@ async fn live(
     is_compacted: &mut bool,
 ) {
     let (partition, report) = bench.open().await;
-    assert_eq!(report.damaged, vec![]);
+    assert_eq!(report.corrupt_ranges, vec![]);
     model.check(&partition, *is_compacted).await;
     for step in steps {
         match step {

@@ -6,12 +6,12 @@ use crate::batch::Items;
 use crate::merkle::{
     Frontier, NODES_START, Node, Root, SegmentRoot, TREE_NAME, batch_hash, leaf, nodes_before,
 };
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::{
     ClosedSegment, Proofs, PublishedCheckpoint, TreeError, TreeFault, TruncateError,
 };
 use crate::partition_file::tree::roots::read_root;
 use crate::proof::NodeKey;
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::segment::root_name;
 
 /// Returns a fixture for a partition with proofs.
@@ -218,7 +218,8 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
         let closed = partition.shell.machine.borrow().closed().to_vec();
         let [gone, wrong, ..] = &closed[..] else { panic!("{closed:?}") };
         let (first, second) = (root_of(&bench, gone).await, root_of(&bench, wrong).await);
-        let damaged = partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().damaged;
+        let damaged =
+            partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().corrupt_ranges;
         assert_eq!(damaged, []);
         partition.close().await;
 
@@ -235,7 +236,8 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
             Some(other),
             "the incorrect root has not been checked yet"
         );
-        let damaged = partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().damaged;
+        let damaged =
+            partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().corrupt_ranges;
         assert_eq!(damaged, [], "every batch is that of the tree");
         assert_eq!(read_root(bench.dir(), wrong).await, Some(second));
         partition.close().await;

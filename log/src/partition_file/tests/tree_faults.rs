@@ -200,7 +200,7 @@ fn a_power_cut_while_threads_hash_what_is_kept_or_read_back_changes_no_leaf() {
             let (bench, seen) = (provable(&bench, "here"), Rc::clone(&seen));
             async move {
                 let (partition, report) = bench.open().await;
-                assert_eq!(report.damaged, vec![]);
+                assert_eq!(report.corrupt_ranges, vec![]);
                 append_large(&bench, &partition, 52).await;
                 let end = partition.watermarks().end;
                 let now = published(&partition, end.get()).await.unwrap().checkpoint;

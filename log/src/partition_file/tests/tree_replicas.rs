@@ -196,7 +196,7 @@ fn a_replica_without_the_first_records_takes_the_nodes_over_from_another() {
         ship(&one, &three, FIRST).await;
         loop {
             let changed = three.shell.changed.listen();
-            if three.lacks_nodes() {
+            if three.is_missing_nodes() {
                 break;
             }
             changed.await;

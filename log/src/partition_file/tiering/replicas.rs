@@ -50,10 +50,10 @@ impl Partition {
         }
         if let Some(before) = before.filter(|_| shell.machine.borrow().role() == Role::Leader) {
             let forgotten = before.objects.iter().filter(|object| !agreed.contains_object(object));
-            tiering.gone.borrow_mut().extend(forgotten);
+            tiering.pending_deletes.borrow_mut().extend(forgotten);
         }
         tiering.is_adopted.set(false);
-        shell.stepped.notify_all();
+        shell.writer_progress.notify_all();
         let partition = self.clone();
         shell.spawn_background_task(async move {
             if let Err(error) = partition.adopt_agreed().await {
@@ -101,7 +101,7 @@ impl Partition {
             // No list has been agreed on yet. Any objects in the manifest were uploaded before the log had replicas.
             None => {
                 let objects = files.manifest.get().remote.clone();
-                let is_due = !objects.is_empty() || machine.settings().tiering.is_on;
+                let is_due = !objects.is_empty() || machine.settings().tiering.is_enabled;
                 (objects, is_due)
             }
             Some(agreed) => {
@@ -142,7 +142,7 @@ impl Partition {
         if let Some(uploaded) = files.tiering.uploaded.get().filter(is_decided) {
             files.tiering.uploaded.set(None);
             if !agreed.contains_object(&uploaded) {
-                files.tiering.gone.borrow_mut().push(uploaded);
+                files.tiering.pending_deletes.borrow_mut().push(uploaded);
             }
         }
         let is_latest = files
@@ -173,7 +173,7 @@ pub(in crate::partition_file) fn opening_of(
 
 impl PartitionShell {
     pub(super) fn has_replicas(&self) -> bool {
-        self.machine.borrow().role() != Role::Alone
+        self.machine.borrow().role() != Role::Standalone
     }
 
     /// Returns the uploaded object that the replicas have not agreed on yet. An upload from an earlier epoch is
@@ -185,8 +185,8 @@ impl PartitionShell {
 
     /// Returns whether this replica has the latest agreed object list, or does not need one because the log has no
     /// objects and is not tiered.
-    pub(super) fn knows_objects(&self, files: &PartitionFiles) -> bool {
-        let is_tiered = self.machine.borrow().settings().tiering.is_on;
+    pub(super) fn has_object_list(&self, files: &PartitionFiles) -> bool {
+        let is_tiered = self.machine.borrow().settings().tiering.is_enabled;
         let has_none = || !is_tiered && files.manifest.get().remote.is_empty();
         files.tiering.agreed.borrow().is_some() || has_none()
     }
@@ -194,7 +194,7 @@ impl PartitionShell {
     /// Returns the epoch that this replica puts in the names of the objects that it uploads.
     pub(super) fn object_epoch(&self) -> Epoch {
         let machine = self.machine.borrow();
-        if machine.role() == Role::Alone { Epoch::ZERO } else { machine.settings().epoch }
+        if machine.role() == Role::Standalone { Epoch::ZERO } else { machine.settings().epoch }
     }
 
     /// Verifies that this node can access the objects that other replicas uploaded. This must happen before the node
@@ -205,11 +205,13 @@ impl PartitionShell {
         tier: &Tier,
     ) -> Result<(), TierError> {
         let newest = files.manifest.get().remote.last().copied();
-        let Some(newest) = newest.filter(|_| !files.tiering.is_found.get()) else { return Ok(()) };
+        let Some(newest) = newest.filter(|_| !files.tiering.is_access_verified.get()) else {
+            return Ok(());
+        };
         let prefix = tier.prefix(self.log, self.partition);
         let key = ObjectName::of(&newest).segment(&prefix);
         self.verify_length(tier, &key, newest.bytes).await?;
-        files.tiering.is_found.set(true);
+        files.tiering.is_access_verified.set(true);
         Ok(())
     }
 

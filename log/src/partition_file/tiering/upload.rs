@@ -8,8 +8,8 @@ use super::{PartitionFiles, PartitionShell, RemoteSegment, TierError};
 use crate::index::Index;
 use crate::limits::READ_BYTES_MAX;
 use crate::manifest::Manifest;
-use crate::pace::BackgroundRateLimiter;
 use crate::partition::ClosedSegment;
+use crate::rate_limit::BackgroundRateLimiter;
 use crate::recovery::CorruptRange;
 use crate::recovery::scan::{Scan, ScanEvent};
 use crate::remote::{Operation, Upload};
@@ -22,7 +22,7 @@ struct SegmentUploader<'a> {
     file: &'a DirectFile,
     key: &'a str,
     tier: &'a Tier,
-    pace: &'a BackgroundRateLimiter,
+    limiter: &'a BackgroundRateLimiter,
     upload: Box<dyn Upload>,
     hasher: blake3::Hasher,
     /// The length of the object, in bytes.
@@ -44,7 +44,7 @@ impl SegmentUploader<'_> {
         if !is_held(&self.window) {
             let wanted = len.max(READ_BYTES_MAX);
             let wanted = wanted.min(usize::try_from(self.end - position).unwrap_or(usize::MAX));
-            self.pace.take(wanted as u64).await;
+            self.limiter.take(wanted as u64).await;
             let bytes = self.file.read(position, wanted).await?;
             self.window = (position, bytes);
             self.send().await?;
@@ -76,7 +76,7 @@ impl PartitionShell {
         &self,
         files: &PartitionFiles,
         tier: &Tier,
-        pace: &BackgroundRateLimiter,
+        limiter: &BackgroundRateLimiter,
         closed: &ClosedSegment,
     ) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
@@ -90,7 +90,7 @@ impl PartitionShell {
             file: &file,
             key: &key,
             tier,
-            pace,
+            limiter,
             upload,
             hasher: blake3::Hasher::new(),
             end: closed.end_position.get(),
@@ -156,8 +156,8 @@ impl PartitionShell {
             for event in events.drain(..) {
                 match event {
                     ScanEvent::Batch { header, position } => index.observe(&header, position),
-                    ScanEvent::Damaged(damage) => damages.push(damage),
-                    ScanEvent::Cut(_) => {}
+                    ScanEvent::Corrupt(damage) => damages.push(damage),
+                    ScanEvent::Truncated(_) => {}
                 }
             }
             yield_if_needed().await;
@@ -184,7 +184,7 @@ impl PartitionShell {
         };
         let damages = if damages.is_empty() { vec![whole()] } else { damages };
         for damage in damages {
-            machine.note_damage(damage);
+            machine.record_corruption(damage);
         }
     }
 

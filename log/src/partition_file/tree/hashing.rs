@@ -16,7 +16,7 @@ use std::ops::Range;
 pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault> {
     let shell = &partition.shell;
     let unhashed = || {
-        let from = Offset::new(tree.grown.borrow().frontier.records());
+        let from = Offset::new(tree.progress.borrow().frontier.records());
         from..shell.machine.borrow().settled()
     };
     if unhashed().is_empty() {
@@ -31,7 +31,9 @@ pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool
         Ok(read) => read,
         Err(ReadError::Closed) => return Ok(false),
         Err(ReadError::Io(error)) => return Err(failed(error)),
-        Err(ReadError::OutOfRange { low, .. }) if shell.machine.borrow().role() != Role::Alone => {
+        Err(ReadError::OutOfRange { low, .. })
+            if shell.machine.borrow().role() != Role::Standalone =>
+        {
             return Err(TreeFault::Incomplete { low });
         }
         Err(_) => return Err(TreeFault::Unreadable { from: offsets.start }),
@@ -49,7 +51,7 @@ pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool
             let (leaves, fault) = hashed;
             let is_any = !leaves.is_empty();
             for leaf in leaves {
-                tree.grown.borrow_mut().push(leaf)?;
+                tree.progress.borrow_mut().push(leaf)?;
             }
             fault.map_or(Ok(is_any), Err)
         }
@@ -92,10 +94,10 @@ async fn hash_on_core(
 ) -> Result<bool, TreeFault> {
     let mut is_any = false;
     for batch in slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
-        let from = Offset::new(tree.grown.borrow().frontier.records());
+        let from = Offset::new(tree.progress.borrow().frontier.records());
         let Some(next) = batch_end_within(&batch, from, until)? else { break };
         let hash = hash_in_chunks(&bytes_to_hash(&batch, key)).await;
-        tree.grown.borrow_mut().push(leaf(hash, next.since(from)))?;
+        tree.progress.borrow_mut().push(leaf(hash, next.since(from)))?;
         is_any = true;
     }
     Ok(is_any)

@@ -30,7 +30,7 @@ pub(super) struct NodeAppendPosition {
     /// The number of nodes in the file.
     pub(super) nodes: u64,
     /// The content of the last, partially filled block.
-    carry: Vec<u8>,
+    partial_block: Vec<u8>,
 }
 
 /// Returns the byte position of a node in the file.
@@ -82,8 +82,8 @@ impl NodeFile {
         let (end, block) = (position(nodes), BLOCK_BYTES as u64);
         let start = end - end % block;
         let len = usize::try_from(end - start).expect("the length is less than one block");
-        let carry = self.file.read(start, len).await?.to_vec();
-        Ok(NodeAppendPosition { nodes, carry })
+        let partial_block = self.file.read(start, len).await?.to_vec();
+        Ok(NodeAppendPosition { nodes, partial_block })
     }
 
     /// Appends nodes, and resolves when they are written. [`Self::sync`] makes them durable.
@@ -96,17 +96,17 @@ impl NodeFile {
         nodes: &[Node],
     ) -> Result<(), IoError> {
         for some in nodes.chunks(MERKLE_WRITE_BYTES / NODE_BYTES) {
-            let start = position(end.nodes) - end.carry.len() as u64;
-            let mut buffer = BufferMut::heap(end.carry.len() + some.len() * NODE_BYTES);
-            buffer.extend_from_slice(&end.carry);
+            let start = position(end.nodes) - end.partial_block.len() as u64;
+            let mut buffer = BufferMut::heap(end.partial_block.len() + some.len() * NODE_BYTES);
+            buffer.extend_from_slice(&end.partial_block);
             for node in some {
                 buffer.extend_from_slice(&node.encode());
             }
             let whole = buffer.len() - buffer.len() % BLOCK_BYTES;
-            let carry = buffer.as_slice()[whole..].to_vec();
+            let partial_block = buffer.as_slice()[whole..].to_vec();
             buffer.pad_to(BLOCK_BYTES);
             self.file.write(start, &buffer.freeze(), Sync::No).await?;
-            *end = NodeAppendPosition { nodes: end.nodes + some.len() as u64, carry };
+            *end = NodeAppendPosition { nodes: end.nodes + some.len() as u64, partial_block };
         }
         Ok(())
     }

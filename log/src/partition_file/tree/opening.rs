@@ -35,9 +35,9 @@ struct TreeFilesState {
 /// The way in which the tree resumes.
 #[derive(Debug, PartialEq, Eq)]
 enum TreeResumeAction {
-    Young,
-    GoesOn,
-    MadeAgain,
+    Create,
+    Resume,
+    Rebuild,
 }
 
 /// Applies the decision table in the module documentation to files that could be read.
@@ -45,7 +45,7 @@ fn decide(found: &TreeFilesState) -> Result<TreeResumeAction, TreeFault> {
     let is_whole = found.low == Offset::ZERO;
     let Some(state) = &found.state else {
         return if is_whole {
-            Ok(TreeResumeAction::Young)
+            Ok(TreeResumeAction::Create)
         } else {
             Err(TreeFault::NodesGone { low: found.low })
         };
@@ -53,8 +53,8 @@ fn decide(found: &TreeFilesState) -> Result<TreeResumeAction, TreeFault> {
     let tree = state.published.checkpoint.end_offset;
     match (found.has_peaks, is_whole) {
         _ if tree > found.end => Err(TreeFault::Ahead { tree, log: found.end }),
-        (true, _) => Ok(TreeResumeAction::GoesOn),
-        (false, true) => Ok(TreeResumeAction::MadeAgain),
+        (true, _) => Ok(TreeResumeAction::Resume),
+        (false, true) => Ok(TreeResumeAction::Rebuild),
         (false, false) => Err(TreeFault::NodesGone { low: found.low }),
     }
 }
@@ -77,7 +77,7 @@ pub(super) async fn open(
         (machine.watermarks().low, machine.reached(Durability::Synced))
     };
     let found = TreeFilesState { state, has_peaks, low, end };
-    let is_replica = shell.machine.borrow().role() != Role::Alone;
+    let is_replica = shell.machine.borrow().role() != Role::Standalone;
     let row = decide(&found).map_err(|fault| match fault {
         // A replica can recover from these faults: its leader sends the missing records, and another replica has the
         // missing nodes.
@@ -88,7 +88,7 @@ pub(super) async fn open(
     });
     let published = found.state;
     let (frontier, rebuild) = match (&published, &row) {
-        (Some(state), Ok(TreeResumeAction::MadeAgain)) => {
+        (Some(state), Ok(TreeResumeAction::Rebuild)) => {
             let (log, number, size) = (shell.log, shell.partition, state.frontier.size());
             tracing::error!(%log, partition = %number, size, "the nodes of the Merkle tree are corrupt and will be rebuilt");
             (Frontier::new(), Some(Rebuild::Behind))
@@ -96,8 +96,8 @@ pub(super) async fn open(
         (Some(state), _) => (state.frontier.clone(), None),
         (None, _) => (Frontier::new(), None),
     };
-    let (size, was_rebuilt) = (frontier.size(), tree.grown.borrow().was_rebuilt);
-    tree.grown.replace(TreeProgress {
+    let (size, was_rebuilt) = (frontier.size(), tree.progress.borrow().was_rebuilt);
+    tree.progress.replace(TreeProgress {
         frontier,
         published,
         rebuild,

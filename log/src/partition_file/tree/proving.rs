@@ -10,15 +10,15 @@ use super::NodeFile;
 use crate::ids::Offset;
 use crate::limits::MERKLE_NODES_READ_MAX;
 use crate::merkle::{
-    ConsistencyProof, Descent, Located, Node, NodeId, Root, SegmentRoot, bag, consistency_ranges,
-    cover, nodes_before,
+    ConsistencyProof, LeafSearch, LocatedBatch, Node, NodeId, Root, SegmentRoot, bag,
+    consistency_ranges, cover, nodes_before,
 };
 use crate::partition::TreeError;
 use crate::partition_file::Partition;
 
 /// The number of nodes per read. Related nodes are adjacent in the file, so one read covers a whole subtree of six
 /// levels, or the right edge of a slightly taller one.
-const NEIGHBOURS: usize = 100;
+const NODES_PER_READ: usize = 100;
 
 /// A node reader that caches the nodes read for one request.
 struct NodeReader {
@@ -38,9 +38,9 @@ impl NodeReader {
             return Ok(node);
         }
         // Read the range that ends at this node, because children are stored before their parents.
-        let first = (number + 1).saturating_sub(NEIGHBOURS as u64);
-        let nodes = self.file.read(first, NEIGHBOURS).await?;
-        let at = usize::try_from(number - first).expect("the index is below NEIGHBOURS");
+        let first = (number + 1).saturating_sub(NODES_PER_READ as u64);
+        let nodes = self.file.read(first, NODES_PER_READ).await?;
+        let at = usize::try_from(number - first).expect("the index is below NODES_PER_READ");
         let node = nodes.get(at).copied().ok_or(TreeError::Damaged)?;
         self.read.push((first, nodes));
         Ok(node)
@@ -60,9 +60,9 @@ impl NodeReader {
         Ok(bag(&self.nodes(&cover(leaves)).await?))
     }
 
-    async fn locate(&mut self, size: u64, offset: Offset) -> Result<Located, TreeError> {
+    async fn locate(&mut self, size: u64, offset: Offset) -> Result<LocatedBatch, TreeError> {
         let failed = |error| TreeError::from_descent_error(error, offset, size);
-        let mut descent = Descent::new(size, offset).map_err(failed)?;
+        let mut descent = LeafSearch::new(size, offset).map_err(failed)?;
         while !descent.wanted().is_empty() {
             let nodes = self.nodes(descent.wanted()).await?;
             descent.take(&nodes).map_err(failed)?;
@@ -79,7 +79,11 @@ impl Partition {
     /// Fails if no such tree was published, the tree does not contain the offset, or its nodes are unreadable or
     /// corrupt.
     #[must_use = "the future does nothing until it is awaited"]
-    pub fn prove(&self, offset: Offset, size: u64) -> crate::Boxed<'_, Result<Located, TreeError>> {
+    pub fn prove(
+        &self,
+        offset: Offset,
+        size: u64,
+    ) -> crate::Boxed<'_, Result<LocatedBatch, TreeError>> {
         Box::pin(async move {
             let mut reader = self.tree_reader(size)?;
             let located = reader.locate(size, offset).await?;
@@ -133,7 +137,7 @@ impl Partition {
     /// Fails if the log has no tree or the nodes cannot be read.
     pub async fn tree_nodes(&self, first: u64, count: usize) -> Result<Vec<Node>, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
-        let size = tree.told.get().map_or(0, |told| told.checkpoint.tree_size);
+        let size = tree.visible.get().map_or(0, |told| told.checkpoint.tree_size);
         self.nodes_of(size, first, count).await
     }
 
@@ -178,7 +182,7 @@ impl Partition {
     async fn checked_root(&self, reader: &mut NodeReader, size: u64) -> Result<Root, TreeError> {
         let root = Root { size, node: reader.node_covering(0..size).await? };
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
-        let published = tree.grown.borrow().published.as_ref().map(super::TreeState::root);
+        let published = tree.progress.borrow().published.as_ref().map(super::TreeState::root);
         let differs =
             published.is_some_and(|published| published.size == size && published != root);
         if differs { Err(TreeError::Damaged) } else { Ok(root) }
@@ -188,7 +192,7 @@ impl Partition {
     fn tree_reader(&self, size: u64) -> Result<NodeReader, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         let (published, is_rebuilding) = {
-            let grown = tree.grown.borrow();
+            let grown = tree.progress.borrow();
             if !grown.is_decided() {
                 return Err(TreeError::Opening);
             }

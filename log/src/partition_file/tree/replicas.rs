@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::yield_if_needed;
 
 use super::nodes::NodeAppendPosition;
@@ -38,13 +38,13 @@ const NODES_CHECKED: usize = 512;
 #[derive(Default)]
 pub(super) struct TreeReplicationState {
     /// The epoch in which this replica creates checkpoints, and the newest checkpoint of earlier epochs.
-    led: Cell<Option<(Epoch, Option<Checkpoint>)>>,
+    led_epoch: Cell<Option<(Epoch, Option<Checkpoint>)>>,
     /// The checkpoint that the leader of an epoch wants this replica to store.
-    wanted: Cell<Option<(Epoch, Stated)>>,
+    requested: Cell<Option<(Epoch, Stated)>>,
     /// Notified when this replica has created a checkpoint as the leader.
-    made: Event,
+    checkpoint_created: Event,
     /// Held while nodes are copied from another replica.
-    copying: Turns,
+    copying: FairLock,
 }
 
 /// Returns this replica's role and epoch.
@@ -56,21 +56,21 @@ fn role_and_epoch(shell: &PartitionShell) -> (Role, Epoch) {
 impl Tree {
     /// Returns the checkpoint that this replica has stored on disk.
     fn kept(&self) -> Option<PublishedCheckpoint> {
-        self.grown.borrow().published.as_ref().map(|state| state.published)
+        self.progress.borrow().published.as_ref().map(|state| state.published)
     }
 
     /// Returns the newest checkpoint of earlier epochs, as reported by other replicas.
     pub(super) fn previous_leader_checkpoint(&self) -> Option<Checkpoint> {
-        self.replicas.led.get().and_then(|(_, before)| before)
+        self.replicas.led_epoch.get().and_then(|(_, before)| before)
     }
 
     /// Returns whether this replica may report its checkpoint to clients. A new leader must first publish a checkpoint
     /// that extends the newest earlier one.
     pub(super) fn may_publish(&self, shell: &PartitionShell) -> bool {
-        match (role_and_epoch(shell), self.replicas.led.get()) {
-            ((Role::Alone, _), _) => true,
+        match (role_and_epoch(shell), self.replicas.led_epoch.get()) {
+            ((Role::Standalone, _), _) => true,
             ((Role::Leader, epoch), Some((led, before))) if epoch == led => {
-                before.is_none() || self.told.get().is_some()
+                before.is_none() || self.visible.get().is_some()
             }
             _ => false,
         }
@@ -80,10 +80,10 @@ impl Tree {
     /// previous checkpoint before it creates another.
     pub(super) fn creates_checkpoints(&self, shell: &PartitionShell) -> bool {
         match role_and_epoch(shell) {
-            (Role::Alone, _) => true,
+            (Role::Standalone, _) => true,
             (Role::Leader, epoch) => {
-                self.told.get().is_some_and(|told| told.checkpoint.epoch == epoch)
-                    && self.told.get() == self.kept()
+                self.visible.get().is_some_and(|told| told.checkpoint.epoch == epoch)
+                    && self.visible.get() == self.kept()
             }
             _ => false,
         }
@@ -93,7 +93,7 @@ impl Tree {
     pub(super) fn wanted(&self, shell: &PartitionShell) -> Option<Stated> {
         let (role, epoch) = role_and_epoch(shell);
         let wanted =
-            self.replicas.wanted.get().filter(|(of, _)| (role, *of) == (Role::Follower, epoch));
+            self.replicas.requested.get().filter(|(of, _)| (role, *of) == (Role::Follower, epoch));
         let stated = wanted?.1;
         // If the covered records have not arrived yet, the leader repeats its request later.
         let has_records = stated.checkpoint().end_offset <= shell.machine.borrow().watermarks().end;
@@ -118,17 +118,17 @@ impl Tree {
         published: &PublishedCheckpoint,
     ) {
         if role_and_epoch(shell).0 == Role::Leader {
-            self.replicas.made.notify_all();
+            self.replicas.checkpoint_created.notify_all();
         } else {
-            self.told.set(Some(*published));
+            self.visible.set(Some(*published));
         }
     }
 
     /// Returns whether the tree has stopped with a fault that can be repaired by copying tree nodes from another
     /// replica.
-    fn lacks_nodes(&self) -> bool {
+    fn is_missing_nodes(&self) -> bool {
         matches!(
-            self.grown.borrow().fault,
+            self.progress.borrow().fault,
             Some(TreeFault::Incomplete { .. } | TreeFault::NodesGone { .. } | TreeFault::State(_))
         )
     }
@@ -153,7 +153,7 @@ pub(super) async fn next_checkpoint(
     let (role, epoch) = role_and_epoch(shell);
     if let Some(wanted) = tree.wanted(shell) {
         let checkpoint = wanted.checkpoint();
-        if tree.grown.borrow().frontier.records() < checkpoint.end_offset.get() {
+        if tree.progress.borrow().frontier.records() < checkpoint.end_offset.get() {
             return Ok(None);
         }
         let frontier = frontier_at_checkpoint(tree, end, checkpoint).await?;
@@ -174,9 +174,9 @@ async fn first_checkpoint(
     end: &mut NodeAppendPosition,
     epoch: Epoch,
 ) -> Result<Option<TreeState>, TreeFault> {
-    let led = tree.replicas.led.get().filter(|(led, _)| *led == epoch);
+    let led = tree.replicas.led_epoch.get().filter(|(led, _)| *led == epoch);
     let (Some((_, before)), Some(files)) = (led, &shell.files) else { return Ok(None) };
-    let hashed = Offset::new(tree.grown.borrow().frontier.records());
+    let hashed = Offset::new(tree.progress.borrow().frontier.records());
     let began = files.manifest.get().epoch_began();
     if let Some(before) = before.filter(|before| before.end_offset > began) {
         return Err(TreeFault::Ahead { tree: before.end_offset, log: began });
@@ -196,7 +196,7 @@ async fn frontier_at_checkpoint(
     end: &mut NodeAppendPosition,
     stated: &Checkpoint,
 ) -> Result<Frontier, TreeFault> {
-    let frontier = tree.grown.borrow().frontier.clone();
+    let frontier = tree.progress.borrow().frontier.clone();
     let (size, expected) = (stated.tree_size, stated.tree());
     let past = if frontier.size() <= size {
         Some(frontier)
@@ -217,9 +217,10 @@ async fn frontier_at_checkpoint(
 impl Partition {
     /// Returns whether the Merkle tree has missing or corrupt nodes that another replica may have.
     #[must_use]
-    pub fn lacks_nodes(&self) -> bool {
+    pub fn is_missing_nodes(&self) -> bool {
         let tree = self.shell.tree.as_ref();
-        role_and_epoch(&self.shell).0 != Role::Alone && tree.is_some_and(|tree| tree.lacks_nodes())
+        role_and_epoch(&self.shell).0 != Role::Standalone
+            && tree.is_some_and(|tree| tree.is_missing_nodes())
     }
 
     /// Returns the newest checkpoint that this replica stores, in response to the leader of `epoch`. From now on, the
@@ -233,7 +234,7 @@ impl Partition {
             let changed = self.shell.changed.listen();
             self.check_led(epoch)?;
             let (fault, is_open) = {
-                let grown = tree.grown.borrow();
+                let grown = tree.progress.borrow();
                 (grown.fault, grown.is_decided())
             };
             match fault {
@@ -263,10 +264,10 @@ impl Partition {
             if tree.kept().map(|kept| kept.stated()) == Some(*stated) {
                 return Ok(());
             }
-            if let Some(fault) = tree.grown.borrow().fault {
+            if let Some(fault) = tree.progress.borrow().fault {
                 return Err(TreeError::Stopped(fault));
             }
-            tree.replicas.wanted.set(Some((epoch, *stated)));
+            tree.replicas.requested.set(Some((epoch, *stated)));
             tree.wake();
             changed.await;
         }
@@ -284,8 +285,8 @@ impl Partition {
     ) -> Result<(), TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         self.check_led(epoch)?;
-        tree.told.set(None);
-        tree.replicas.led.set(Some((epoch, newest)));
+        tree.visible.set(None);
+        tree.replicas.led_epoch.set(Some((epoch, newest)));
         tree.wake();
         self.shell.changed.notify_all();
         Ok(())
@@ -310,9 +311,9 @@ impl Partition {
     pub async fn made_checkpoint(&self, epoch: Epoch) -> Stated {
         let tree = self.shell.tree.as_ref().expect("the log has proofs");
         loop {
-            let made = tree.replicas.made.listen();
+            let made = tree.replicas.checkpoint_created.listen();
             let kept = tree.kept().filter(|kept| kept.checkpoint.epoch == epoch);
-            if let Some(kept) = kept.filter(|kept| tree.told.get() != Some(*kept)) {
+            if let Some(kept) = kept.filter(|kept| tree.visible.get() != Some(*kept)) {
                 return kept.stated();
             }
             made.await;
@@ -323,7 +324,7 @@ impl Partition {
     pub fn publish_replicated_checkpoint(&self, epoch: Epoch, stated: &Stated) {
         let Some(tree) = &self.shell.tree else { return };
         if self.check_led(epoch).is_ok() && tree.kept().map(|kept| kept.stated()) == Some(*stated) {
-            tree.told.set(Some(PublishedCheckpoint::from(*stated)));
+            tree.visible.set(Some(PublishedCheckpoint::from(*stated)));
             tree.wake();
             self.shell.changed.notify_all();
         }
@@ -345,7 +346,7 @@ impl Partition {
         Ok((kept.stated(), nodes))
     }
 
-    /// Copies the tree nodes that this replica [lacks](Self::lacks_nodes) from another replica, and returns whether the
+    /// Copies the tree nodes that this replica [lacks](Self::is_missing_nodes) from another replica, and returns whether the
     /// tree has resumed. The callback `read` fetches the nodes starting at a given number, together with the other
     /// replica's newest checkpoint. If the future is dropped, nothing has changed.
     ///
@@ -358,7 +359,7 @@ impl Partition {
         let (Some(tree), Some(files)) = (&self.shell.tree, &self.shell.files) else {
             return Err(TreeError::NoTree);
         };
-        let Some(_turn) = tree.replicas.copying.try_take().filter(|_turn| self.lacks_nodes())
+        let Some(_turn) = tree.replicas.copying.try_take().filter(|_turn| self.is_missing_nodes())
         else {
             return Ok(false);
         };
@@ -403,7 +404,7 @@ impl Partition {
             let began = files.manifest.get().epoch_began();
             if role_and_epoch(shell).0 == Role::Leader && began < end {
                 let fault = TreeFault::Ahead { tree: end, log: began };
-                tree.grown.borrow_mut().fault = Some(fault);
+                tree.progress.borrow_mut().fault = Some(fault);
                 return Err(TreeError::Stopped(fault));
             }
             if self.committed() >= end {
@@ -417,7 +418,7 @@ impl Partition {
         let Some(pass) = shell.background.enter() else { return Ok(false) };
         copy.adopt(stated).await?;
         {
-            let mut grown = tree.grown.borrow_mut();
+            let mut grown = tree.progress.borrow_mut();
             (grown.fault, grown.is_open) = (None, false);
         }
         self.grow_tree();

@@ -10,7 +10,7 @@ use pyralog_runtime::{file, time};
 
 use super::nodes::{NodeAppendPosition, NodeFile};
 use crate::ids::{LogId, PartitionId, Timestamp};
-use crate::merkle::{Frontier, Node, ProofError, Regrowth, TREE_STATE_NAME, TreeState};
+use crate::merkle::{Frontier, Node, ProofError, TREE_STATE_NAME, TreeRebuilder, TreeState};
 use crate::partition::{Proofs, PublishedCheckpoint};
 use crate::proof::{Checkpoint, Stated};
 use crate::restore::RestoreError;
@@ -23,7 +23,7 @@ pub struct TreeRestore {
     subject: (LogId, PartitionId),
     file: NodeFile,
     end: NodeAppendPosition,
-    growth: Regrowth,
+    growth: TreeRebuilder,
 }
 
 impl TreeRestore {
@@ -34,7 +34,7 @@ impl TreeRestore {
     pub async fn begin(dir: PathBuf, subject: (LogId, PartitionId)) -> Result<Self, RestoreError> {
         let file = NodeFile::open(&dir, subject.0, subject.1).await?;
         let end = file.end(0).await?;
-        Ok(Self { dir, subject, file, end, growth: Regrowth::default() })
+        Ok(Self { dir, subject, file, end, growth: TreeRebuilder::default() })
     }
 
     /// Appends the next nodes, in order of node number.

@@ -88,7 +88,7 @@ impl Partition {
             let mut closed = machine.closed().iter().filter(|closed| closed.base < closed.end);
             closed.find(|closed| closed.base >= from).copied()
         };
-        while let Some(closed) = due(tree.rooted.get())
+        while let Some(closed) = due(tree.roots_until.get())
             && closed.end <= tree.published_end()
         {
             let is_there = self.shell.is_in_store_only(files, &closed)
@@ -105,7 +105,7 @@ impl Partition {
                     tracing::error!(segment = %closed.base, %error, "cannot compute the Merkle root of a segment");
                 }
             }
-            tree.rooted.set(closed.end);
+            tree.roots_until.set(closed.end);
         }
     }
 

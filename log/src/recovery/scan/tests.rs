@@ -14,7 +14,7 @@ fn subject(segment: &SegmentBytes) -> ScanInput {
         key: segment.header.key(),
         file_len: segment.file.len() as u64,
         last: true,
-        promised: BASE,
+        durable_offset: BASE,
         start: FilePosition::STREAM_START,
         start_offset: BASE,
         incarnation: Incarnation::new(0),
@@ -51,10 +51,10 @@ fn scan(file: &[u8], subject: ScanInput) -> ScanFindings {
     for event in events {
         match event {
             ScanEvent::Batch { header, .. } => found.batches.push(header.owner.base_offset.get()),
-            ScanEvent::Damaged(damage) => {
+            ScanEvent::Corrupt(damage) => {
                 found.damages.push(damage.offsets.start.get()..damage.offsets.end.get());
             }
-            ScanEvent::Cut(cut) => found.cut = Some(cut),
+            ScanEvent::Truncated(cut) => found.cut = Some(cut),
         }
     }
     found
@@ -147,12 +147,12 @@ fn a_flipped_bit_in_a_synced_body_costs_its_batch_only() {
 }
 
 #[test]
-fn promised_records_that_are_gone_to_the_end_are_reported_and_their_offsets_not_dealt_again() {
+fn lost_durable_records_at_the_end_are_reported_and_their_offsets_not_reused() {
     let segment = segment(5, true);
     let (start, _) = segment.groups[3];
     let mut file = segment.file.clone();
     file[place(start)..].fill(0);
-    let promised = ScanInput { promised: segment.offset, ..subject(&segment) };
+    let promised = ScanInput { durable_offset: segment.offset, ..subject(&segment) };
     let found = scan(&file, promised);
     assert_eq!(found.damages, vec![1006..1010]);
     let end = found.end.unwrap();
@@ -161,7 +161,7 @@ fn promised_records_that_are_gone_to_the_end_are_reported_and_their_offsets_not_
 }
 
 #[test]
-fn a_former_life_with_the_same_sizes_and_offsets_is_never_taken_for_data() {
+fn stale_data_with_the_same_sizes_and_offsets_is_never_accepted() {
     // Write the same log to the recycled file, so that only the generation differs.
     let former = segment(5, true);
     for groups in 0..5 {
@@ -279,7 +279,7 @@ fn a_record_full_of_marks_is_not_taken_for_groups() {
 fn what_an_earlier_cut_left_in_a_segment_that_is_not_the_last_is_ignored() {
     let segment = segment(5, true);
     let (_, offset) = segment.groups[3];
-    let followed = ScanInput { last: false, promised: offset, ..subject(&segment) };
+    let followed = ScanInput { last: false, durable_offset: offset, ..subject(&segment) };
     let found = scan(&segment.file, followed);
     assert_eq!((found.batches.len(), found.cut, found.damages), (6, None, vec![]));
 }
@@ -325,7 +325,7 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
             }
         }
         // Pass the synced offset as a recovery checkpoint would. It equals the synced offset in the last commit mark.
-        let promised = ScanInput { promised: segment.synced, ..subject(&segment) };
+        let promised = ScanInput { durable_offset: segment.synced, ..subject(&segment) };
         let found = scan(&segment.file, promised);
         let mut next = BASE.get();
         let mut pieces: Vec<Range<u64>> = found.batches.iter().map(|at| *at..at + 1).collect();

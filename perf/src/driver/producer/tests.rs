@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::*;
 use crate::clock::Clock;
 use crate::driver::{AcceptedRecord, DeliveryOutcome, Progress};
-use crate::recorder::{Recorded, Recorder};
+use crate::recorder::{Recorder, Recording};
 use crate::scenario::Scenario;
 use crate::schedule::Part;
 
@@ -48,7 +48,7 @@ impl Fake {
         if self.stall.contains(&begun) { self.stall.end + SERVICE } else { begun + SERVICE }
     }
 
-    fn take(&mut self, record: Outgoing<'_>) -> AcceptedRecord<Outcome> {
+    fn take(&mut self, record: OutgoingRecord<'_>) -> AcceptedRecord<Outcome> {
         let (done_at, answer) = (self.done_at(), self.answer);
         self.busy.push(done_at);
         let delivery = async move {
@@ -72,7 +72,7 @@ impl Target for Fake {
 
     fn try_send(
         &mut self,
-        record: Outgoing<'_>,
+        record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection> {
         if self.full() { Err(SendRejection::Full) } else { Ok(self.take(record)) }
     }
@@ -83,7 +83,7 @@ impl Target for Fake {
 
     async fn send(
         &mut self,
-        record: Outgoing<'_>,
+        record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection> {
         while self.full() {
             sleep(Duration::from_micros(100)).await;
@@ -93,11 +93,16 @@ impl Target for Fake {
 }
 
 /// Returns the recording of a five-second run on a server that stalls during the third second.
-fn run(scenario: &str, room: Option<usize>, stall: Duration) -> Recorded {
+fn run(scenario: &str, room: Option<usize>, stall: Duration) -> Recording {
     run_with(scenario, room, Ok(0), stall)
 }
 
-fn run_with(text: &str, room: Option<usize>, answer: DeliveryOutcome, stall: Duration) -> Recorded {
+fn run_with(
+    text: &str,
+    room: Option<usize>,
+    answer: DeliveryOutcome,
+    stall: Duration,
+) -> Recording {
     let scenario = Scenario::read(text, toml::Table::new()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -117,7 +122,7 @@ fn run_with(text: &str, room: Option<usize>, answer: DeliveryOutcome, stall: Dur
             bytes_max: scenario.measure_bytes,
             local: Rc::clone(&local),
         };
-        let (part, over) = (Part { index: 0, of: 1 }, Duration::from_secs(5));
+        let (part, over) = (Part { index: 0, total: 1 }, Duration::from_secs(5));
         let plan = match Schedule::new(scenario.arrivals, scenario.per_arrival, part, over, 1) {
             Some(schedule) => Plan::Open(schedule),
             None => Plan::Closed { in_flight: 1, per_arrival: scenario.per_arrival },

@@ -224,9 +224,9 @@ impl FailoverModel {
         };
         let view = CoordinatorView {
             epochs: &coordinator.epochs,
-            wanted: &self.wanted,
+            desired: &self.wanted,
             health: &self.replicas.iter().map(health).collect(),
-            avoids: &|_, _| false,
+            is_last_resort: &|_, _| false,
             has_handed_over: &|_, _| false,
             removed: &BTreeSet::new(),
             is_deleted: &|_| false,
@@ -252,9 +252,9 @@ impl FailoverModel {
             replica.stop();
             replica.synced = replica.log.len();
         }
-        let has_all = self.is_synced || replica.lacks.is_none();
+        let has_all_acked = self.is_synced || replica.lacks.is_none();
         let low = Offset::new(replica.low as u64);
-        let sealed = Sealed { rank: replica.history().rank(), has_all, low };
+        let sealed = SealResponse { rank: replica.history().rank(), has_all_acked, low };
         let failover = &mut self.coordinators[at].failover;
         if seals {
             failover.sealed(node, &[(KEY, epoch, sealed)]);
@@ -285,7 +285,7 @@ impl FailoverModel {
     /// Makes a node the leader if the Raft group has elected it, like `Partition::lead`.
     fn lead(&mut self, node: NodeId) {
         let Some(leadership) = self.epochs.get(KEY).cloned() else { return };
-        let (epoch, life, low) = (leadership.epoch, leadership.life, number(leadership.low));
+        let (epoch, life, low) = (leadership.epoch, leadership.incarnation, number(leadership.low));
         let replica = self.replicas.get_mut(&node).unwrap();
         let is_meant = leadership.leader == node && life == replica.life && replica.is_up;
         if !is_meant || replica.sealed >= epoch {
@@ -605,7 +605,7 @@ fn holds(is_synced: bool, events: &[Event]) -> bool {
 }
 
 #[test]
-fn synced_records_that_are_final_are_known_to_every_later_leader() {
+fn committed_synced_records_are_known_to_every_later_leader() {
     let holds = |events: Vec<Event>| holds(true, &events);
     QuickCheck::new().tests(1000).quickcheck(holds as fn(Vec<Event>) -> bool);
 }

@@ -10,8 +10,8 @@ use openraft_rt::{
     TryRecvError, Watch, WatchReceiver, WatchSender,
 };
 use pyralog_runtime::channel::{
-    Closed, Dropped, Event, OnceReceiver, OnceSender, Receiver, Sender, Turn, Turns, bounded,
-    oneshot,
+    Closed, Dropped, Event, FairLock, FairLockGuard, OnceReceiver, OnceSender, Receiver, Sender,
+    bounded, oneshot,
 };
 
 /// Bounded multi-producer, single-consumer queues.
@@ -109,25 +109,25 @@ impl<T> OneshotSender<T> for OnceSent<T> {
 /// A mutex whose guard may be held across an `await`.
 #[derive(Debug)]
 pub struct Mutex<T> {
-    turns: Turns,
+    lock: FairLock,
     value: RefCell<T>,
 }
 
 /// A guard that gives exclusive access to the value of a `Mutex`.
 pub struct Guard<'a, T> {
     value: std::cell::RefMut<'a, T>,
-    _turn: Turn,
+    _turn: FairLockGuard,
 }
 
 impl<T: 'static> openraft_rt::Mutex<T> for Mutex<T> {
     type Guard<'a> = Guard<'a, T>;
 
     fn new(value: T) -> Self {
-        Self { turns: Turns::default(), value: RefCell::new(value) }
+        Self { lock: FairLock::default(), value: RefCell::new(value) }
     }
 
     async fn lock(&self) -> Guard<'_, T> {
-        let turn = self.turns.take().await;
+        let turn = self.lock.take().await;
         Guard { value: self.value.borrow_mut(), _turn: turn }
     }
 }
@@ -161,14 +161,14 @@ struct Shared<T> {
 #[derive(Debug)]
 pub struct WatchedSender<T> {
     shared: Rc<Shared<T>>,
-    alive: Rc<Alive>,
+    alive: Rc<SenderGuard>,
 }
 
 /// Notifies the receivers when the last sender is dropped.
 #[derive(Debug)]
-struct Alive(Event);
+struct SenderGuard(Event);
 
-impl Drop for Alive {
+impl Drop for SenderGuard {
     fn drop(&mut self) {
         self.0.notify_all();
     }
@@ -178,7 +178,7 @@ impl Drop for Alive {
 #[derive(Debug)]
 pub struct WatchedReceiver<T> {
     shared: Rc<Shared<T>>,
-    alive: Weak<Alive>,
+    alive: Weak<SenderGuard>,
     seen: u64,
 }
 
@@ -189,7 +189,7 @@ impl Watch for Watched {
 
     fn channel<T>(init: T) -> (WatchedSender<T>, WatchedReceiver<T>) {
         let changed = Event::new();
-        let alive = Rc::new(Alive(changed.clone()));
+        let alive = Rc::new(SenderGuard(changed.clone()));
         let shared = Shared { value: RefCell::new(init), version: 0.into(), changed };
         let sender = WatchedSender { shared: Rc::new(shared), alive };
         let receiver = sender.subscribe();

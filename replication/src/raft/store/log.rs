@@ -27,7 +27,7 @@ use pyralog_log::partition::{
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_log::reserve;
-use pyralog_runtime::channel::{Event, Gate, OnceSender, Pass, oneshot};
+use pyralog_runtime::channel::{Event, Gate, GateGuard, OnceSender, oneshot};
 use pyralog_runtime::{spawn_durable, time, yield_if_needed};
 
 use super::StoreError;
@@ -145,7 +145,7 @@ impl Log {
         };
         let appended = Rc::new(LastAppend::default());
         let (partition, report) = Partition::open(config, Rc::clone(&appended) as _).await?;
-        if let Some(damage) = report.damaged.first() {
+        if let Some(damage) = report.corrupt_ranges.first() {
             return Err(StoreError::damaged(dir, damage));
         }
         let groups = replay(&partition, dir).await?;
@@ -221,7 +221,7 @@ impl Log {
         self.partition.close().await;
     }
 
-    async fn run(self: Rc<Self>, _inside: Pass) {
+    async fn run(self: Rc<Self>, _inside: GateGuard) {
         let mut rewrite_at = self.growth_bytes;
         loop {
             let work_came = self.work.listen();

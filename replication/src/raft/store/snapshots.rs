@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf};
-use pyralog_runtime::channel::Turns;
+use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::file;
 
 use super::StoreError;
@@ -47,7 +47,7 @@ pub(super) struct Snapshots {
     dir: PathBuf,
     newest: RefCell<BTreeMap<GroupId, StoredSnapshot>>,
     /// Serializes file updates, so that the newest snapshot is written last.
-    writing: Turns,
+    writing: FairLock,
 }
 
 impl Snapshots {
@@ -64,7 +64,7 @@ impl Snapshots {
                 newest.insert(GroupId::new(group), snapshot_of(&bytes, &path)?);
             }
         }
-        Ok(Self { dir: dir.to_owned(), newest: RefCell::new(newest), writing: Turns::default() })
+        Ok(Self { dir: dir.to_owned(), newest: RefCell::new(newest), writing: FairLock::default() })
     }
 
     /// Returns the latest snapshot of a Raft group.

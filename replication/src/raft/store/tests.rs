@@ -1,7 +1,7 @@
 //! Tests the store on a simulated node with power failures, and with openraft's storage test suite.
 
+mod corruption;
 mod crashes;
-mod damage;
 mod suite;
 
 use std::cell::Cell;

@@ -91,7 +91,7 @@ pub(super) struct Member {
     pub(super) rack: Option<String>,
     /// The group epoch of the target assignment that the member follows.
     pub(super) epoch: i32,
-    former_epoch: i32,
+    previous_epoch: i32,
     pub(super) topics: Vec<String>,
     pub(super) pattern: Pattern,
     pub(super) assignor: Option<Assignor>,
@@ -312,7 +312,7 @@ impl ServerAssignedGroup {
         // Also accept the previous epoch, because the last response may have been lost.
         let has = |partition| member.assigned.contains_key(partition);
         let is_previous =
-            epoch == member.former_epoch && owned.is_some_and(|it| it.iter().all(has));
+            epoch == member.previous_epoch && owned.is_some_and(|it| it.iter().all(has));
         if epoch == member.epoch
             || epoch == LEAVE_EPOCH
             || epoch == STATIC_LEAVE_EPOCH
@@ -442,7 +442,7 @@ impl ServerAssignedGroup {
             }
         }
         if member.epoch != before {
-            member.former_epoch = before;
+            member.previous_epoch = before;
         }
         self.members.insert(id.to_owned(), member);
         has_changed

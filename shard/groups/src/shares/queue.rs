@@ -55,7 +55,7 @@ pub struct Acknowledgement {
 
 /// The holder of a record lock.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Holder {
+pub(super) struct LockHolder {
     pub(super) member: String,
     /// The broker of the member's share session.
     pub(super) broker: i32,
@@ -64,7 +64,7 @@ pub(super) struct Holder {
 /// An acquisition lock on a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lock {
-    pub(super) holder: Rc<Holder>,
+    pub(super) holder: Rc<LockHolder>,
     pub(super) until: Duration,
 }
 

@@ -31,13 +31,13 @@ use crate::{PartitionKey, ask};
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The number of partitions that a snapshot reads concurrently.
-const READS_AT_ONCE: usize = 64;
+const CONCURRENT_READS: usize = 64;
 
 /// A snapshot that is being taken.
 pub(super) struct SnapshotWatch {
     logs: BTreeSet<LogId>,
     /// Whether a commit marker for one of the logs may have been in flight during the current attempt.
-    is_disturbed: Cell<bool>,
+    saw_commit: Cell<bool>,
     holds_new_transactions: Cell<bool>,
 }
 
@@ -48,7 +48,7 @@ impl SnapshotWatch {
 
     fn note(&self, transaction: &Transaction) {
         if transaction.stage == Stage::Ending(Outcome::Committed) && self.concerns(transaction) {
-            self.is_disturbed.set(true);
+            self.saw_commit.set(true);
         }
     }
 }
@@ -64,13 +64,13 @@ impl Transactions {
         let not_ready = || busy("the transaction coordinator is not ready");
         self.ensure_loaded().await.map_err(|_error| not_ready())?;
         let logs = partitions.iter().map(|it| it.0).collect();
-        let (is_disturbed, holds_new_transactions) = Default::default();
-        let watch = Rc::new(SnapshotWatch { logs, is_disturbed, holds_new_transactions });
+        let (saw_commit, holds_new_transactions) = Default::default();
+        let watch = Rc::new(SnapshotWatch { logs, saw_commit, holds_new_transactions });
         self.snapshots.borrow_mut().retain(|other| other.strong_count() > 0);
         self.snapshots.borrow_mut().push(Rc::downgrade(&watch));
         let deadline_ms = self.host.now_ms() + hold_ms();
         loop {
-            watch.is_disturbed.set(false);
+            watch.saw_commit.set(false);
             self.all.borrow().values().for_each(|transaction| watch.note(transaction));
             let found = self.read_stable_offsets(partitions).await?;
             if self.is_over() {
@@ -78,7 +78,7 @@ impl Transactions {
             }
             let hiding = partitions.iter().zip(&found).filter(|(_, it)| it.hides_commit);
             let hiding: BTreeSet<_> = hiding.map(|(partition, _)| *partition).collect();
-            if hiding.is_empty() && !watch.is_disturbed.get() {
+            if hiding.is_empty() && !watch.saw_commit.get() {
                 return Ok(found.iter().map(|it| it.high).collect());
             }
             // Fail early if a long-running transaction is the cause, because delaying other transactions would not end
@@ -134,7 +134,7 @@ impl Transactions {
             let find = FindStableOffset { log, partition: partition.into() };
             ask!(self.host, FindStableOffset, find).map(|(found, _)| found)
         };
-        stream::iter(partitions).map(read).buffered(READS_AT_ONCE).try_collect().await
+        stream::iter(partitions).map(read).buffered(CONCURRENT_READS).try_collect().await
     }
 
     /// Returns the id of a transaction that writes to one of the partitions and has been open for longer than

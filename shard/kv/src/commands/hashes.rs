@@ -5,13 +5,13 @@ use pyralog_wire::resp;
 use super::keys::Scan;
 use super::strings::OVERFLOW;
 use super::{Command, CommandResult, FIRST, grows, reads, writes};
+use crate::arguments::{
+    Args, CommandError, NOT_A_FLOAT, Options, check_names, decimal_sum, exceed, float, integer,
+    magnitude, refuse,
+};
 use crate::limits::WORDS_MAX;
 use crate::owner::CommandContext;
 use crate::table::{CollectionType, Fields, Hashes};
-use crate::words::{
-    CommandError, NOT_A_FLOAT, Options, Words, check_names, decimal_sum, exceed, float, integer,
-    magnitude, refuse,
-};
 
 pub(super) const COMMANDS: &[Command] = &[
     grows("hset", -4, FIRST, |call, words| set(call, words, "hset")),
@@ -34,14 +34,14 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn value<'c>(
     table: &'c mut crate::table::Table,
-    words: Words<'_>,
+    words: Args<'_>,
 ) -> Result<Option<&'c [u8]>, CommandError> {
     Ok(table.view::<Hashes>(words[1])?.and_then(|hash| hash.get(words[2])))
 }
 
 fn store(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     event: &str,
     value: &[u8],
 ) -> CommandResult {
@@ -51,7 +51,7 @@ fn store(
     Ok(())
 }
 
-fn set(call: &mut CommandContext<'_>, words: Words<'_>, name: &str) -> CommandResult {
+fn set(call: &mut CommandContext<'_>, words: Args<'_>, name: &str) -> CommandResult {
     let (pairs, []) = words[2..].as_chunks() else { return Err(CommandError::arity(name)) };
     check_names(pairs.iter().map(|[field, _]| field))?;
     let added = call.table.change::<Hashes, _>(words[1], |hash, log| {
@@ -66,7 +66,7 @@ fn set(call: &mut CommandContext<'_>, words: Words<'_>, name: &str) -> CommandRe
     Ok(())
 }
 
-fn set_new(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_new(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let is_new = value(call.table, words)?.is_none();
     if is_new {
         store(call, words, "hset", words[3])?;
@@ -75,17 +75,17 @@ fn set_new(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.optional(value(call.table, words)?);
     Ok(())
 }
 
-fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(value(call.table, words)?.unwrap_or_default().len());
     Ok(())
 }
 
-fn get_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_some(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let hash = call.table.view::<Hashes>(words[1])?;
     call.out.list(words.len() - 2);
     for field in &words[2..] {
@@ -96,7 +96,7 @@ fn get_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 
 fn get_all(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     with_fields: bool,
     with_values: bool,
 ) -> CommandResult {
@@ -116,7 +116,7 @@ fn get_all(
 
 pub(super) fn remove<T: CollectionType<Of = Fields>>(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     (class, event): (u8, &str),
 ) -> CommandResult {
     let removed = call.table.change::<T, _>(words[1], |fields, log| {
@@ -131,7 +131,7 @@ pub(super) fn remove<T: CollectionType<Of = Fields>>(
 
 pub(super) fn count<T: CollectionType<Of = Fields>>(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
 ) -> CommandResult {
     call.out.integer(call.table.view::<T>(words[1])?.map_or(0, Fields::len));
     Ok(())
@@ -139,13 +139,13 @@ pub(super) fn count<T: CollectionType<Of = Fields>>(
 
 pub(super) fn has<T: CollectionType<Of = Fields>>(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
 ) -> CommandResult {
     call.out.integer(call.table.view::<T>(words[1])?.is_some_and(|fields| fields.has(words[2])));
     Ok(())
 }
 
-fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let by = integer(words[3])?;
     let old = value(call.table, words)?.map_or(Some(0), resp::integer);
     let sum = old
@@ -157,7 +157,7 @@ fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add_float(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let by = float(words[3]).ok_or(NOT_A_FLOAT)?;
     if !by.is_finite() {
         return refuse("value is NaN or Infinity");
@@ -172,7 +172,7 @@ fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 /// Parses the optional count of a random sampling command. Also returns whether the flag `option` was given. That flag
 /// adds the values to the reply.
 pub(super) fn sample_size(
-    words: Words<'_>,
+    words: Args<'_>,
     option: &str,
 ) -> Result<(Option<i64>, bool), CommandError> {
     let mut options = Options(&words[2..]);
@@ -207,7 +207,7 @@ pub(super) fn sample(random: &mut fastrand::Rng, len: usize, count: i64) -> Vec<
 
 pub(super) fn any<T: CollectionType<Of = Fields>>(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     option: &str,
 ) -> CommandResult {
     let ((count, has_values), mut random) = (sample_size(words, option)?, call.table.random.fork());
@@ -230,13 +230,13 @@ pub(super) fn any<T: CollectionType<Of = Fields>>(
 /// Handles `HSCAN` and `SSCAN`. `option` names the flag that omits the values, and is empty for a type without values.
 pub(super) fn scan<T: CollectionType<Of = Fields>>(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     option: &[u8],
 ) -> CommandResult {
     let scan = Scan::read(&words[2..], option)?;
     let fields = call.table.view::<T>(words[1])?;
     let (step, has_values) =
-        (scan.step(fields.map_or(0, Fields::len)), !scan.is_bare && !option.is_empty());
+        (scan.step(fields.map_or(0, Fields::len)), !scan.omits_values && !option.is_empty());
     call.out.list(2);
     call.out.bulk_display(step.start);
     let found =

@@ -5,13 +5,13 @@ use std::ops::Range;
 use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
+use crate::arguments::{
+    Args, CommandError, NO_KEY, Options, SYNTAX, exceed, float, integer, lower, magnitude, matches,
+    pattern, printable_argument, refuse,
+};
 use crate::limits::STEP_KEYS_MAX;
 use crate::owner::CommandContext;
 use crate::table::{HASH_BITS, Lists, ORDERED_MAX, Sets, SortedSets};
-use crate::words::{
-    CommandError, NO_KEY, Options, SYNTAX, Words, exceed, float, integer, lower, magnitude,
-    matches, pattern, printable_argument, refuse,
-};
 
 const SUMMED: CommandRouting = CommandRouting::Split(Merge::Sum);
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
@@ -36,10 +36,13 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("pexpiretime", 2, FIRST, |call, words| time_left(call, words, Unit::Millisecond)),
     reads("scan", -2, Keys::None, scan),
     reads("keys", 2, Keys::None, all_keys).with_routing(CommandRouting::Session),
-    reads("randomkey", 1, Keys::None, any_key).with_routing(CommandRouting::Everywhere(Merge::Any)),
-    reads("dbsize", 1, Keys::None, count).with_routing(CommandRouting::Everywhere(Merge::Sum)),
-    writes("flushdb", -1, Keys::None, flush).with_routing(CommandRouting::Everywhere(Merge::Any)),
-    writes("flushall", -1, Keys::None, flush).with_routing(CommandRouting::Everywhere(Merge::Any)),
+    reads("randomkey", 1, Keys::None, any_key)
+        .with_routing(CommandRouting::AllPartitions(Merge::Any)),
+    reads("dbsize", 1, Keys::None, count).with_routing(CommandRouting::AllPartitions(Merge::Sum)),
+    writes("flushdb", -1, Keys::None, flush)
+        .with_routing(CommandRouting::AllPartitions(Merge::Any)),
+    writes("flushall", -1, Keys::None, flush)
+        .with_routing(CommandRouting::AllPartitions(Merge::Any)),
     reads("memory", -2, Keys::At(2, 2, 1), memory),
     grows("sort", -2, Keys::Stored, sort),
 ];
@@ -133,23 +136,23 @@ impl CommandContext<'_> {
     }
 }
 
-fn delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn delete(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let count = words[1..].iter().filter(|key| call.delete(key)).count();
     call.out.integer(count);
     Ok(())
 }
 
-fn exists(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn exists(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(words[1..].iter().filter(|key| call.table.has(key)).count());
     Ok(())
 }
 
-fn kind(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn kind(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.status(call.table.key_metadata(words[1]).map_or("none", |about| about.kind));
     Ok(())
 }
 
-fn rename(call: &mut CommandContext<'_>, words: Words<'_>, replaces: bool) -> CommandResult {
+fn rename(call: &mut CommandContext<'_>, words: Args<'_>, replaces: bool) -> CommandResult {
     let (from, to) = (words[1], words[2]);
     if !call.table.has(from) {
         return Err(NO_KEY);
@@ -168,7 +171,7 @@ fn rename(call: &mut CommandContext<'_>, words: Words<'_>, replaces: bool) -> Co
     Ok(())
 }
 
-fn copy(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn copy(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (from, to, mut options, mut replaces) = (words[1], words[2], Options(&words[3..]), false);
     while let Some(name) = options.name() {
         match &*name {
@@ -196,7 +199,7 @@ fn copy(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn expire(call: &mut CommandContext<'_>, words: Words<'_>, unit: Unit) -> CommandResult {
+fn expire(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> CommandResult {
     let mut flags = [false; 4];
     for word in &words[3..] {
         let known =
@@ -229,13 +232,13 @@ fn expire(call: &mut CommandContext<'_>, words: Words<'_>, unit: Unit) -> Comman
     Ok(())
 }
 
-fn persist(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn persist(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let has_changed = call.persist(words[1]);
     call.out.integer(has_changed);
     Ok(())
 }
 
-fn time_left(call: &mut CommandContext<'_>, words: Words<'_>, unit: Unit) -> CommandResult {
+fn time_left(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> CommandResult {
     let (ms, from) = unit.scale(call);
     let left = |expiry: u64| (expiry.cast_signed() - from + ms / 2) / ms;
     call.out.integer(
@@ -252,7 +255,7 @@ pub struct Scan<'w> {
     pattern: Option<&'w [u8]>,
     kind: Option<&'static str>,
     /// Whether values or scores are omitted.
-    pub(super) is_bare: bool,
+    pub(super) omits_values: bool,
 }
 
 impl<'w> Scan<'w> {
@@ -260,10 +263,10 @@ impl<'w> Scan<'w> {
     ///
     /// # Errors
     /// Fails if the cursor or an option is invalid.
-    pub fn read(words: Words<'w>, own: &[u8]) -> Result<Self, CommandError> {
+    pub fn read(words: Args<'w>, own: &[u8]) -> Result<Self, CommandError> {
         let cursor = str::from_utf8(words[0]).ok().and_then(|cursor| cursor.parse().ok());
         let cursor = cursor.ok_or(CommandError::of("ERR invalid cursor"))?;
-        let mut scan = Self { cursor, count: 10, pattern: None, kind: None, is_bare: false };
+        let mut scan = Self { cursor, count: 10, pattern: None, kind: None, omits_values: false };
         let mut options = Options(&words[1..]);
         while let Some(name) = options.name() {
             match &*name {
@@ -283,7 +286,7 @@ impl<'w> Scan<'w> {
                         ))
                     })?);
                 }
-                _ => scan.is_bare = true,
+                _ => scan.omits_values = true,
             }
         }
         Ok(scan)
@@ -305,7 +308,7 @@ impl<'w> Scan<'w> {
 }
 
 /// Handles `SCAN`. The cursor combines the partition index and a hash.
-fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn scan(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let scan = Scan::read(&words[1..], b"type")?;
     let (mut keys, next) = call.table.scan(scan.cursor % (1 << HASH_BITS), scan.count);
     keys.retain(|(key, kind)| scan.kind.is_none_or(|wanted| wanted == *kind) && scan.wants(key));
@@ -320,7 +323,7 @@ fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 }
 
 /// Handles `KEYS` in a transaction or script. For a standalone `KEYS`, the connection scans incrementally instead.
-fn all_keys(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn all_keys(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     pattern(words[1])?;
     let (mut keys, _) = call.table.scan(0, crate::limits::KEYS_MAX);
     keys.retain(|(key, _)| matches(words[1], key));
@@ -328,17 +331,17 @@ fn all_keys(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn any_key(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn any_key(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     call.out.optional(call.table.any_key());
     Ok(())
 }
 
-fn count(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn count(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     call.out.integer(call.table.len());
     Ok(())
 }
 
-fn flush(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn flush(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let mut options = Options(&words[1..]);
     if !options.take("sync") {
         options.take("async");
@@ -349,7 +352,7 @@ fn flush(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn memory(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn memory(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (b"usage", Some(key)) = (&*lower(words[1]), words.get(2)) else {
         return Err(CommandError::subcommand(words));
     };
@@ -357,7 +360,7 @@ fn memory(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn sort(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn sort(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[2..]));
     let (mut falls, mut by_name, mut to, mut limit) = (false, false, None, (0, -1));
     while let Some(name) = options.name() {

@@ -4,12 +4,12 @@ use super::{
     Command, CommandResult, CommandRouting, FIRST, Keys, TWO, fitting, grows, pop_room, reads,
     timeout, writes,
 };
-use crate::owner::CommandContext;
-use crate::table::{CollectionType as _, List, Lists};
-use crate::words::{
-    CommandError, NEGATIVE, NO_KEY, Options, SYNTAX, Words, at_least, integer, lower, magnitude,
+use crate::arguments::{
+    Args, CommandError, NEGATIVE, NO_KEY, Options, SYNTAX, at_least, integer, lower, magnitude,
     refuse, span,
 };
+use crate::owner::CommandContext;
+use crate::table::{CollectionType as _, List, Lists};
 use End::{Left, Right};
 
 pub(super) const WITH_TIMEOUT: Keys = Keys::At(1, -2, 1);
@@ -62,7 +62,7 @@ fn end(word: &[u8]) -> Result<End, CommandError> {
     }
 }
 
-fn ends(words: Words<'_>) -> Result<(End, End), CommandError> {
+fn ends(words: Args<'_>) -> Result<(End, End), CommandError> {
     Ok((end(words[3])?, end(words[4])?))
 }
 
@@ -70,7 +70,7 @@ fn ends(words: Words<'_>) -> Result<(End, End), CommandError> {
 fn add(
     call: &mut CommandContext<'_>,
     key: &[u8],
-    values: Words<'_>,
+    values: Args<'_>,
     end: End,
 ) -> Result<usize, CommandError> {
     let len = call.table.change::<Lists, _>(key, |list, log| {
@@ -107,14 +107,14 @@ fn take(
     Ok(taken)
 }
 
-fn push(call: &mut CommandContext<'_>, words: Words<'_>, end: End, creates: bool) -> CommandResult {
+fn push(call: &mut CommandContext<'_>, words: Args<'_>, end: End, creates: bool) -> CommandResult {
     let pushes = creates || call.table.view::<Lists>(words[1])?.is_some();
     let len = if pushes { add(call, words[1], &words[2..], end)? } else { 0 };
     call.out.integer(len);
     Ok(())
 }
 
-fn pop(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> CommandResult {
+fn pop(call: &mut CommandContext<'_>, words: Args<'_>, end: End) -> CommandResult {
     if words.len() > 3 {
         return Err(CommandError::arity(if end == Left { "lpop" } else { "rpop" }));
     }
@@ -127,7 +127,7 @@ fn pop(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> CommandResu
     Ok(())
 }
 
-fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> CommandResult {
+fn pop_or_wait(call: &mut CommandContext<'_>, words: Args<'_>, end: End) -> CommandResult {
     let (keys, ms) = (&words[1..words.len() - 1], timeout(words[words.len() - 1])?);
     for key in keys {
         if let Some(taken) = take(call, key, 1, end)? {
@@ -142,7 +142,7 @@ fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> Com
 
 /// Parses the arguments of a multi-key pop command, starting at `numkeys`. Returns the keys, the end to pop from, and
 /// the count.
-pub(super) fn parse_multi_pop(words: Words<'_>) -> Result<(Words<'_>, &[u8], usize), CommandError> {
+pub(super) fn parse_multi_pop(words: Args<'_>) -> Result<(Args<'_>, &[u8], usize), CommandError> {
     let count = at_least(words[0], 1, "numkeys should be greater than 0")?;
     let (keys, rest) = words[1..].split_at_checked(count).ok_or(SYNTAX)?;
     let mut options = Options(rest);
@@ -158,7 +158,7 @@ pub(super) fn parse_multi_pop(words: Words<'_>) -> Result<(Words<'_>, &[u8], usi
 
 fn pop_many(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     seconds: Option<&[u8]>,
 ) -> CommandResult {
     let (keys, from, count) = parse_multi_pop(words)?;
@@ -180,7 +180,7 @@ fn pop_many(
 
 fn move_element(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     (from, to): (End, End),
     seconds: Option<&[u8]>,
 ) -> CommandResult {
@@ -204,7 +204,7 @@ fn move_element(
     Ok(())
 }
 
-fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(call.table.view::<Lists>(words[1])?.map_or(0, List::len));
     Ok(())
 }
@@ -218,14 +218,14 @@ fn resolve_index(number: i64, len: usize) -> Option<usize> {
     }
 }
 
-fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let list = call.table.view::<Lists>(words[1])?;
     let at = resolve_index(integer(words[2])?, list.map_or(0, List::len));
     call.out.optional(at.and_then(|at| list?.range(at..at + 1).next()));
     Ok(())
 }
 
-fn range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn range(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (start, stop) = (integer(words[2])?, integer(words[3])?);
     match call.table.view::<Lists>(words[1])? {
         Some(list) => call.out.bulks(list.range(span(start, stop, list.len()))),
@@ -251,7 +251,7 @@ fn or_all(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-fn find(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn find(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (mut options, mut rank, mut count, mut most) = (Options(&words[3..]), 1, None, 0);
     while let Some(name) = options.name() {
         match &*name {
@@ -287,7 +287,7 @@ fn find(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let len = call.table.view::<Lists>(words[1])?.ok_or(NO_KEY)?.len();
     let at =
         resolve_index(integer(words[2])?, len).ok_or(CommandError::of("ERR index out of range"))?;
@@ -297,7 +297,7 @@ fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn insert(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn insert(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let behind =
         [&b"before"[..], b"after"].iter().position(|it| **it == *lower(words[2])).ok_or(SYNTAX)?;
     let len = call.table.change::<Lists, _>(words[1], |list, log| {
@@ -314,7 +314,7 @@ fn insert(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn remove(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let count = integer(words[2])?;
     let removed = call.table.change::<Lists, _>(words[1], |list, log| {
         let mut found: Vec<_> = matching_indexes(list, words[3], count < 0, usize::MAX)
@@ -331,7 +331,7 @@ fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn trim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn trim(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (first, last) = (integer(words[2])?, integer(words[3])?);
     let is_there = call.table.change::<Lists, _>(words[1], |list, log| {
         let (len, kept) = (list.len(), span(first, last, list.len()));

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use pyralog_wire::message::Eviction;
 
 use super::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
+use crate::arguments::{
+    Args, CommandError, at_least, integer, lower, matches, printable_argument, refuse,
+};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::request;
-use crate::words::{
-    CommandError, Words, at_least, integer, lower, matches, printable_argument, refuse,
-};
 
 pub(super) const COMMANDS: &[Command] = &[
     reads("ping", -1, Keys::None, |call, words| ping(call.out, words))
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("unwatch", 1, Keys::None, |call, _| ping(call.out, &[]).map(drop))
         .with_routing(CommandRouting::Session),
     reads("time", 1, Keys::None, time),
-    reads("config", -2, Keys::None, config).with_routing(CommandRouting::Everywhere(Merge::Any)),
+    reads("config", -2, Keys::None, config).with_routing(CommandRouting::AllPartitions(Merge::Any)),
     reads("stats", 1, Keys::None, stats).with_routing(CommandRouting::Internal),
     reads("version", 2, super::FIRST, version).with_routing(CommandRouting::Internal),
     reads("commit", -2, Keys::None, commit).with_routing(CommandRouting::Internal),
@@ -29,10 +29,10 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// The keyspace event classes for which `A` is an alias.
-const USUAL_EVENTS: &str = "g$lshzxetd";
+const ALL_EVENT_CLASSES: &str = "g$lshzxetd";
 
 /// Patterns of Redis's memory layout settings. Clients can set them and read them back, but they have no effect.
-const TUNINGS: [&str; 5] = [
+const IGNORED_SETTINGS: [&str; 5] = [
     "*-max-ziplist-*",
     "*-max-listpack-*",
     "set-max-intset-entries",
@@ -47,12 +47,12 @@ pub(crate) struct Settings {
     pub(crate) events: Vec<u8>,
     /// The number of entries removed at a time when a stream is trimmed with `~`.
     pub(crate) stream_run: usize,
-    tunings: BTreeMap<String, String>,
+    ignored: BTreeMap<String, String>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { events: Vec::new(), stream_run: 100, tunings: BTreeMap::new() }
+        Self { events: Vec::new(), stream_run: 100, ignored: BTreeMap::new() }
     }
 }
 
@@ -66,7 +66,7 @@ pub fn policy(evict: Eviction) -> &'static str {
 ///
 /// # Errors
 /// Fails if there is more than one argument.
-pub fn ping(out: &mut ReplyWriter, words: Words<'_>) -> CommandResult {
+pub fn ping(out: &mut ReplyWriter, words: Args<'_>) -> CommandResult {
     match words {
         [] => out.ok(),
         [_] => out.status("PONG"),
@@ -76,24 +76,24 @@ pub fn ping(out: &mut ReplyWriter, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn time(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn time(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     let now = call.table.now();
     call.out.bulks([now / 1000, now % 1000 * 1000].iter().map(u64::to_string));
     Ok(())
 }
 
-fn config(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn config(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     match (&*lower(words[1]), words[2..].as_chunks()) {
         (b"get", _) if words.len() > 2 => {
-            let Settings { events, stream_run, tunings } = &*call.settings;
-            let mut all = tunings.clone();
-            let events = String::from_utf8_lossy(events).replace(USUAL_EVENTS, "A");
+            let Settings { events, stream_run, ignored } = &*call.settings;
+            let mut all = ignored.clone();
+            let events = String::from_utf8_lossy(events).replace(ALL_EVENT_CLASSES, "A");
             let own = [
                 ("maxmemory", call.config.memory_bytes.to_string()),
                 ("maxmemory-policy", policy(call.config.evict).to_owned()),
                 (
                     "appendonly",
-                    if call.table.journal.keeps == crate::table::JournalMode::Everything {
+                    if call.table.journal.mode == crate::table::JournalMode::Everything {
                         "yes"
                     } else {
                         "no"
@@ -139,15 +139,15 @@ fn config(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 fn is_tuning(name: &[u8]) -> bool {
     name.len() <= 32
         && !name.contains(&b'*')
-        && TUNINGS.iter().any(|pattern| matches(pattern.as_bytes(), name))
+        && IGNORED_SETTINGS.iter().any(|pattern| matches(pattern.as_bytes(), name))
 }
 
 fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> CommandResult {
     match &*lower(name) {
         b"notify-keyspace-events" => {
             let (wanted, known) = (
-                printable_argument(value).replace('A', USUAL_EVENTS),
-                format!("{USUAL_EVENTS}nKEm"),
+                printable_argument(value).replace('A', ALL_EVENT_CLASSES),
+                format!("{ALL_EVENT_CLASSES}nKEm"),
             );
             if !wanted.chars().all(|letter| known.contains(letter)) {
                 return refuse(format_args!("Invalid event class character. Use 'A{known}'."));
@@ -160,8 +160,8 @@ fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> CommandResult {
         b"stream-node-max-entries" => {
             settings.stream_run = at_least(value, 0, "argument must be a number")?.max(1);
         }
-        _ if is_tuning(name) && settings.tunings.len() < 64 => {
-            settings.tunings.insert(
+        _ if is_tuning(name) && settings.ignored.len() < 64 => {
+            settings.ignored.insert(
                 printable_argument(name).into_owned(),
                 printable_argument(value).into_owned(),
             );
@@ -176,7 +176,7 @@ fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> CommandResult {
     Ok(())
 }
 
-fn stats(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn stats(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     let mut stats = call.table.stats();
     stats.blocked_clients = call.waiters.len() as u64;
     let named = stats.named();
@@ -187,7 +187,7 @@ fn stats(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let version = call.version(words[1]);
     call.out.integer(version);
     Ok(())
@@ -195,7 +195,7 @@ fn version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 
 /// Handles `COMMIT commands [key version]…`. Executes all the commands, provided that each listed key still has the
 /// given version.
-fn commit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn commit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     for [key, version] in words[2..].as_chunks().0 {
         if call.version(key).cast_signed() != integer(version)? {
             call.out.null_list();
@@ -215,14 +215,14 @@ fn commit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 }
 
 /// Handles `RENEW`, which confirms that the client of a blocking command is still connected.
-fn renew(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
+fn renew(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     call.waiters.renew(call.asked.client, call.table.now());
     call.out.ok();
     Ok(())
 }
 
 /// Handles `UNBLOCK client [ERROR | GONE]`, which unblocks a client. `GONE` also ends its subscriptions.
-fn unblock(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn unblock(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (client, how) = (integer(words[1])?.unsigned_abs(), words.get(2).map(|word| lower(word)));
     let answer = call.waiters.end(client, |out| match how.as_deref() {
         Some(b"error") => out.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),

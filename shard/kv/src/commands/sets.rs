@@ -6,9 +6,9 @@ use super::hashes::{any, count, has, remove, sample, scan};
 use super::{
     ALL, Command, CommandResult, FIRST, Keys, TWO, fitting, grows, pop_room, reads, writes,
 };
+use crate::arguments::{Args, CommandError, NEGATIVE, Options, at_least, check_names, refuse};
 use crate::owner::CommandContext;
 use crate::table::{Fields, Sets, Table};
-use crate::words::{CommandError, NEGATIVE, Options, Words, at_least, check_names, refuse};
 
 pub(super) const COMMANDS: &[Command] = &[
     grows("sadd", -3, FIRST, add),
@@ -16,27 +16,33 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("scard", 2, FIRST, count::<Sets>),
     reads("sismember", 3, FIRST, has::<Sets>),
     reads("smismember", -3, FIRST, has_some),
-    reads("smembers", 2, FIRST, |call, words| show(call, words, Combine::Common)),
+    reads("smembers", 2, FIRST, |call, words| show(call, words, SetOperation::Intersection)),
     reads("srandmember", -2, FIRST, |call, words| any::<Sets>(call, words, "")),
     reads("sscan", -3, FIRST, |call, words| scan::<Sets>(call, words, b"")),
     writes("spop", -2, FIRST, pop),
     writes("smove", 4, TWO, move_member),
-    reads("sinter", -2, ALL, |call, words| show(call, words, Combine::Common)),
-    reads("sunion", -2, ALL, |call, words| show(call, words, Combine::All)),
-    reads("sdiff", -2, ALL, |call, words| show(call, words, Combine::Rest)),
-    grows("sinterstore", -3, ALL, |call, words| store(call, words, Combine::Common, "sinterstore")),
-    grows("sunionstore", -3, ALL, |call, words| store(call, words, Combine::All, "sunionstore")),
-    grows("sdiffstore", -3, ALL, |call, words| store(call, words, Combine::Rest, "sdiffstore")),
+    reads("sinter", -2, ALL, |call, words| show(call, words, SetOperation::Intersection)),
+    reads("sunion", -2, ALL, |call, words| show(call, words, SetOperation::Union)),
+    reads("sdiff", -2, ALL, |call, words| show(call, words, SetOperation::Difference)),
+    grows("sinterstore", -3, ALL, |call, words| {
+        store(call, words, SetOperation::Intersection, "sinterstore")
+    }),
+    grows("sunionstore", -3, ALL, |call, words| {
+        store(call, words, SetOperation::Union, "sunionstore")
+    }),
+    grows("sdiffstore", -3, ALL, |call, words| {
+        store(call, words, SetOperation::Difference, "sdiffstore")
+    }),
     reads("sintercard", -3, Keys::Counted(1), count_common),
 ];
 
 /// The operation that combines several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Combine {
-    Common,
-    All,
+pub(super) enum SetOperation {
+    Intersection,
+    Union,
     /// The difference: members that only the first set has.
-    Rest,
+    Difference,
 }
 
 /// Adds members to a set. Returns the number of members that are new.
@@ -55,14 +61,14 @@ fn insert(
     Ok(added)
 }
 
-fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     check_names(&words[2..])?;
     let added = insert(call, words[1], &words[2..], "sadd")?;
     call.out.integer(added);
     Ok(())
 }
 
-fn has_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn has_some(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let set = call.table.view::<Sets>(words[1])?;
     call.out.list(words.len() - 2);
     for member in &words[2..] {
@@ -71,7 +77,7 @@ fn has_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn pop(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn pop(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     Options(words.get(3..).unwrap_or_default()).end()?;
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
     let (mut random, room) = (call.table.random.fork(), pop_room(call));
@@ -100,7 +106,7 @@ fn pop(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn move_member(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn move_member(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (from, to, member) = (words[1], words[2], words[3]);
     let is_member = call.table.view::<Sets>(from)?.map(|set| set.has(member));
     if is_member.is_some() {
@@ -118,8 +124,8 @@ fn move_member(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult
 /// Combines the sets at `keys`. An intersection or difference is limited to `most` members.
 fn combined<'t>(
     table: &'t mut Table,
-    keys: Words<'_>,
-    how: Combine,
+    keys: Args<'_>,
+    how: SetOperation,
     most: usize,
 ) -> Result<Vec<&'t [u8]>, CommandError> {
     let handles =
@@ -129,7 +135,7 @@ fn combined<'t>(
         handles.iter().map(|handle| handle.as_ref().map(|it| table.at(it))).collect();
     let members =
         |set: Option<&'t Fields>| set.into_iter().flat_map(Fields::iter).map(|(member, _)| member);
-    if how == Combine::All {
+    if how == SetOperation::Union {
         return Ok(sets
             .into_iter()
             .flat_map(members)
@@ -137,16 +143,18 @@ fn combined<'t>(
             .into_iter()
             .collect());
     }
-    if how == Combine::Common {
+    if how == SetOperation::Intersection {
         sets.sort_by_key(|set| set.map_or(0, Fields::len));
     }
     let stays = |member: &&[u8]| {
-        sets[1..].iter().all(|set| set.is_some_and(|it| it.has(member)) == (how == Combine::Common))
+        sets[1..]
+            .iter()
+            .all(|set| set.is_some_and(|it| it.has(member)) == (how == SetOperation::Intersection))
     };
     Ok(members(sets[0]).filter(stays).take(most).collect())
 }
 
-fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine) -> CommandResult {
+fn show(call: &mut CommandContext<'_>, words: Args<'_>, how: SetOperation) -> CommandResult {
     let members = combined(call.table, &words[1..], how, usize::MAX)?;
     call.out.set(members.len());
     for member in &members {
@@ -157,8 +165,8 @@ fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine) -> Comman
 
 fn store(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
-    how: Combine,
+    words: Args<'_>,
+    how: SetOperation,
     event: &str,
 ) -> CommandResult {
     let members: Vec<_> = combined(call.table, &words[2..], how, usize::MAX)?
@@ -169,13 +177,13 @@ fn store(
     call.replace(words[1], members.len(), |call| insert(call, words[1], &members, event).map(drop))
 }
 
-fn count_common(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn count_common(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let count = at_least(words[1], 1, "numkeys should be greater than 0")?;
     let Some((keys, rest)) = words[2..].split_at_checked(count) else {
         return refuse("Number of keys can't be greater than number of args");
     };
     let most = limit(Options(rest))?;
-    call.out.integer(combined(call.table, keys, Combine::Common, most)?.len());
+    call.out.integer(combined(call.table, keys, SetOperation::Intersection, most)?.len());
     Ok(())
 }
 

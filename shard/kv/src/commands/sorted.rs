@@ -8,21 +8,21 @@ use std::ops::Range;
 use super::hashes::{sample, sample_size};
 use super::keys::Scan;
 use super::lists::{WITH_TIMEOUT, parse_multi_pop};
-use super::sets::Combine::{All, Common, Rest};
+use super::sets::SetOperation::{Difference, Intersection, Union};
 use super::{
     Command, CommandResult, CommandRouting, FIRST, Keys, TWO, fitting, grows, pop_room, reads,
     timeout, writes,
 };
+use crate::arguments::{
+    Args, CommandError, NEGATIVE, NOT_A_FLOAT, Options, SYNTAX, at_least, check_names, float,
+    lower, refuse,
+};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::{CollectionType as _, Sorted, SortedSets};
-use crate::words::{
-    CommandError, NEGATIVE, NOT_A_FLOAT, Options, SYNTAX, Words, at_least, check_names, float,
-    lower, refuse,
-};
 use range::RangeKind::{Name, Rank, Score};
 
-const STORING: Keys = Keys::FirstAndCounted;
+const STORE_KEYS: Keys = Keys::FirstAndCounted;
 
 pub(super) const COMMANDS: &[Command] = &[
     grows("zadd", -4, FIRST, add),
@@ -76,16 +76,18 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("zremrangebylex", 4, FIRST, |call, words| {
         range::remove(call, words, Name, "zremrangebylex")
     }),
-    reads("zunion", -3, Keys::Counted(1), |call, words| combine::show(call, words, All)),
-    reads("zinter", -3, Keys::Counted(1), |call, words| combine::show(call, words, Common)),
-    reads("zdiff", -3, Keys::Counted(1), |call, words| combine::show(call, words, Rest)),
-    grows("zunionstore", -4, STORING, |call, words| {
-        combine::store(call, words, All, "zunionstore")
+    reads("zunion", -3, Keys::Counted(1), |call, words| combine::show(call, words, Union)),
+    reads("zinter", -3, Keys::Counted(1), |call, words| combine::show(call, words, Intersection)),
+    reads("zdiff", -3, Keys::Counted(1), |call, words| combine::show(call, words, Difference)),
+    grows("zunionstore", -4, STORE_KEYS, |call, words| {
+        combine::store(call, words, Union, "zunionstore")
     }),
-    grows("zinterstore", -4, STORING, |call, words| {
-        combine::store(call, words, Common, "zinterstore")
+    grows("zinterstore", -4, STORE_KEYS, |call, words| {
+        combine::store(call, words, Intersection, "zinterstore")
     }),
-    grows("zdiffstore", -4, STORING, |call, words| combine::store(call, words, Rest, "zdiffstore")),
+    grows("zdiffstore", -4, STORE_KEYS, |call, words| {
+        combine::store(call, words, Difference, "zdiffstore")
+    }),
     reads("zintercard", -3, Keys::Counted(1), combine::count),
 ];
 
@@ -148,7 +150,7 @@ fn take(
     Ok(taken)
 }
 
-fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (mut options, mut flags) = (Options(&words[2..]), [false; 6]);
     while let Some(flag) =
         ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| options.take(name))
@@ -195,7 +197,7 @@ fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn remove(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let removed = call.table.change::<SortedSets, _>(words[1], |set, log| {
         words[2..].iter().filter(|member| set.remove(log, member)).count()
     })?;
@@ -206,12 +208,12 @@ fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(call.table.view::<SortedSets>(words[1])?.map_or(0, Sorted::len));
     Ok(())
 }
 
-fn scores(call: &mut CommandContext<'_>, words: Words<'_>, is_list: bool) -> CommandResult {
+fn scores(call: &mut CommandContext<'_>, words: Args<'_>, is_list: bool) -> CommandResult {
     let set = call.table.view::<SortedSets>(words[1])?;
     if is_list {
         call.out.list(words.len() - 2);
@@ -225,7 +227,7 @@ fn scores(call: &mut CommandContext<'_>, words: Words<'_>, is_list: bool) -> Com
     Ok(())
 }
 
-fn rank(call: &mut CommandContext<'_>, words: Words<'_>, from_top: bool) -> CommandResult {
+fn rank(call: &mut CommandContext<'_>, words: Args<'_>, from_top: bool) -> CommandResult {
     let mut options = Options(&words[3..]);
     let with_score = options.take("withscore");
     options.end()?;
@@ -245,7 +247,7 @@ fn rank(call: &mut CommandContext<'_>, words: Words<'_>, from_top: bool) -> Comm
     Ok(())
 }
 
-fn any(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn any(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let ((count, with_scores), mut random) =
         (sample_size(words, "withscores")?, call.table.random.fork());
     let set = call.table.view::<SortedSets>(words[1])?;
@@ -258,7 +260,7 @@ fn any(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn scan(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let scan = Scan::read(&words[2..], b"noscores")?;
     let set = call.table.view::<SortedSets>(words[1])?;
     let step = scan.step(set.map_or(0, Sorted::len));
@@ -268,7 +270,7 @@ fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
         step.filter_map(|number| Some(set?.nth(number))).filter(|(it, _)| scan.wants(it)).collect();
     // The reply is a flat array with scores as strings, in both RESP2 and RESP3.
     let is_resp3 = std::mem::take(&mut call.out.is_resp3);
-    reply(call.out, &found, !scan.is_bare);
+    reply(call.out, &found, !scan.omits_values);
     call.out.is_resp3 = is_resp3;
     Ok(())
 }
@@ -296,7 +298,7 @@ fn take_end(
     Ok(taken)
 }
 
-fn pop(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) -> CommandResult {
+fn pop(call: &mut CommandContext<'_>, words: Args<'_>, is_top: bool) -> CommandResult {
     Options(words.get(3..).unwrap_or_default()).end()?;
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
     match (&take_end(call, words[1], count.unwrap_or(1), is_top)?[..], count) {
@@ -310,7 +312,7 @@ fn pop(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) -> Command
     Ok(())
 }
 
-fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) -> CommandResult {
+fn pop_or_wait(call: &mut CommandContext<'_>, words: Args<'_>, is_top: bool) -> CommandResult {
     let (keys, ms) = (&words[1..words.len() - 1], timeout(words[words.len() - 1])?);
     for key in keys {
         if let [(member, score)] = &take_end(call, key, 1, is_top)?[..] {
@@ -328,7 +330,7 @@ fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) ->
 
 fn pop_many(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     seconds: Option<&[u8]>,
 ) -> CommandResult {
     let (keys, end, count) = parse_multi_pop(words)?;

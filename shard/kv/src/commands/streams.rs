@@ -8,13 +8,13 @@ use std::ops::RangeInclusive;
 use pyralog_wire::resp::write_command;
 
 use super::{Command, CommandResult, CommandRouting, FIRST, Keys, grows, reads, writes};
+use crate::arguments::{
+    Args, CommandError, NO_KEY, Options, SYNTAX, check_value, integer, magnitude, refuse,
+};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::stream::{Counts, Id, Stream};
 use crate::table::{CollectionType as _, ElementJournal, Streams};
-use crate::words::{
-    CommandError, NO_KEY, Options, SYNTAX, Words, check_value, integer, magnitude, refuse,
-};
 
 const KEY_AFTER_SUBCOMMAND: Keys = Keys::At(2, 2, 1);
 const INVALID_STREAM_ID: CommandError =
@@ -116,7 +116,7 @@ struct Trim {
     id_min: Option<Id>,
     /// Whether `~` (approximate trimming) was given. Entries are then removed in batches, so most additions remove no
     /// entry.
-    is_rough: bool,
+    is_approximate: bool,
     limit: Option<usize>,
 }
 
@@ -140,7 +140,7 @@ impl Trim {
                 "syntax error, MAXLEN and MINID options at the same time are not compatible",
             );
         }
-        self.is_rough = !options.take("=") && options.take("~");
+        self.is_approximate = !options.take("=") && options.take("~");
         if is_by_len {
             self.len_max = Some(positive(options.value()?, "MAXLEN")?);
         } else {
@@ -158,7 +158,7 @@ impl Trim {
             Some(_) if !self.is_wanted() => {
                 refuse("syntax error, LIMIT cannot be used without specifying a trimming strategy")
             }
-            Some(_) if !self.is_rough => {
+            Some(_) if !self.is_approximate => {
                 refuse("syntax error, LIMIT cannot be used without the special ~ option")
             }
             _ => Ok(()),
@@ -169,7 +169,7 @@ impl Trim {
     fn apply(&self, stream: &mut Stream, log: &mut ElementJournal<'_>, run: usize) -> usize {
         let (ids, len) = (stream.entries().keys().copied(), stream.entries().len());
         let most = match self.limit {
-            None if self.is_rough => run.saturating_mul(100),
+            None if self.is_approximate => run.saturating_mul(100),
             None | Some(0) => usize::MAX,
             Some(limit) => limit,
         };
@@ -177,7 +177,7 @@ impl Trim {
             (Some(len_max), _) => len.saturating_sub(len_max).min(most),
             (_, id_min) => ids.clone().take(most).take_while(|id| Some(*id) < id_min).count(),
         };
-        if self.is_rough && count < len {
+        if self.is_approximate && count < len {
             count -= count % run;
         }
         for id in ids.take(count).collect::<Vec<_>>() {
@@ -208,7 +208,7 @@ fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, CommandError> {
     }
 }
 
-fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options, mut trim, mut creates) =
         (words[1], Options(&words[2..]), Trim::default(), true);
     loop {
@@ -246,7 +246,7 @@ fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn trim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn trim(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (mut options, mut trim, run) =
         (Options(&words[2..]), Trim::default(), call.settings.stream_run);
     while trim.take(&mut options)? {}
@@ -261,12 +261,12 @@ fn trim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(call.table.view::<Streams>(words[1])?.map_or(0, |it| it.entries().len()));
     Ok(())
 }
 
-fn range(call: &mut CommandContext<'_>, words: Words<'_>, from_end: bool) -> CommandResult {
+fn range(call: &mut CommandContext<'_>, words: Args<'_>, from_end: bool) -> CommandResult {
     let (first, last) = if from_end { (words[3], words[2]) } else { (words[2], words[3]) };
     let (ids, mut options) =
         (between(bound(first, false)?, bound(last, true)?), Options(&words[4..]));
@@ -285,11 +285,11 @@ fn range(call: &mut CommandContext<'_>, words: Words<'_>, from_end: bool) -> Com
     Ok(())
 }
 
-fn ids(words: Words<'_>) -> Result<Vec<Id>, CommandError> {
+fn ids(words: Args<'_>) -> Result<Vec<Id>, CommandError> {
     words.iter().map(|word| id(word)).collect()
 }
 
-fn delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn delete(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let mut ids = ids(&words[2..])?;
     call.table.change::<Streams, _>(words[1], |stream, log| {
         ids.retain(|id| stream.remove(log, *id));
@@ -306,7 +306,7 @@ fn delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn set_last(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_last(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let smaller =
         |than: &str| refuse(format_args!("The ID specified in XSETID is smaller than {than}"));
     let (last, mut options, mut added, mut deleted) =
@@ -357,12 +357,12 @@ struct StreamReadOptions<'w> {
     /// The names of the consumer group and the consumer.
     member: Option<(&'w [u8], &'w [u8])>,
     needs_acknowledgement: bool,
-    keys: Words<'w>,
-    ids: Words<'w>,
+    keys: Args<'w>,
+    ids: Args<'w>,
 }
 
 impl<'w> StreamReadOptions<'w> {
-    fn read(words: Words<'w>, is_in_group: bool) -> Result<Self, CommandError> {
+    fn read(words: Args<'w>, is_in_group: bool) -> Result<Self, CommandError> {
         let (mut options, mut count, mut wait_ms) = (Options(&words[1..]), usize::MAX, None);
         let (mut member, mut needs_acknowledgement) = (None, true);
         loop {
@@ -423,7 +423,7 @@ impl StreamReadReply {
     }
 }
 
-fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn read(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let StreamReadOptions { count, wait_ms, keys, ids, .. } =
         StreamReadOptions::read(words, false)?;
     let (mut found, mut seen) =

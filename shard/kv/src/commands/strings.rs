@@ -6,12 +6,12 @@ use super::keys::{Unit, deadline};
 use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
-use crate::owner::CommandContext;
-use crate::table::Expiry;
-use crate::words::{
-    CommandError, NOT_A_FLOAT, Options, SYNTAX, Words, at_least, check_value, decimal_sum, exceed,
+use crate::arguments::{
+    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, at_least, check_value, decimal_sum, exceed,
     float, integer, magnitude, refuse, span,
 };
+use crate::owner::CommandContext;
+use crate::table::Expiry;
 
 const PAIRS: Keys = Keys::At(1, -1, 2);
 /// The maximum number of cells in the comparison table of `LCS`. Filling it takes a few milliseconds.
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("lcs", -3, TWO, longest_common_subsequence),
 ];
 
-fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.optional(call.table.text(words[1])?);
     Ok(())
 }
@@ -84,16 +84,16 @@ fn expiry(
     Ok(Expiry::At(deadline(call, time, unit, command)?.unsigned_abs()))
 }
 
-fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[3..]));
-    let (mut must_exist, mut gets, mut expires) = (None, false, Expiry::Usual);
+    let (mut must_exist, mut gets, mut expires) = (None, false, Expiry::Default);
     while let Some(name) = options.name() {
         match &*name {
             b"nx" if must_exist != Some(true) => must_exist = Some(false),
             b"xx" if must_exist != Some(false) => must_exist = Some(true),
             b"get" => gets = true,
-            _ if expires != Expiry::Usual => return Err(SYNTAX),
-            b"keepttl" => expires = Expiry::Kept,
+            _ if expires != Expiry::Default => return Err(SYNTAX),
+            b"keepttl" => expires = Expiry::Keep,
             name => expires = expiry(call, name, &mut options, words[0])?,
         }
     }
@@ -114,21 +114,21 @@ fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn set_expiring(call: &mut CommandContext<'_>, words: Words<'_>, unit: Unit) -> CommandResult {
+fn set_expiring(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> CommandResult {
     let option: &[u8] = if unit == Unit::Seconds { b"ex" } else { b"px" };
     set(call, &[words[0], words[1], words[3], option, words[2]])
 }
 
-fn get_and_delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_and_delete(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     get(call, words)?;
     call.delete(words[1]);
     Ok(())
 }
 
-fn get_and_expire(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_and_expire(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[2..]));
     let expires = match options.name().as_deref() {
-        None => Expiry::Kept,
+        None => Expiry::Keep,
         Some(b"persist") => Expiry::At(0),
         Some(name) => expiry(call, name, &mut options, words[0])?,
     };
@@ -142,7 +142,7 @@ fn get_and_expire(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandRes
     Ok(())
 }
 
-fn get_all(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_all(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.list(words.len() - 1);
     for key in &words[1..] {
         call.out.optional(call.table.text(key).unwrap_or(None));
@@ -151,33 +151,33 @@ fn get_all(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
 }
 
 /// Returns the key-value pairs that follow the command name.
-fn pairs<'w>(words: Words<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], CommandError> {
+fn pairs<'w>(words: Args<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], CommandError> {
     match words[1..].as_chunks() {
         (pairs, []) => Ok(pairs),
         _ => Err(CommandError::arity(name)),
     }
 }
 
-fn set_all(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_all(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     for [key, value] in pairs(words, "mset")? {
-        store(call, key, value, Expiry::Usual);
+        store(call, key, value, Expiry::Default);
     }
     call.out.ok();
     Ok(())
 }
 
-fn set_all_new(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_all_new(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let pairs = pairs(words, "msetnx")?;
     let are_new = !pairs.iter().any(|[key, _]| call.table.has(key));
     for [key, value] in pairs.iter().filter(|_| are_new) {
-        store(call, key, value, Expiry::Usual);
+        store(call, key, value, Expiry::Default);
     }
     call.out.integer(are_new);
     Ok(())
 }
 
 /// Executes `GETVER key`, which replies with the value and its version, or with null and 0 if the key does not exist.
-fn get_version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.list(2);
     get(call, words)?;
     let version = call.version(words[1]);
@@ -187,21 +187,21 @@ fn get_version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult
 
 /// Executes `SETVER key version value [EX seconds | PX ms | …]`. If the key still has `version`, sets it and replies
 /// with the new version. Otherwise replies with null.
-fn set_version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, version, mut options) = (words[1], integer(words[2])?, Options(&words[4..]));
     let expires =
         options.name().map(|name| expiry(call, &name, &mut options, words[0])).transpose()?;
     options.end()?;
     let is_set = call.version(key).cast_signed() == version;
     if is_set {
-        store(call, key, words[3], expires.unwrap_or(Expiry::Usual));
+        store(call, key, words[3], expires.unwrap_or(Expiry::Default));
     }
     let version = is_set.then(|| call.version(key));
     call.out.optional_integer(version);
     Ok(())
 }
 
-fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(call.table.text(words[1])?.unwrap_or_default().len());
     Ok(())
 }
@@ -216,11 +216,11 @@ fn padded(call: &mut CommandContext<'_>, key: &[u8], len: usize) -> Result<Vec<u
 }
 
 fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], value: &[u8]) {
-    call.table.set(key, value, Expiry::Kept);
+    call.table.set(key, value, Expiry::Keep);
     call.notify_key_event(b'$', event, key);
 }
 
-fn append(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn append(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let text = [call.table.text(words[1])?.unwrap_or_default(), words[2]].concat();
     check_value(text.len())?;
     change(call, "append", words[1], &text);
@@ -235,14 +235,14 @@ fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
     span(first, if is_before { 0 } else { last }, len)
 }
 
-fn get_range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_range(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (first, last) = (integer(words[2])?, integer(words[3])?);
     let text = call.table.text(words[1])?.unwrap_or_default();
     call.out.bulk(&text[substring_range(first, last, text.len())]);
     Ok(())
 }
 
-fn set_range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_range(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let start = usize::try_from(integer(words[2])?).or(refuse("offset is out of range"))?;
     if words[3].is_empty() {
         return length(call, words);
@@ -264,7 +264,7 @@ fn add(call: &mut CommandContext<'_>, key: &[u8], by: i64) -> CommandResult {
     Ok(())
 }
 
-fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn add_float(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let old = call.table.text(words[1])?.map_or(Some(0.0), float).ok_or(NOT_A_FLOAT)?;
     let sum = decimal_sum(old, float(words[2]).ok_or(NOT_A_FLOAT)?)?;
     change(call, "incrbyfloat", words[1], sum.as_bytes());
@@ -281,14 +281,14 @@ fn bit(word: &[u8]) -> Result<(usize, u8), CommandError> {
     }
 }
 
-fn get_bit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn get_bit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (at, mask) = bit(words[2])?;
     let byte = call.table.text(words[1])?.and_then(|text| text.get(at));
     call.out.integer(byte.is_some_and(|byte| byte & mask > 0));
     Ok(())
 }
 
-fn set_bit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn set_bit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (at, mask) = bit(words[2])?;
     let [value @ (b'0' | b'1')] = words[3] else {
         return refuse("bit is not an integer or out of range");
@@ -304,7 +304,7 @@ fn set_bit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-fn count_bits(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn count_bits(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let mut options = Options(&words[2..]);
     let (first, last) = if options.0.is_empty() {
         (0, -1)
@@ -328,7 +328,7 @@ fn count_bits(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult 
 }
 
 /// Executes `LCS`, which finds the longest common subsequence of two strings.
-fn longest_common_subsequence(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+fn longest_common_subsequence(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (mut options, mut least) = (Options(&words[3..]), 0);
     let (mut wants_len, mut wants_places, mut wants_lens) = (false, false, false);
     while let Some(name) = options.name() {

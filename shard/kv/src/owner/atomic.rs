@@ -2,24 +2,24 @@
 //! changes.
 
 use super::CommandContext;
-use crate::channels::Deferred;
-use crate::commands::{CommandResult, Run};
+use crate::arguments::{Args, Cause, CommandError, exceed};
+use crate::channels::DeferredMessages;
+use crate::commands::{CommandFn, CommandResult};
 use crate::limits::{REPLY_BYTES_MAX, TRANSACTION_BYTES_MAX};
-use crate::words::{Cause, CommandError, Words, exceed};
 
 impl CommandContext<'_> {
     /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other
     /// error, the changes and messages are kept, as in Redis. A nested call does not roll back by itself, because it is
     /// part of the outer call. If a nested call exceeds a limit, the caller must therefore fail the outer call with the
     /// same limit.
-    pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> CommandResult {
+    pub(crate) fn atomically(&mut self, words: Args<'_>, run: CommandFn) -> CommandResult {
         if self.table.is_in_transaction() {
             return run(self, words);
         }
         self.notify_implicit_events();
         let settings = self.settings.clone();
         self.table.begin();
-        self.channels.deferred = Some(Deferred::default());
+        self.channels.deferred = Some(DeferredMessages::default());
         let done = run(self, words);
         match self.check_limits(done) {
             Err(CommandError(text, Cause::Limit)) => {

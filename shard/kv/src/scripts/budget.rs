@@ -4,9 +4,9 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use crate::arguments::CommandError;
 use crate::commands::CommandResult;
 use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX};
-use crate::words::CommandError;
 
 /// The remaining time for the scripts of the current command or transaction, and the first limit that they exceeded.
 pub(crate) struct ScriptBudget {

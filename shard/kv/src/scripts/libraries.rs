@@ -10,8 +10,8 @@ use rmpv::Value as Tree;
 use serde_json::Value as Json;
 
 use super::budget::ScriptBudget;
+use crate::arguments::CommandError;
 use crate::limits::{SCRIPT_VALUES_MAX, VALUE_BYTES_MAX};
-use crate::words::CommandError;
 
 /// The maximum number of values that one call can return. It is the size of Lua's C stack in Redis.
 const UNPACKED_MAX: usize = 8000;
@@ -47,9 +47,9 @@ impl<'b> ConversionBudget<'b> {
 
 /// The input of the `MessagePack` decoder. The decoder reads each value's type as a single byte, so each one-byte read
 /// is charged to the budget as one value.
-struct Packed<'p, 'b>(&'p [u8], ConversionBudget<'b>);
+struct MessagePackInput<'p, 'b>(&'p [u8], ConversionBudget<'b>);
 
-impl Read for Packed<'_, '_> {
+impl Read for MessagePackInput<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let values = usize::from(buffer.len() == 1);
         self.1.spend(values, 0).or(Err(std::io::ErrorKind::OutOfMemory))?;
@@ -136,7 +136,7 @@ fn pack(lua: &Lua, values: Variadic<Value>, budget: &ScriptBudget) -> Result<Lua
 
 fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variadic<Value>> {
     let (packed, mut values) = (packed.as_bytes(), Variadic::new());
-    let mut rest = Packed(&packed, ConversionBudget::new(budget));
+    let mut rest = MessagePackInput(&packed, ConversionBudget::new(budget));
     rest.1.spend(1, packed.len())?;
     while !rest.0.is_empty() {
         let tree = match rmpv::decode::read_value_with_max_depth(&mut rest, 2 * DEPTH_MAX) {

@@ -21,7 +21,7 @@ enum Item<'p> {
     Frontier(&'p [u8]),
     /// A back-reference, such as `%1`. The simulation does not know the captured text, so it tries every length and
     /// never counts the result as a match.
-    Again,
+    BackReference,
     End,
 }
 
@@ -33,7 +33,7 @@ fn items(mut pattern: &[u8]) -> Vec<Item<'_>> {
             [b'(' | b')', rest @ ..] => (None, rest),
             [b'$'] => (Some(Item::End), &[][..]),
             [b'%', b'b', open, close, rest @ ..] => (Some(Item::Balanced(*open, *close)), rest),
-            [b'%', b'0'..=b'9', rest @ ..] => (Some(Item::Again), rest),
+            [b'%', b'0'..=b'9', rest @ ..] => (Some(Item::BackReference), rest),
             [b'%', b'f', set @ ..] => {
                 let (set, rest) = class(set);
                 (Some(Item::Frontier(set)), rest)
@@ -161,7 +161,7 @@ impl Search<'_> {
                 self.spend(set.len())?;
                 (usize::from(before || !here), 0, false)
             }
-            Item::Again => (0, rest.len(), false),
+            Item::BackReference => (0, rest.len(), false),
             Item::End => (usize::from(!rest.is_empty()), 0, false),
         };
         for tried in least..=most {
@@ -176,7 +176,8 @@ impl Search<'_> {
                     break;
                 }
             }
-            if let Some(end) = self.end(others, at + len)?.filter(|_| !matches!(item, Item::Again))
+            if let Some(end) =
+                self.end(others, at + len)?.filter(|_| !matches!(item, Item::BackReference))
             {
                 return Ok(Some(end));
             }

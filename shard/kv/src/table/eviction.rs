@@ -32,7 +32,7 @@ pub(super) struct ReclamationState {
 
 impl Table {
     pub(super) fn bytes(&self) -> usize {
-        self.store.bytes() + self.room.bytes
+        self.store.bytes() + self.reclamation.bytes
     }
 
     pub(crate) fn is_over_budget(&self) -> bool {
@@ -40,7 +40,7 @@ impl Table {
     }
 
     fn age(&self, head: CellHeader) -> u32 {
-        (self.room.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
+        (self.reclamation.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
     }
 
     /// Returns the access count of a key, decayed by its age.
@@ -49,7 +49,7 @@ impl Table {
         // Halve the count once for each half-life boundary that the table's clock has crossed since the key's last
         // access. Dividing the key's age by the half-life would not work: a key that is used at least once per
         // half-life would never decay.
-        let now = (self.room.uses / USES_PER_TICK) as usize;
+        let now = (self.reclamation.uses / USES_PER_TICK) as usize;
         let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
         head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
     }
@@ -57,8 +57,8 @@ impl Table {
     /// Returns `head` updated for an access to its key.
     pub(super) fn record_access(&mut self, head: CellHeader) -> CellHeader {
         let uses = if self.evict == Eviction::Lfu { self.uses(head).saturating_add(1) } else { 0 };
-        self.room.uses = self.room.uses.wrapping_add(1);
-        CellHeader { last_use: self.room.uses / USES_PER_TICK, uses, ..head }
+        self.reclamation.uses = self.reclamation.uses.wrapping_add(1);
+        CellHeader { last_use: self.reclamation.uses / USES_PER_TICK, uses, ..head }
     }
 
     pub(super) fn expire_or_evict(&mut self, place: CellAddress, fate: ImplicitKeyEvent) {
@@ -68,7 +68,7 @@ impl Table {
         } else {
             &mut stats.evicted_keys
         } += 1;
-        if let Some(fates) = &mut self.fates {
+        if let Some(fates) = &mut self.implicit_events {
             fates.push((fate, self.store.key(place).into()));
         }
         let object = self.take(place);
@@ -81,30 +81,30 @@ impl Table {
         if let Some(undo) = &mut self.undo {
             return undo.detached.push(*object);
         }
-        self.room.bytes += object.bytes();
-        self.room.orphans.push(*object);
+        self.reclamation.bytes += object.bytes();
+        self.reclamation.orphans.push(*object);
         self.free_orphan_elements();
     }
 
     /// Frees a discarded store incrementally.
     pub(super) fn discard_store(&mut self, store: Store) {
-        self.room.bytes += store.bytes();
-        self.room.flushed.push(store);
+        self.reclamation.bytes += store.bytes();
+        self.reclamation.flushed.push(store);
         self.free_discarded();
     }
 
     /// Frees some elements of an orphaned collection, and writes their tombstones. Returns `false` if there is no
     /// orphan.
     fn free_orphan_elements(&mut self) -> bool {
-        let Some(mut object) = self.room.orphans.pop() else { return false };
-        self.room.bytes -= object.bytes();
+        let Some(mut object) = self.reclamation.orphans.pop() else { return false };
+        self.reclamation.bytes -= object.bytes();
         // The collection was orphaned before the open transaction, if any, began. Its tombstones must therefore not be
         // staged as part of that transaction.
         let staged = self.journal.staged.take();
         let mut log = self.journal.elements(&[], object.id);
         if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
-            self.room.bytes += object.bytes();
-            self.room.orphans.push(object);
+            self.reclamation.bytes += object.bytes();
+            self.reclamation.orphans.push(object);
         }
         self.journal.staged = staged;
         true
@@ -112,11 +112,13 @@ impl Table {
 
     /// Frees part of a flushed store or an orphaned collection. Returns `false` if there was nothing to free.
     fn free_discarded(&mut self) -> bool {
-        let Some(mut store) = self.room.flushed.pop() else { return self.free_orphan_elements() };
-        self.room.bytes -= store.bytes();
+        let Some(mut store) = self.reclamation.flushed.pop() else {
+            return self.free_orphan_elements();
+        };
+        self.reclamation.bytes -= store.bytes();
         if store.free_incrementally() {
-            self.room.bytes += store.bytes();
-            self.room.flushed.push(store);
+            self.reclamation.bytes += store.bytes();
+            self.reclamation.flushed.push(store);
         }
         true
     }
@@ -193,8 +195,9 @@ impl Table {
             }
             // Sweep downwards, because the cell that replaces a removed cell comes from a higher index.
             let len = self.store.cells.len();
-            self.room.swept = self.room.swept.min(len).checked_sub(1).unwrap_or(len - 1);
-            let place = self.store.cells.nth(self.room.swept);
+            self.reclamation.swept =
+                self.reclamation.swept.min(len).checked_sub(1).unwrap_or(len - 1);
+            let place = self.store.cells.nth(self.reclamation.swept);
             if self.is_expired(self.store.cells.head(place)) {
                 self.expire_or_evict(place, ImplicitKeyEvent::Expired);
                 expired += 1;

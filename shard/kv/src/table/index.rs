@@ -16,7 +16,7 @@ const TABLE_BITS: u32 = HASH_BITS - 32;
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     low: u32,
-    place: CellAddress,
+    address: CellAddress,
 }
 
 #[derive(Debug)]
@@ -53,26 +53,26 @@ impl Index {
         is_it: impl Fn(CellAddress) -> bool,
     ) -> Option<CellAddress> {
         let (table, low) = split(hash);
-        let found = self.tables[table].find(widen(low), |it| it.low == low && is_it(it.place));
-        found.map(|slot| slot.place)
+        let found = self.tables[table].find(widen(low), |it| it.low == low && is_it(it.address));
+        found.map(|slot| slot.address)
     }
 
-    pub(super) fn add(&mut self, hash: u64, place: CellAddress) {
+    pub(super) fn add(&mut self, hash: u64, address: CellAddress) {
         let (table, low) = split(hash);
         if self.tables[table].len() == self.tables[table].capacity() {
             self.rebuild(table);
         }
-        self.tables[table].insert_unique(widen(low), Slot { low, place }, |it| widen(it.low));
+        self.tables[table].insert_unique(widen(low), Slot { low, address }, |it| widen(it.low));
     }
 
     /// Updates the entry of a key that has moved from cell `from` to cell `to`. Removes the entry if `to` is `None`.
     pub(super) fn change(&mut self, hash: u64, from: CellAddress, to: Option<CellAddress>) {
         let (index, low) = split(hash);
         let table = &mut self.tables[index];
-        let found = table.find_entry(widen(low), |slot| slot.place == from);
+        let found = table.find_entry(widen(low), |slot| slot.address == from);
         let mut found = found.expect("every cell is in the index");
         if let Some(to) = to {
-            found.get_mut().place = to;
+            found.get_mut().address = to;
             return;
         }
         found.remove();
@@ -102,7 +102,7 @@ impl Index {
             let width = (wanted << 32) / table.len().max(1) as u64;
             let width = width.min((1 << 32) - u64::from(low));
             let is_in = |slot: &&Slot| slot.low >= low && u64::from(slot.low - low) < width;
-            found.extend(table.iter().filter(is_in).map(|slot| slot.place));
+            found.extend(table.iter().filter(is_in).map(|slot| slot.address));
             cursor += width;
         }
         (found, (cursor < 1 << HASH_BITS).then_some(cursor))

@@ -71,7 +71,7 @@ impl Changes {
 }
 
 pub(crate) struct Journal {
-    pub(crate) keeps: JournalMode,
+    pub(crate) mode: JournalMode,
     /// The version of the latest change.
     pub(crate) version: u64,
     /// The version at the end of the last completed command.
@@ -101,11 +101,11 @@ pub(crate) struct ElementJournal<'j> {
 }
 
 impl Journal {
-    pub(super) fn new(keeps: JournalMode, version: u64, session: u64) -> Self {
+    pub(super) fn new(mode: JournalMode, version: u64, session: u64) -> Self {
         let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
         let (builder, full) = (RowsBuilder::new(config), VecDeque::new());
         Self {
-            keeps,
+            mode,
             version,
             settled: version,
             now: Timestamp::default(),
@@ -129,13 +129,13 @@ impl Journal {
         expiry: u64,
     ) -> u64 {
         self.version += 1;
-        if self.keeps != JournalMode::Nothing {
+        if self.mode != JournalMode::Nothing {
             let expiry = (expiry > 0).then(|| expiry.to_string());
             let headers = [(TYPE, value.and_then(|it| it.1)), (EXPIRES, expiry.as_deref())];
             let headers = headers.into_iter().filter(|(_, value)| value.is_some());
             let headers: Vec<_> = headers.map(|(name, it)| (name, it.map(str::as_bytes))).collect();
             let value =
-                value.map(|(value, _)| if self.keeps == JournalMode::Keys { &[] } else { value });
+                value.map(|(value, _)| if self.mode == JournalMode::Keys { &[] } else { value });
             if let Some(staged) = &mut self.staged {
                 staged.supersede(key, value.map_or(0, <[u8]>::len));
             }
@@ -147,7 +147,7 @@ impl Journal {
     /// Records that all keys were deleted. Returns the version of the change.
     pub(super) fn flush(&mut self) -> u64 {
         self.version += 1;
-        if self.keeps != JournalMode::Nothing {
+        if self.mode != JournalMode::Nothing {
             self.push(FLUSH_KEY, Some(&[]), &[]);
         }
         self.version
@@ -162,7 +162,7 @@ impl Journal {
             return staged.push(key, value, headers);
         }
         let record = Record { key: Some(key), value, create_time: self.now, headers };
-        if self.keeps == JournalMode::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
+        if self.mode == JournalMode::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
             self.close_batch();
         }
         if self.builder.is_empty() {
@@ -174,7 +174,7 @@ impl Journal {
             pushed = self.builder.push(&record);
         }
         pushed.expect("commands reject data that does not fit into a record");
-        self.has_flush |= key == FLUSH_KEY && self.keeps == JournalMode::Everything;
+        self.has_flush |= key == FLUSH_KEY && self.mode == JournalMode::Everything;
     }
 
     fn queue(&mut self, changes: Changes) {
@@ -193,7 +193,7 @@ impl Journal {
     /// not take effect without the rest of the command. Earlier commands in the same batch therefore also take effect
     /// only with the commit marker.
     fn close_batch_within_command(&mut self) {
-        if !self.may_use_markers || self.keeps != JournalMode::Everything {
+        if !self.may_use_markers || self.mode != JournalMode::Everything {
             return self.close_batch();
         }
         let records = self.builder.len() as u64;
@@ -265,7 +265,7 @@ impl ElementJournal<'_> {
 
     /// Records a new stream entry. `readable` returns the entry's id as text, and its record value.
     pub(super) fn entry(&mut self, name: &[&[u8]], readable: impl FnOnce() -> (String, Vec<u8>)) {
-        if self.journal.keeps == JournalMode::Everything {
+        if self.journal.mode == JournalMode::Everything {
             let (id, value) = readable();
             let headers = [("stream", Some(self.key)), ("id", Some(id.as_bytes()))];
             self.write(name, Some(&value), &headers);
@@ -280,7 +280,7 @@ impl ElementJournal<'_> {
             let parts = name.iter().copied().chain(value);
             staged.bytes += parts.map(<[u8]>::len).sum::<usize>() + CHANGE_OVERHEAD_BYTES;
         }
-        if self.journal.keeps == JournalMode::Everything {
+        if self.journal.mode == JournalMode::Everything {
             let mut key = Vec::with_capacity(64);
             for part in [ELEMENT, &self.id.to_be_bytes()].iter().chain(name) {
                 key.extend_from_slice(part);

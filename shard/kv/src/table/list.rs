@@ -13,7 +13,7 @@ const GAP: u64 = 1 << 16;
 const FIRST_LABEL: u64 = 1 << 63;
 /// The number of labels that must be free above the last element. It is larger than the amount by which one relabeling
 /// can raise a label.
-const ROOM_ABOVE: u64 = 1 << 48;
+const LABEL_HEADROOM: u64 = 1 << 48;
 
 #[derive(Clone, Default)]
 pub(crate) struct List {
@@ -67,7 +67,8 @@ impl List {
     /// range.
     fn relabel_for_insert(&mut self, log: &mut ElementJournal<'_>, at: usize) {
         let before = at.checked_sub(1).map(|before| self.elements[before].0);
-        let has_room = self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - ROOM_ABOVE);
+        let has_room =
+            self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - LABEL_HEADROOM);
         let (from, labels): (_, Vec<_>) = match before.filter(|_| has_room) {
             Some(before) => {
                 let wanted = (0..).map(|number| before + GAP / 2 + number * (GAP >> 8));

@@ -36,7 +36,7 @@ impl fmt::Display for UnrecognizedRecordError {
 
 impl std::error::Error for UnrecognizedRecordError {}
 
-pub(super) struct Loading {
+pub(super) struct LoadState {
     /// The version assigned to every loaded key.
     version: u64,
     settled: BTreeSet<Box<[u8]>>,
@@ -46,7 +46,7 @@ pub(super) struct Loading {
     filled: usize,
 }
 
-impl Loading {
+impl LoadState {
     pub(super) fn new(version: u64) -> Self {
         Self { version, settled: BTreeSet::new(), elements: BTreeMap::new(), filled: 0 }
     }

@@ -12,20 +12,20 @@ use super::value::{Collection, ElementCallback, StoredElements, allocated};
 /// The maximum number of members in a block. A longer block is split.
 const BLOCK_MAX: usize = 256;
 
-type Ranked = (f64, Rc<[u8]>);
+type ScoredMember = (f64, Rc<[u8]>);
 
 /// A sorted set. Invariant: `scores` and `blocks` have the same members, no block is empty, and no score is NaN.
 #[derive(Clone, Default)]
 pub(crate) struct Sorted {
     /// The score of each member. As in [`Fields`](super::Fields), a member never moves to a higher index.
     scores: IndexMap<Rc<[u8]>, f64>,
-    blocks: Vec<Vec<Ranked>>,
+    blocks: Vec<Vec<ScoredMember>>,
     /// The memory used by the members and their block slots, assuming that blocks are half full.
     bytes: usize,
 }
 
 fn cost(member: &[u8]) -> usize {
-    allocated(member.len() + 16) + 2 * size_of::<Ranked>()
+    allocated(member.len() + 16) + 2 * size_of::<ScoredMember>()
 }
 
 impl Sorted {
@@ -45,7 +45,7 @@ impl Sorted {
 
     /// Returns the block, and the index within it, of the first member for which `before` is false.
     fn locate(&self, before: impl Fn(f64, &[u8]) -> bool) -> (usize, usize) {
-        let before = |(score, member): &Ranked| before(*score, member);
+        let before = |(score, member): &ScoredMember| before(*score, member);
         let block = self.blocks.partition_point(|block| block.last().is_some_and(before));
         let block = block.min(self.blocks.len().saturating_sub(1));
         (block, self.blocks.get(block).map_or(0, |block| block.partition_point(before)))

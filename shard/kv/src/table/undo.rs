@@ -181,14 +181,14 @@ impl Table {
         });
         let mut collections: BTreeMap<u64, Value> =
             current.chain(undo.detached).map(|object| (object.id, object.value)).collect();
-        let keeps = std::mem::replace(&mut self.journal.keeps, JournalMode::Nothing);
+        let keeps = std::mem::replace(&mut self.journal.mode, JournalMode::Nothing);
         for (id, inverse) in staged.inverses.into_iter().rev() {
             let collection = collections
                 .get_mut(&id)
                 .expect("no collection is freed before the transaction ends");
             inverse(collection.as_any(), &mut self.journal.elements(&[], id));
         }
-        self.journal.keeps = keeps;
+        self.journal.mode = keeps;
         for (key, saved) in undo.keys {
             let Some((head, value)) = saved else { continue };
             let new = match &value {
@@ -205,6 +205,6 @@ impl Table {
         // will ever have such a version.
         (self.journal.version, self.seen) = (undo.version, undo.version);
         self.last_removal = undo.last_removal;
-        self.fates.iter_mut().for_each(Vec::clear);
+        self.implicit_events.iter_mut().for_each(Vec::clear);
     }
 }

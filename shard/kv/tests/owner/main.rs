@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use pyralog_formats::ids::Timestamp;
-use pyralog_kv::{Owner, PartitionPosition};
+use pyralog_kv::{PartitionPosition, SpacePartition};
 use pyralog_wire::message::{AskSpace, SpaceConfig};
 use pyralog_wire::resp::{Reply, write_command};
 
@@ -25,9 +25,9 @@ fn clock() -> Duration {
     ELAPSED.replace(ELAPSED.get() + TICK.get())
 }
 
-/// An `Owner` with its clock and its log.
+/// An `SpacePartition` with its clock and its log.
 struct Partition {
-    owner: Owner,
+    owner: SpacePartition,
     config: SpaceConfig,
     ms: i64,
     log: Vec<Vec<u8>>,
@@ -42,7 +42,7 @@ impl Partition {
         let (place, now) =
             (PartitionPosition { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
         // Each start needs a different seed, because collection ids are derived from it.
-        let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), clock);
+        let mut owner = SpacePartition::new(place, is_lasting, (now, log.len() as u64), clock);
         owner.prepare(config, now, false);
         Self { owner, config, ms, log }
     }

@@ -8,8 +8,8 @@
 //! when a core shuts down is leaked.
 
 use super::Slice;
-use crate::doorbell::Bell;
-use crate::world;
+use crate::core_context;
+use crate::doorbell::Doorbell;
 use bytes::Bytes;
 use crossbeam_queue::SegQueue;
 use std::any::Any;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Panics if called outside a core.
 #[must_use = "dropping the bytes ends the loan"]
 pub fn lend(slices: Vec<Slice>, held: impl Sized + 'static) -> Vec<Bytes> {
-    let world = world::current();
+    let world = core_context::current();
     let Loans { next, lent, returned } = &world.loans;
     let number = next.replace(next.get() + 1);
     let loan =
@@ -72,7 +72,7 @@ impl Drop for Loans {
 struct Loan {
     number: u64,
     returned: Arc<SegQueue<u64>>,
-    bell: Arc<Bell>,
+    bell: Arc<Doorbell>,
 }
 
 impl Drop for Loan {

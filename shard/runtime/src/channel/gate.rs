@@ -26,12 +26,12 @@ impl Gate {
 
     /// Returns a pass, or `None` if the gate is closed.
     #[must_use]
-    pub fn enter(&self) -> Option<Pass> {
+    pub fn enter(&self) -> Option<GateGuard> {
         if self.inner.closed.get() {
             return None;
         }
         self.inner.inside.set(self.inner.inside.get() + 1);
-        Some(Pass { inner: Rc::clone(&self.inner) })
+        Some(GateGuard { inner: Rc::clone(&self.inner) })
     }
 
     /// Returns the number of outstanding passes.
@@ -59,11 +59,11 @@ impl Gate {
 /// A guard for one operation that a `Gate` has admitted. Dropping it leaves the gate.
 #[derive(Debug)]
 #[must_use = "dropping a pass leaves the gate"]
-pub struct Pass {
+pub struct GateGuard {
     inner: Rc<Inner>,
 }
 
-impl Drop for Pass {
+impl Drop for GateGuard {
     fn drop(&mut self) {
         let inside = self.inner.inside.get() - 1;
         self.inner.inside.set(inside);

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 /// The result of an attempt to lock a file.
 #[derive(Debug)]
-pub enum Locking {
+pub enum LockOutcome {
     /// The lock was acquired.
-    Taken(FileLock),
+    Acquired(FileLock),
     /// Another holder has the lock.
-    Held {
+    Contended {
         /// The first bytes that the holder wrote to the lock file. Empty if the file cannot be read.
         content: Vec<u8>,
     },
@@ -239,15 +239,15 @@ pub fn write_over(path: &Path, position: u64, bytes: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the file cannot be opened, or if the file system does not support locks.
-pub fn lock(path: &Path, content_max: usize) -> io::Result<Locking> {
+pub fn lock(path: &Path, content_max: usize) -> io::Result<LockOutcome> {
     let file = HostFile::open(path, Access::Append)?;
     if file.try_lock()? {
-        return Ok(Locking::Taken(FileLock::new(file, path)));
+        return Ok(LockOutcome::Acquired(FileLock::new(file, path)));
     }
     // The file is locked by its holder even if its content is unreadable. The result then just lacks the holder's
     // details.
     let content = file.read_start(content_max).unwrap_or_default();
-    Ok(Locking::Held { content })
+    Ok(LockOutcome::Contended { content })
 }
 
 /// Returns the id of this process, for use as the content of a lock file.

@@ -11,9 +11,9 @@
 
 use super::direct::{DirectFileState, OpenedDirectFile};
 use crate::backend;
+use crate::core_context;
 use crate::error::{IoError, IoErrorKind};
 use crate::time::{self, Monotonic};
-use crate::world;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::Path;
@@ -74,7 +74,7 @@ pub(super) struct OpenFileGuard(());
 
 impl OpenFileGuard {
     fn new() -> Self {
-        let descriptors = &world::current().descriptors;
+        let descriptors = &core_context::current().descriptors;
         descriptors.open.set(descriptors.open.get() + 1);
         Self(())
     }
@@ -83,7 +83,7 @@ impl OpenFileGuard {
 impl Drop for OpenFileGuard {
     fn drop(&mut self) {
         // `None` means that the core has shut down, so its count of open files no longer exists.
-        if let Some(world) = world::try_current() {
+        if let Some(world) = core_context::try_current() {
             let open = &world.descriptors.open;
             open.set(open.get().saturating_sub(1));
         }
@@ -96,7 +96,7 @@ pub(super) async fn open(
     path: &Path,
     create: bool,
 ) -> Result<(backend::DirectFile, OpenFileGuard), IoError> {
-    let world = world::current();
+    let world = core_context::current();
     let descriptors = &world.descriptors;
     while descriptors.open.get() >= descriptors.open_max && close_one(descriptors).await {}
     let mut patience = DescriptorRetry::new();
@@ -125,7 +125,7 @@ impl DescriptorRetry {
 
     /// Closes an idle file of this core, or sleeps briefly. Returns `false` if the call has waited long enough.
     pub(super) async fn wait(&mut self) -> bool {
-        if close_one(&world::current().descriptors).await {
+        if close_one(&core_context::current().descriptors).await {
             return true;
         }
         if time::now() >= self.until {
@@ -138,7 +138,7 @@ impl DescriptorRetry {
 
 /// Registers an open file that may be closed while idle.
 pub(super) fn add(slot: &Rc<DirectFileState>) {
-    let descriptors = &world::current().descriptors;
+    let descriptors = &core_context::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
     if candidates.len() > 2 * descriptors.open.get() {
         // At this length, most entries refer to files that were dropped. Remove them here, because nothing else does so
@@ -179,7 +179,7 @@ mod tests {
                     file.permit_descriptor_release();
                     file.close().await.unwrap();
                 }
-                told.set(world::current().descriptors.candidates.borrow().len());
+                told.set(core_context::current().descriptors.candidates.borrow().len());
             }
         });
         assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)));

@@ -23,7 +23,7 @@ const ALIGNMENT: u64 = ALIGNMENT_BYTES as u64;
 
 /// Maximum number of consecutive transfers of one range without progress before the device is considered faulty. A
 /// signal or a growing file can shorten one transfer, but not this many in a row.
-const TRIES_MAX: u32 = 8;
+const ATTEMPTS_MAX: u32 = 8;
 
 /// The operation name in an [`IoError`] when a file has released its descriptors and cannot be reopened. The operation
 /// that the caller requested was not started.
@@ -56,7 +56,7 @@ pub(super) struct DirectFileState {
     /// Device and inode number, used to detect that another file now has the same path.
     identity: (u64, u64),
     opened: RefCell<Option<Rc<OpenedDirectFile>>>,
-    may_rest: Cell<bool>,
+    may_close: Cell<bool>,
     /// Whether the file was used since the core last searched for a file to close.
     is_used: Cell<bool>,
     /// Number of writes and syncs that are in flight, were dropped midway, or failed with an unknown result. Once a
@@ -155,7 +155,7 @@ impl DirectFile {
             path: RefCell::new(path.to_owned()),
             identity,
             opened: RefCell::new(Some(Rc::new(OpenedDirectFile { body, _counted: counted }))),
-            may_rest: Cell::new(false),
+            may_close: Cell::new(false),
             is_used: Cell::new(true),
             unsettled: Cell::new(0),
             plain_writes: Cell::new(0),
@@ -172,7 +172,7 @@ impl DirectFile {
     /// caller that renames the file must call [`DirectFile::renamed`]. If reopening fails, the operation was not
     /// started, and the error's [`operation`](IoError::operation) is [`REOPEN`].
     pub fn permit_descriptor_release(&self) {
-        if !self.slot.may_rest.replace(true) {
+        if !self.slot.may_close.replace(true) {
             descriptors::add(&self.slot);
         }
     }
@@ -180,7 +180,7 @@ impl DirectFile {
     /// Closes the descriptors now, if that is permitted and no operation is in flight. The next use reopens the file.
     pub async fn release_descriptors(&self) {
         self.slot.is_used.set(false);
-        let opened = if self.slot.may_rest.get() { self.slot.take_if_idle() } else { None };
+        let opened = if self.slot.may_close.get() { self.slot.take_if_idle() } else { None };
         if let Some(opened) = opened
             && let Err(error) = opened.close().await
         {
@@ -271,7 +271,7 @@ impl DirectFile {
             let at = position + whole as u64;
             let written = body.write_once(at, memory, whole, sync).await.map_err(fail)?;
             tries = if whole + written > done { 0 } else { tries + 1 };
-            if tries == TRIES_MAX {
+            if tries == ATTEMPTS_MAX {
                 return Err(fail(io::ErrorKind::WriteZero.into()));
             }
             done = done.max(whole + written);
@@ -309,7 +309,7 @@ impl DirectFile {
                 break bytes;
             }
             tries += 1;
-            if tries == TRIES_MAX {
+            if tries == ATTEMPTS_MAX {
                 let text = format!("the device gives {found} of {blocks} bytes");
                 return Err(IoError::with_kind(
                     IoErrorKind::Device,

@@ -3,7 +3,7 @@
 //! transfers.
 
 use super::descriptor::lend;
-use super::memory::{Frozen, Memory, ReadBytes};
+use super::memory::{FrozenBuffer, Memory, ReadBytes};
 use crate::error::IoError;
 use crate::file::temporary;
 use crate::limits::PROBE_FILE_BYTES;
@@ -71,7 +71,7 @@ impl DirectFile {
     pub(crate) async fn write_once(
         &self,
         position: u64,
-        frozen: &Frozen,
+        frozen: &FrozenBuffer,
         skip: usize,
         sync: bool,
     ) -> io::Result<usize> {
@@ -221,7 +221,7 @@ async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
         // Files must remain readable on a full or read-only device, where no probe file can be written. Our existing
         // files start with a block of data, so they also work as a probe. The device is not marked as probed, so the
         // next open tries again.
-        Err(error) if !create && is_out_of_room(&error) => {
+        Err(error) if !create && is_out_of_space(&error) => {
             tracing::warn!(path = %path.display(), %error, "device could not be probed");
             Ok(())
         }
@@ -229,7 +229,7 @@ async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
     }
 }
 
-fn is_out_of_room(error: &io::Error) -> bool {
+fn is_out_of_space(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull

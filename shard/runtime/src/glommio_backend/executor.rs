@@ -3,14 +3,14 @@
 use super::placement::CpuAffinity;
 use crate::backend;
 use crate::buffer::Loans;
-use crate::channel::{Event, Gate, Turns};
-use crate::doorbell::Bell;
+use crate::channel::{Event, FairLock, Gate};
+use crate::core_context::{self, CoreContext, Tasks};
+use crate::doorbell::Doorbell;
 use crate::file::descriptors::Descriptors;
 use crate::limits;
 use crate::machine::Stop;
 use crate::task::{Class, Panicked};
 use crate::time::Monotonic;
-use crate::world::{self, CoreContext, Tasks};
 use glommio::{
     Latency, LocalExecutor, LocalExecutorBuilder, PoolPlacement, Shares, TaskQueueHandle,
 };
@@ -130,12 +130,12 @@ pub(crate) struct CoreLaunchConfig {
     pub(crate) name: String,
     pub(crate) shard: usize,
     pub(crate) seed: u64,
-    pub(crate) seat: CpuAffinity,
+    pub(crate) affinity: CpuAffinity,
     pub(crate) spin: Duration,
     pub(crate) buffer_bytes: usize,
     /// Number of open direct files at which the core starts to close idle ones.
     pub(crate) open_files_max: usize,
-    pub(crate) bell: Arc<Bell>,
+    pub(crate) bell: Arc<Doorbell>,
     pub(crate) stop: Arc<Stop>,
     /// CPUs that no core is pinned to. Empty if the cores do not have dedicated CPUs.
     pub(crate) spare_cpus: Vec<usize>,
@@ -249,7 +249,7 @@ fn create_executor(launch: &CoreLaunchConfig) -> io::Result<LocalExecutor> {
         // when its executor is created.
         sched_setaffinity(None, &spare)?;
     }
-    let mut builder = LocalExecutorBuilder::new(launch.seat.placement())
+    let mut builder = LocalExecutorBuilder::new(launch.affinity.placement())
         .name(&launch.name)
         .io_memory(launch.buffer_bytes)
         .ring_depth(limits::RING_DEPTH)
@@ -276,20 +276,20 @@ async fn run_glommio_core<F: Future<Output = ()> + 'static>(
         stop: launch.stop,
         tasks: Tasks::default(),
         blocking: Gate::new(),
-        away: Turns::default(),
+        offload_lock: FairLock::default(),
         loans: Loans::default(),
         descriptors: Descriptors::new(launch.open_files_max),
         has_spare_cpu: launch.has_spare_cpu,
         run_started: Cell::new(Monotonic::ZERO),
         class: Cell::new(Class::Foreground),
-        runs_of_others: Cell::new(0),
+        foreground_polls: Cell::new(0),
         body: backend::Core::Glommio(Core::new()),
     });
-    let _installed = world::install(Rc::clone(&world));
+    let _installed = core_context::install(Rc::clone(&world));
     // The first timer of a process fires tens of milliseconds late, so run a warm-up timer before any real work waits
     // for a timer.
     Timer::after(Duration::from_micros(100)).await;
-    let panicked = world::run_core(&world, main()).await;
+    let panicked = core_context::run_core(&world, main()).await;
     // Yield to the reactor, whose next iterations close the descriptors that were dropped without being closed.
     yield_to_reactor().await;
     yield_to_reactor().await;

@@ -4,7 +4,7 @@
 //! once, so the memory is faulted in at startup and then reused. Outside a core, buffers with the same alignment come
 //! from the heap.
 
-use crate::world;
+use crate::core_context;
 use glommio::io::DmaBuffer;
 use glommio::io::ReadResult;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// Allocates from the core's registered region, or from the heap if this thread has no such region.
     pub(crate) fn pooled(bytes: usize) -> Self {
-        if world::try_current().is_some_and(|world| world.body.node().is_none()) {
+        if core_context::try_current().is_some_and(|world| world.body.node().is_none()) {
             Self { piece: glommio::allocate_dma_buffer(bytes) }
         } else {
             Self::heap(bytes)
@@ -39,20 +39,20 @@ impl Memory {
     }
 
     /// Converts the first `len` bytes into an immutable buffer.
-    pub(crate) fn freeze(mut self, len: usize) -> Frozen {
+    pub(crate) fn freeze(mut self, len: usize) -> FrozenBuffer {
         // Trimming the buffer is irreversible, so the length was tracked separately while the buffer was being filled.
         self.piece.trim_to_size(len);
-        Frozen { piece: Rc::new(self.piece) }
+        FrozenBuffer { piece: Rc::new(self.piece) }
     }
 }
 
 /// An immutable buffer. It can be written to disk and served to readers at the same time.
 #[derive(Clone, Debug)]
-pub(crate) struct Frozen {
+pub(crate) struct FrozenBuffer {
     pub(super) piece: Rc<DmaBuffer>,
 }
 
-impl Frozen {
+impl FrozenBuffer {
     pub(crate) fn bytes(&self) -> &[u8] {
         self.piece.as_bytes()
     }

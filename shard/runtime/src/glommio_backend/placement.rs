@@ -9,20 +9,20 @@ use std::time::Duration;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum CpuAffinity {
     /// The thread runs on this CPU only.
-    Fixed(usize),
+    Pinned(usize),
     /// The thread runs on any CPU that the process may use.
-    Free,
+    Unpinned,
     /// The thread may run on any CPU that the process may use. The CPUs are listed explicitly, because glommio disables
     /// spinning for an unbound executor.
-    Fenced(Vec<usize>),
+    CpuSet(Vec<usize>),
 }
 
 impl CpuAffinity {
     pub(super) fn placement(&self) -> Placement {
         match self {
-            Self::Fixed(cpu) => Placement::Fixed(*cpu),
-            Self::Free => Placement::Unbound,
-            Self::Fenced(cpus) => match CpuSet::online() {
+            Self::Pinned(cpu) => Placement::Fixed(*cpu),
+            Self::Unpinned => Placement::Unbound,
+            Self::CpuSet(cpus) => match CpuSet::online() {
                 Ok(online) => Placement::Fenced(online.filter(|place| cpus.contains(&place.cpu))),
                 // If the CPU topology is unreadable, the core still runs but does not spin.
                 Err(_) => Placement::Unbound,
@@ -33,10 +33,10 @@ impl CpuAffinity {
 
 /// Returns the CPUs that no core is pinned to. Returns an empty list if any core is unpinned.
 pub(crate) fn find_spare_cpus(seats: &[CpuAffinity], cpus: &[usize]) -> Vec<usize> {
-    if !seats.iter().all(|seat| matches!(seat, CpuAffinity::Fixed(_))) {
+    if !seats.iter().all(|seat| matches!(seat, CpuAffinity::Pinned(_))) {
         return Vec::new();
     }
-    cpus.iter().copied().filter(|cpu| !seats.contains(&CpuAffinity::Fixed(*cpu))).collect()
+    cpus.iter().copied().filter(|cpu| !seats.contains(&CpuAffinity::Pinned(*cpu))).collect()
 }
 
 /// Returns the CPU affinity of each of `shards` cores. `cpus` lists the CPUs that the process may use, in ascending
@@ -53,12 +53,12 @@ pub(crate) fn assign_cpus(
     let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     match pin {
         Pin::Auto if shards <= cpus.len() => {
-            Ok(cpus[..shards].iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect())
+            Ok(cpus[..shards].iter().map(|cpu| CpuAffinity::Pinned(*cpu)).collect())
         }
         // Spinning cores that share a CPU would slow each other down.
-        Pin::Auto => Ok(vec![CpuAffinity::Free; shards]),
-        Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![CpuAffinity::Free; shards]),
-        Pin::None => Ok(vec![CpuAffinity::Fenced(cpus.to_vec()); shards]),
+        Pin::Auto => Ok(vec![CpuAffinity::Unpinned; shards]),
+        Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![CpuAffinity::Unpinned; shards]),
+        Pin::None => Ok(vec![CpuAffinity::CpuSet(cpus.to_vec()); shards]),
         Pin::List(list) if list.len() < shards => {
             Err(invalid(format!("only {} CPUs are listed for {shards} shards", list.len())))
         }
@@ -66,7 +66,7 @@ pub(crate) fn assign_cpus(
             Some(cpu) => Err(invalid(format!(
                 "cpu {cpu} is not among the cpus that this process may use: {cpus:?}"
             ))),
-            None => Ok(list[..shards].iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect()),
+            None => Ok(list[..shards].iter().map(|cpu| CpuAffinity::Pinned(*cpu)).collect()),
         },
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn fixed(cpus: &[usize]) -> Vec<CpuAffinity> {
-        cpus.iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect()
+        cpus.iter().map(|cpu| CpuAffinity::Pinned(*cpu)).collect()
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn auto_does_not_pin_more_shards_than_cpus() {
         let seats = assign_cpus(&Pin::Auto, 3, &[0, 1], Duration::from_micros(50)).unwrap();
-        assert_eq!(seats, vec![CpuAffinity::Free; 3]);
+        assert_eq!(seats, vec![CpuAffinity::Unpinned; 3]);
     }
 
     #[test]
@@ -96,11 +96,11 @@ mod tests {
         let spin = Duration::from_micros(50);
         assert_eq!(
             assign_cpus(&Pin::None, 1, &[0, 1], spin).unwrap(),
-            vec![CpuAffinity::Fenced(vec![0, 1])]
+            vec![CpuAffinity::CpuSet(vec![0, 1])]
         );
         assert_eq!(
             assign_cpus(&Pin::None, 1, &[0, 1], Duration::ZERO).unwrap(),
-            vec![CpuAffinity::Free]
+            vec![CpuAffinity::Unpinned]
         );
     }
 
@@ -108,7 +108,7 @@ mod tests {
     fn what_no_core_sits_on_is_spare_and_nothing_if_cores_float() {
         assert_eq!(find_spare_cpus(&fixed(&[3, 5]), &[1, 3, 5, 7]), [1, 7]);
         assert_eq!(find_spare_cpus(&fixed(&[3, 5]), &[3, 5]), [0; 0]);
-        assert_eq!(find_spare_cpus(&[CpuAffinity::Free], &[3, 5]), [0; 0]);
+        assert_eq!(find_spare_cpus(&[CpuAffinity::Unpinned], &[3, 5]), [0; 0]);
     }
 
     #[test]

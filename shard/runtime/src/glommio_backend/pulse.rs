@@ -5,8 +5,8 @@
 //! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because the timer's own
 //! task may be one of the tasks that are stuck. A wake-up from another thread does help.
 
-use crate::doorbell::Bell;
-use crate::limits::{PULSE_PERIOD, PULSES_AT_REST};
+use crate::doorbell::Doorbell;
+use crate::limits::{PULSE_PERIOD, PULSES_UNTIL_IDLE};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +22,8 @@ impl IdlePeriods {
         self.0 = if stirred { 0 } else { self.0.wrapping_add(1) };
         match self.0 {
             0 | 1 => false, // most waiting tasks become runnable soon
-            ..PULSES_AT_REST => self.0.is_power_of_two(),
-            _ => self.0.is_multiple_of(PULSES_AT_REST),
+            ..PULSES_UNTIL_IDLE => self.0.is_power_of_two(),
+            _ => self.0.is_multiple_of(PULSES_UNTIL_IDLE),
         }
     }
 }
@@ -36,7 +36,7 @@ pub(crate) struct Pulse {
 }
 
 impl Pulse {
-    pub(crate) fn start(name: &str, bells: Vec<Arc<Bell>>) -> io::Result<Self> {
+    pub(crate) fn start(name: &str, bells: Vec<Arc<Doorbell>>) -> io::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread =
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn pulse_goes_on_waking_a_task_that_was_woken_and_did_not_run() {
-        let bell = Arc::new(Bell::new());
+        let bell = Arc::new(Doorbell::new());
         let waiting = std::thread::current();
         let woken = Arc::new(Woken { count: AtomicUsize::new(0), waiting });
         let waker = Waker::from(Arc::clone(&woken));

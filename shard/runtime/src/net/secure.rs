@@ -10,7 +10,7 @@
 mod clients;
 mod handshake;
 mod records;
-mod standard;
+mod rustls_socket;
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -33,7 +33,7 @@ use crate::limits::SECURE_TIME_MAX;
 use crate::{backend, spawn, time};
 
 pub use self::handshake::Peers;
-pub(super) use self::standard::RustlsSocket;
+pub(super) use self::rustls_socket::RustlsSocket;
 
 /// Number of bytes to read from the socket at once if the caller's buffer is small. This is enough for a few TLS
 /// records of maximum size.
@@ -41,7 +41,7 @@ const RECEIVE_BYTES: usize = 64 << 10;
 
 /// Minimum size in bytes that a caller's buffer must have for data to be decrypted directly in it, without a copy. This
 /// is enough for the rest of one TLS record plus another record.
-const ROOM_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
+const IN_PLACE_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
 
 /// Number of bytes that a write encrypts before it flushes them to the socket.
 const SEND_BYTES: usize = 128 << 10;
@@ -99,7 +99,7 @@ impl Stream {
     pub fn peer_key(&self) -> Option<PeerKey> {
         match &self.socket {
             super::Socket::Plain(_) | super::Socket::Peeked(..) | super::Socket::Rustls(_) => None,
-            super::Socket::Secure(socket) => PeerKey::from_tls(socket.shown.as_ref()?),
+            super::Socket::Secure(socket) => PeerKey::from_tls(socket.peer_key.as_ref()?),
         }
     }
 }
@@ -109,7 +109,7 @@ impl Stream {
 pub(super) struct Socket {
     pub(super) stream: backend::Stream,
     /// The key with which the peer authenticated.
-    shown: Option<CertificateDer<'static>>,
+    peer_key: Option<CertificateDer<'static>>,
     reading: RefCell<ReadState>,
     writing: RefCell<WriteState>,
 }
@@ -137,27 +137,28 @@ async fn perform_handshake(stream: backend::Stream, mut tls: Handshake) -> io::R
             return Err(io::Error::other("the peer sent too much data during the TLS handshake"));
         }
     }
-    let HandshakeOutcome { shown, sealer, opener } = tls.finish().map_err(io::Error::other)?;
+    let HandshakeOutcome { peer_certificate: shown, encryptor, decryptor } =
+        tls.finish().map_err(io::Error::other)?;
     let end = received.len();
     received.resize(RECEIVE_BYTES, 0);
     Ok(Socket {
         stream,
-        shown,
+        peer_key: shown,
         reading: RefCell::new(ReadState {
-            opener,
+            decryptor,
             received,
             data: 0..0,
             start: 0,
             end,
-            is_over: false,
+            is_closed: false,
         }),
-        writing: RefCell::new(WriteState { sealer: Some(sealer), out, sealed: 0 }),
+        writing: RefCell::new(WriteState { encryptor: Some(encryptor), out, sealed: 0 }),
     })
 }
 
 /// The state of the decrypting half.
 struct ReadState {
-    opener: RecordDecryptor,
+    decryptor: RecordDecryptor,
     /// Bytes received from the socket. The range `start..end` is not decrypted yet.
     received: Vec<u8>,
     start: usize,
@@ -165,13 +166,13 @@ struct ReadState {
     /// The range in `received` that holds the decrypted but unread data of the last record.
     data: Range<usize>,
     /// Whether the peer has sent `close_notify` or this side has shut down reading.
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// The state of the encrypting half.
 struct WriteState {
     /// The encryptor, or `None` after `close_notify` was queued.
-    sealer: Option<RecordEncryptor>,
+    encryptor: Option<RecordEncryptor>,
     out: Outgoing,
     /// Number of plaintext bytes that a pending write has encrypted into `out` but not yet reported as written.
     sealed: usize,
@@ -207,7 +208,7 @@ impl Socket {
         let mut filled = 0;
         while filled < bytes.len() {
             filled += reading.take(&mut bytes[filled..]);
-            if !reading.data.is_empty() || reading.is_over {
+            if !reading.data.is_empty() || reading.is_closed {
                 break;
             }
             if reading.open(&self.writing)? {
@@ -216,7 +217,7 @@ impl Socket {
             if filled > 0 {
                 break;
             }
-            if bytes.len() < ROOM_BYTES_MIN {
+            if bytes.len() < IN_PLACE_BYTES_MIN {
                 ready!(reading.poll_receive(&self.stream, context))?;
             } else {
                 filled = ready!(reading.poll_receive_into(bytes, self, context))?;
@@ -232,12 +233,13 @@ impl Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let WriteState { sealer, out, sealed } = &mut *self.writing.borrow_mut();
+        let WriteState { encryptor, out, sealed } = &mut *self.writing.borrow_mut();
         if *sealed == 0 {
-            let Some(sealer) = sealer else {
+            let Some(encryptor) = encryptor else {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             };
-            *sealed = sealer.seal(parts, SEND_BYTES, &mut out.bytes).map_err(io::Error::other)?;
+            *sealed =
+                encryptor.seal(parts, SEND_BYTES, &mut out.bytes).map_err(io::Error::other)?;
         }
         ready!(out.poll_flush(&self.stream, context))?;
         Poll::Ready(Ok(std::mem::take(sealed)))
@@ -247,12 +249,12 @@ impl Socket {
 /// Shuts down a direction. No write may be in progress. Shutting down the write direction sends `close_notify`.
 pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how != Shutdown::Write {
-        socket.reading.borrow_mut().is_over = true;
+        socket.reading.borrow_mut().is_closed = true;
     }
     if how == Shutdown::Read {
         return socket.stream.shutdown(how);
     }
-    let sealer = socket.writing.borrow_mut().sealer.take();
+    let sealer = socket.writing.borrow_mut().encryptor.take();
     if let Some(sealer) = sealer {
         sealer.close(&mut socket.writing.borrow_mut().out.bytes).map_err(io::Error::other)?;
     }
@@ -294,7 +296,8 @@ impl ReadState {
     /// Decrypts the next record if it was received completely. All data of the previous record must have been consumed.
     fn open(&mut self, writing: &RefCell<WriteState>) -> io::Result<bool> {
         let received = &mut self.received[self.start..self.end];
-        let Some((len, content)) = self.opener.open(received, 0).map_err(io::Error::other)? else {
+        let Some((len, content)) = self.decryptor.open(received, 0).map_err(io::Error::other)?
+        else {
             return Ok(false);
         };
         self.data = self.start..self.start + self.handle_record(&content, writing)?;
@@ -310,15 +313,15 @@ impl ReadState {
     ) -> io::Result<usize> {
         match content {
             RecordContent::Data(count) => return Ok(*count),
-            RecordContent::KeyChanged { wants_ours: true } => {
-                let WriteState { sealer, out, .. } = &mut *writing.borrow_mut();
-                if let Some(sealer) = sealer {
+            RecordContent::KeyChanged { update_requested: true } => {
+                let WriteState { encryptor, out, .. } = &mut *writing.borrow_mut();
+                if let Some(encryptor) = encryptor {
                     // The key update is sent with the next write.
-                    sealer.renew_key(&mut out.bytes).map_err(io::Error::other)?;
+                    encryptor.renew_key(&mut out.bytes).map_err(io::Error::other)?;
                 }
             }
-            RecordContent::KeyChanged { wants_ours: false } => {}
-            RecordContent::Closed => self.is_over = true,
+            RecordContent::KeyChanged { update_requested: false } => {}
+            RecordContent::Closed => self.is_closed = true,
         }
         Ok(0)
     }
@@ -342,20 +345,20 @@ impl ReadState {
         self.received[..HEADER_BYTES].fill(0);
         (self.start, self.end) = (0, HEADER_BYTES);
         let (mut filled, mut next, end) = (0, 0, rest + count);
-        while !self.is_over {
-            let opened = self.opener.open(&mut bytes[filled..end], next - filled);
+        while !self.is_closed {
+            let opened = self.decryptor.open(&mut bytes[filled..end], next - filled);
             let Some((len, record)) = opened.map_err(io::Error::other)? else { break };
             filled += self.handle_record(&record, &socket.writing)?;
             next += len;
         }
-        self.end = if self.is_over { 0 } else { end - next };
+        self.end = if self.is_closed { 0 } else { end - next };
         self.received[..self.end].copy_from_slice(&bytes[next..next + self.end]);
         Poll::Ready(Ok(filled))
     }
 
     /// Handles the end of the underlying TCP stream.
     fn handle_end_of_stream(&self) -> io::Result<()> {
-        if self.is_over {
+        if self.is_closed {
             return Ok(());
         }
         let text = "the connection ended unexpectedly: the peer did not close the TLS session";

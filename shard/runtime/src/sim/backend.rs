@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use super::disk::{Handle as OpenFile, OpenMode, SyncId, WriteId};
 use super::net::{ListenerId, StreamId};
+use super::state::{self, Node, ScheduledEvent, SimulationState};
 use super::trace::{NodeId, TraceKind};
-use super::universe::{self, Node, ScheduledEvent, SimulationState};
+use crate::core_context;
 use crate::error::IoError;
-use crate::glommio_backend::{Frozen, Memory};
+use crate::glommio_backend::{FrozenBuffer, Memory};
 use crate::limits::ALIGNMENT_BYTES;
 use crate::net::{ListenOptions, StreamOptions};
-use crate::world;
 
 /// Maximum lateness of a timer in nanoseconds, which models the lateness of reactor timers.
 const TIMER_LATE_MAX: u64 = 50_000;
@@ -42,7 +42,7 @@ const BLOCKING_LONG_ONE_IN: u64 = 4;
 pub(crate) struct Core {
     pub(super) node: usize,
     /// The incarnation of the node that this core belongs to.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
 }
 
 impl Core {
@@ -51,14 +51,14 @@ impl Core {
     }
 
     pub(crate) fn life(&self) -> u64 {
-        self.life
+        self.incarnation
     }
 
     /// Queues `future` as a task of the current core.
     pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) -> Handle {
-        let world = world::current();
+        let world = core_context::current();
         let node = world.body.node().expect("simulated tasks are spawned on a simulated core");
-        let number = universe::current().spawn(world, node, future);
+        let number = state::current().spawn(world, node, future);
         Handle { number, armed: true }
     }
 }
@@ -73,7 +73,7 @@ impl Handle {
     /// Cancels the task and waits until its future is dropped.
     pub(crate) async fn cancel(mut self) {
         self.armed = false;
-        let universe = universe::current();
+        let universe = state::current();
         universe.cancel(self.number);
         poll_fn(|context| {
             if universe.has_ended(self.number, context.waker()) {
@@ -94,7 +94,7 @@ impl Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         if self.armed
-            && let Some(universe) = universe::try_current()
+            && let Some(universe) = state::try_current()
         {
             universe.cancel(self.number);
         }
@@ -110,7 +110,7 @@ pub(crate) struct Timer {
 
 impl Timer {
     pub(crate) fn after(duration: Duration) -> Self {
-        let universe = universe::current();
+        let universe = state::current();
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let late = universe.between(0, TIMER_LATE_MAX);
         let deadline = universe.now.get().saturating_add(nanos).saturating_add(late);
@@ -122,7 +122,7 @@ impl Future for Timer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let universe = universe::current();
+        let universe = state::current();
         if universe.now.get() >= self.deadline {
             return Poll::Ready(());
         }
@@ -138,7 +138,7 @@ impl Future for Timer {
 impl Drop for Timer {
     fn drop(&mut self) {
         if let Some(key) = self.key
-            && let Some(universe) = universe::try_current()
+            && let Some(universe) = state::try_current()
         {
             universe.cancel_event(key);
         }
@@ -153,7 +153,7 @@ pub(crate) async fn yield_to_reactor() {
             return Poll::Ready(());
         }
         yielded = true;
-        let universe = universe::current();
+        let universe = state::current();
         universe.schedule_at(universe.now.get() + 1, ScheduledEvent::Wake(context.waker().clone()));
         Poll::Pending
     })
@@ -162,7 +162,7 @@ pub(crate) async fn yield_to_reactor() {
 
 /// Runs `call` on the current thread after a simulated delay.
 pub(crate) async fn blocking<R>(call: impl FnOnce() -> R) -> R {
-    let universe = universe::current();
+    let universe = state::current();
     let (least, most) =
         if universe.between(1, BLOCKING_LONG_ONE_IN) == 1 { BLOCKING_LONG } else { BLOCKING };
     let delay =
@@ -184,21 +184,22 @@ async fn run_device_operation<T: 'static>(
     nanos: u64,
     act: impl FnOnce(&SimulationState) -> T + 'static,
 ) -> T {
-    let universe = universe::current();
+    let universe = state::current();
     let answer = Rc::new(OperationResult { value: Cell::new(None), waker: RefCell::new(None) });
     let told = Rc::clone(&answer);
-    let shard = world::try_current().map(|world| world.shard);
+    let shard = core_context::try_current().map(|world| world.shard);
     let act = move |universe: &SimulationState| {
-        universe.asker.set(shard);
+        universe.requesting_core.set(shard);
         told.value.set(Some(act(universe)));
-        universe.asker.set(None);
+        universe.requesting_core.set(None);
         let waker = told.waker.borrow_mut().take();
         if let Some(waker) = waker {
             waker.wake();
         }
     };
     let nanos = nanos + universe.node(node).disk_delay.get();
-    universe.schedule_at(universe.now.get() + nanos, ScheduledEvent::Act(node, Box::new(act)));
+    universe
+        .schedule_at(universe.now.get() + nanos, ScheduledEvent::CompleteIo(node, Box::new(act)));
     poll_fn(|context| {
         if let Some(value) = answer.value.take() {
             return Poll::Ready(value);
@@ -225,7 +226,7 @@ impl std::fmt::Debug for DirectFile {
 impl DirectFile {
     /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
-        let universe = universe::current();
+        let universe = state::current();
         let index = universe.current_node_index().expect("files must be opened on a core");
         let nanos = universe.between(BLOCKING.0, BLOCKING.1);
         Timer::after(Duration::from_nanos(nanos)).await;
@@ -240,12 +241,12 @@ impl DirectFile {
     }
 
     fn node(&self) -> Rc<Node> {
-        universe::current().node(self.node)
+        state::current().node(self.node)
     }
 
     /// Returns a random duration in nanoseconds for an operation of `len` bytes.
     fn nanos(&self, (least, most): (u64, u64), len: usize) -> u64 {
-        let universe = universe::current();
+        let universe = state::current();
         let nanos = universe.between(least, most) + len as u64 * 1000 / BYTES_PER_MICROSECOND;
         let slow = self.node().disk.borrow_mut().is_slow();
         universe.trace_disk(self.node);
@@ -256,7 +257,7 @@ impl DirectFile {
     pub(crate) async fn write_once(
         &self,
         position: u64,
-        frozen: &Frozen,
+        frozen: &FrozenBuffer,
         skip: usize,
         sync: bool,
     ) -> io::Result<usize> {
@@ -332,7 +333,7 @@ impl DirectFile {
 
 impl Drop for DirectFile {
     fn drop(&mut self) {
-        if let Some(universe) = universe::try_current() {
+        if let Some(universe) = state::try_current() {
             // This has no effect if the node has crashed since the file was opened: the crash closed the file, and
             // handles are never reused.
             universe.node(self.node).disk.borrow_mut().close(self.file);
@@ -355,7 +356,7 @@ fn finish_sync(universe: &SimulationState, node: usize, id: SyncId) -> io::Resul
 /// The bytes returned by a read of a simulated file.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadBytes {
-    bytes: Frozen,
+    bytes: FrozenBuffer,
     range: Range<usize>,
 }
 
@@ -380,7 +381,7 @@ pub(crate) struct Listener {
 
 impl Listener {
     pub(crate) fn bind(address: SocketAddr, options: &ListenOptions) -> io::Result<Self> {
-        let universe = universe::current();
+        let universe = state::current();
         let node =
             NodeId(universe.current_node_index().expect("sockets must be created on a core"));
         let backlog = usize::try_from(options.backlog).unwrap_or(usize::MAX);
@@ -389,19 +390,19 @@ impl Listener {
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        universe::current().net.borrow().local_addr_of_listener(self.id)
+        state::current().net.borrow().local_addr_of_listener(self.id)
     }
 
     pub(crate) async fn accept(&self) -> io::Result<Stream> {
         let accepted =
-            poll_fn(|context| universe::current().net.borrow_mut().poll_accept(self.id, context));
+            poll_fn(|context| state::current().net.borrow_mut().poll_accept(self.id, context));
         accepted.await.map(Stream::new)
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        if let Some(universe) = universe::try_current() {
+        if let Some(universe) = state::try_current() {
             universe.net.borrow_mut().unbind(self.id);
         }
     }
@@ -419,7 +420,7 @@ struct End {
 
 impl Drop for End {
     fn drop(&mut self) {
-        if let Some(universe) = universe::try_current() {
+        if let Some(universe) = state::try_current() {
             let now = universe.now.get();
             universe.net.borrow_mut().close(now, self.id);
             universe.trace_net();
@@ -433,7 +434,7 @@ impl Stream {
     }
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let universe = universe::current();
+        let universe = state::current();
         let node =
             NodeId(universe.current_node_index().expect("sockets must be created on a core"));
         let now = universe.now.get();
@@ -445,7 +446,7 @@ impl Stream {
     }
 
     pub(crate) fn set_options(&self, options: &StreamOptions) {
-        let universe = universe::current();
+        let universe = state::current();
         let (send, receive) = (options.send_buffer, options.receive_buffer);
         universe.net.borrow_mut().set_buffers(self.end.id, send, receive);
     }
@@ -455,7 +456,7 @@ impl Stream {
         context: &mut Context<'_>,
         bytes: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        universe::current().net.borrow_mut().poll_read(self.end.id, context, bytes)
+        state::current().net.borrow_mut().poll_read(self.end.id, context, bytes)
     }
 
     pub(crate) fn poll_write(
@@ -463,7 +464,7 @@ impl Stream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let universe = universe::current();
+        let universe = state::current();
         let now = universe.now.get();
         let poll = universe.net.borrow_mut().poll_write(now, self.end.id, context, parts);
         universe.trace_net();
@@ -471,16 +472,16 @@ impl Stream {
     }
 
     pub(crate) fn shutdown(&self, how: Shutdown) -> io::Result<()> {
-        let universe = universe::current();
+        let universe = state::current();
         let now = universe.now.get();
         universe.net.borrow_mut().shutdown(now, self.end.id, how)
     }
 
     pub(crate) fn peer_addr(&self) -> io::Result<SocketAddr> {
-        universe::current().net.borrow().peer_addr(self.end.id)
+        state::current().net.borrow().peer_addr(self.end.id)
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        universe::current().net.borrow().local_addr(self.end.id)
+        state::current().net.borrow().local_addr(self.end.id)
     }
 }

@@ -31,9 +31,9 @@
 
 mod calls;
 mod content;
+mod directory_tree;
 mod extents;
 mod fault_injection;
-mod names;
 mod power_failure;
 #[cfg(test)]
 mod tests;
@@ -47,14 +47,14 @@ use std::rc::Rc;
 
 use rustix::io::Errno;
 
-use super::faults::{DiskFault, DiskFaults, Misplaced};
+use super::faults::{DiskFault, DiskFaults, MisdirectedWrite};
 use super::trace::TraceKind;
 use crate::rng::{Rng, mix};
 use content::{Content, PAGE, Payload, SECTOR};
+use directory_tree::{DirectoryTree, Inode, Kind};
 use extents::Extents;
 pub use fault_injection::FaultFilter;
 use fault_injection::FaultInjector;
-use names::{DirectoryTree, Inode, Kind};
 use power_failure::{CrashOutcomes, CrashPolicy};
 
 /// Free space in bytes that a disk without a capacity limit reports.
@@ -137,7 +137,7 @@ pub(crate) struct Disk {
     /// Writes in flight. As in the kernel, a write that could not start reports its error only on completion.
     writes: BTreeMap<WriteId, Result<Write, Errno>>,
     flushes: BTreeMap<SyncId, Result<Flush, Errno>>,
-    dice: FaultInjector,
+    injector: FaultInjector,
     /// Random source for the effects of crashes.
     rng: Rng,
     capacity: Option<u64>,
@@ -149,7 +149,7 @@ pub(crate) struct Disk {
     calls_left: Option<u64>,
     /// The countdown of `calls_left` starts at the first call whose path matches this filter. With `None`, any call
     /// starts it.
-    aim: Option<PathFilter>,
+    crash_filter: Option<PathFilter>,
     /// The path of the last mutating call.
     changed: PathBuf,
     /// Sequence number of the last change.
@@ -168,14 +168,14 @@ impl Disk {
             locks: BTreeMap::new(),
             writes: BTreeMap::new(),
             flushes: BTreeMap::new(),
-            dice: FaultInjector::new(seed),
+            injector: FaultInjector::new(seed),
             rng: Rng::with_seed(mix(seed)),
             capacity: None,
             file_size_limit: None,
             open_files_limit: None,
             has_fallocate: true,
             calls_left: None,
-            aim: None,
+            crash_filter: None,
             changed: PathBuf::new(),
             seq: 0,
             last_id: 0,
@@ -184,13 +184,13 @@ impl Disk {
 
     /// Sets the fault rates for subsequent operations.
     pub(crate) fn set_faults(&mut self, faults: DiskFaults) {
-        self.dice.set_rates(faults);
+        self.injector.set_rates(faults);
     }
 
     /// Sets the filter that decides which faults may affect a file, based on the file's path at the time of the fault.
     /// `None` allows all faults. The filter does not apply to data loss in a crash, which is normal disk behavior.
     pub(crate) fn set_fault_filter(&mut self, shield: Option<FaultFilter>) {
-        self.dice.set_fault_filter(shield);
+        self.injector.set_fault_filter(shield);
     }
 
     /// Sets the capacity in bytes. `None` means unlimited. Existing data is kept.
@@ -215,17 +215,17 @@ impl Disk {
 
     /// Returns how often each fault was injected.
     pub(crate) fn fault_counts(&self) -> &BTreeMap<DiskFault, u64> {
-        self.dice.fault_counts()
+        self.injector.fault_counts()
     }
 
     /// Returns the faults injected since the last call.
     pub(crate) fn drain_events(&mut self) -> Vec<TraceKind> {
-        self.dice.take_events()
+        self.injector.take_events()
     }
 
     /// Returns whether the current operation is very slow. Each call makes a new random choice.
     pub(crate) fn is_slow(&mut self) -> bool {
-        self.dice.is_slow()
+        self.injector.is_slow()
     }
 
     /// Opens a file.
@@ -289,12 +289,12 @@ impl Disk {
     /// called. This simulates a crash in the middle of a sequence of calls, even if the caller never yields between
     /// them.
     pub(crate) fn crash_after(&mut self, calls: u64) {
-        (self.calls_left, self.aim) = (Some(calls), None);
+        (self.calls_left, self.crash_filter) = (Some(calls), None);
     }
 
     /// Like `crash_after`, but starts counting at the first call whose path matches `aim`.
     pub(crate) fn crash_after_calls_to(&mut self, aim: PathFilter, calls: u64) {
-        (self.calls_left, self.aim) = (Some(calls), Some(aim));
+        (self.calls_left, self.crash_filter) = (Some(calls), Some(aim));
     }
 
     /// Returns the path of the last mutating call.
@@ -309,7 +309,7 @@ impl Disk {
 
     /// Simulates an immediate process crash or power failure.
     pub(crate) fn crash(&mut self, crash: Crash) {
-        (self.calls_left, self.aim) = (None, None);
+        (self.calls_left, self.crash_filter) = (None, None);
         self.handles.clear();
         self.locks.clear();
         self.flushes.clear();
@@ -321,7 +321,7 @@ impl Disk {
         if crash == Crash::Power {
             self.lose_power();
         }
-        self.names.take_gone();
+        self.names.take_unlinked();
         self.files.retain(|inode, _| self.names.contains_inode(*inode));
     }
 
@@ -341,7 +341,7 @@ impl Disk {
             return None;
         }
         let written = |inode: &Inode| self.files[inode].content.written();
-        let rng = self.dice.stream(DiskFault::BitRot);
+        let rng = self.injector.stream(DiskFault::BitRot);
         let (nth, page) = if rng.below(2) == 0 {
             let nth = content::index(rng.below(allowed.len() as u64));
             (nth, written(&allowed[nth].0) - 1)
@@ -372,7 +372,7 @@ impl Disk {
         } else {
             content.garble(range.clone(), rng);
         }
-        self.dice.note(DiskFault::BitRot, path.clone());
+        self.injector.note(DiskFault::BitRot, path.clone());
         Some((path, range))
     }
 
@@ -382,16 +382,16 @@ impl Disk {
     pub(crate) fn misplace(
         &mut self,
         may: &dyn Fn(&Path) -> bool,
-        choose: &mut dyn FnMut(&[u8]) -> Option<Misplaced>,
+        choose: &mut dyn FnMut(&[u8]) -> Option<MisdirectedWrite>,
     ) -> Option<PathBuf> {
         let mut allowed = self.written(may);
         let count = allowed.len() as u64;
-        let nth = (count > 0).then(|| self.dice.below(DiskFault::Misdirected, count))?;
+        let nth = (count > 0).then(|| self.injector.below(DiskFault::Misdirected, count))?;
         let (inode, path) = allowed.swap_remove(content::index(nth));
         let content = &mut self.files.get_mut(&inode)?.content;
-        let Misplaced { pages, over } = choose(&content.read(0, usize::MAX))?;
+        let MisdirectedWrite { pages, over } = choose(&content.read(0, usize::MAX))?;
         content.misplace(pages, over);
-        self.dice.note(DiskFault::Misdirected, path.clone());
+        self.injector.note(DiskFault::Misdirected, path.clone());
         Some(path)
     }
 
@@ -434,11 +434,11 @@ impl Disk {
                 continue;
             }
             for fault in file.lose_power(&mut fates) {
-                self.dice.note(fault, file.path(&self.names, *inode));
+                self.injector.note(fault, file.path(&self.names, *inode));
             }
         }
         for path in self.names.lose_power(&mut fates) {
-            self.dice.note(DiskFault::NameLost, path);
+            self.injector.note(DiskFault::NameLost, path);
         }
     }
 
@@ -470,12 +470,12 @@ impl Disk {
         let path = path(self);
         self.changed.clone_from(&path);
         if let Some(left) = &mut self.calls_left
-            && self.aim.as_ref().is_none_or(|aim| aim(&path))
+            && self.crash_filter.as_ref().is_none_or(|aim| aim(&path))
         {
-            self.aim = None;
+            self.crash_filter = None;
             *left -= 1;
             if *left == 0 {
-                self.dice.note(DiskFault::CrashBetweenCalls, path);
+                self.injector.note(DiskFault::CrashBetweenCalls, path);
             }
         }
         Ok(())
@@ -500,7 +500,7 @@ impl Disk {
 
     /// Deletes the files that are not in use and can never have a directory entry again.
     fn delete_unreachable_files(&mut self) {
-        for inode in self.names.take_gone() {
+        for inode in self.names.take_unlinked() {
             if self.files.get(&inode).is_some_and(|file| file.users == 0) {
                 self.files.remove(&inode);
             }

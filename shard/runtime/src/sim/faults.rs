@@ -138,7 +138,7 @@ impl Default for NetFaults {
 
 /// A range of pages to copy over other pages of the same file, as a misdirected write does.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Misplaced {
+pub struct MisdirectedWrite {
     /// The source pages.
     pub pages: Range<u64>,
     /// The first page to overwrite.

@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, Handle, OpenMode};
+use super::state;
 use super::trace::TraceKind;
-use super::universe;
 use crate::file::host::Access;
 
 /// Runs `act` on the disk and records a trace event named `call`.
@@ -17,7 +17,7 @@ fn run_traced<R>(
     path: &Path,
     act: impl FnOnce(&mut Disk) -> io::Result<R>,
 ) -> Option<io::Result<R>> {
-    let universe = universe::try_current()?;
+    let universe = state::try_current()?;
     let index = universe
         .current_node_index()
         .expect("file operations need a current node: see Simulation::on_node");
@@ -33,7 +33,7 @@ fn run_traced<R>(
 
 /// Runs a read-only query on the disk without recording a trace event.
 fn query_disk<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
-    let universe = universe::try_current()?;
+    let universe = state::try_current()?;
     let index = universe
         .current_node_index()
         .expect("file operations need a current node: see Simulation::on_node");
@@ -87,7 +87,7 @@ pub(crate) struct File {
 impl File {
     /// Opens or creates a file according to `access`.
     pub(crate) fn open(path: &Path, access: Access) -> Option<io::Result<Self>> {
-        let universe = universe::try_current()?;
+        let universe = state::try_current()?;
         let how = match access {
             Access::Read | Access::Write => OpenMode::Existing,
             Access::Append => OpenMode::OpenOrCreate,
@@ -101,7 +101,7 @@ impl File {
     }
 
     fn on_disk<R>(&self, act: impl FnOnce(&mut Disk) -> io::Result<R>) -> io::Result<R> {
-        let universe = universe::current();
+        let universe = state::current();
         let result = act(&mut universe.node(self.node).disk.borrow_mut());
         universe.trace_disk(self.node);
         result
@@ -143,7 +143,7 @@ impl File {
 
 impl Drop for File {
     fn drop(&mut self) {
-        if let Some(universe) = universe::try_current() {
+        if let Some(universe) = state::try_current() {
             // This has no effect if the node has crashed since the file was opened: the crash closed the file, and
             // handles are never reused.
             universe.node(self.node).disk.borrow_mut().close(self.handle);

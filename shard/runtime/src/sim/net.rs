@@ -19,10 +19,10 @@
 mod arrivals;
 mod calls;
 mod connection;
-mod end;
+mod endpoint;
 mod hosts;
 mod lane;
-mod medium;
+mod network_state;
 #[cfg(test)]
 mod tests;
 
@@ -34,11 +34,11 @@ use std::task::{Context, Poll, Waker};
 use rustix::io::Errno;
 
 use self::connection::{Connection, Side};
-use self::end::{End, State};
+use self::endpoint::{End, State};
 use self::hosts::Hosts;
 pub(crate) use self::hosts::ListenerId;
 use self::lane::{ConnectOutcome, Segment};
-use self::medium::{Medium, NetworkEvent};
+use self::network_state::{NetworkEvent, NetworkState};
 use super::faults::{NetFault, NetFaults};
 use super::trace::{NodeId, TraceKind};
 
@@ -57,7 +57,7 @@ pub(crate) struct StreamId {
 
 /// The simulated network of all hosts. See the module documentation.
 pub(crate) struct Network {
-    medium: Medium,
+    medium: NetworkState,
     hosts: Hosts,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
@@ -67,7 +67,7 @@ impl Network {
     /// Creates a network without hosts, at time zero.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            medium: Medium::new(seed),
+            medium: NetworkState::new(seed),
             hosts: Hosts::default(),
             connections: BTreeMap::new(),
             next_connection: 0,
@@ -113,11 +113,13 @@ impl Network {
                 connections.get_mut(&number).expect("a removed connection has no scheduled events");
             match due {
                 NetworkEvent::Arrival(sender) => connection.arrived(medium, hosts, sender),
-                NetworkEvent::HeldTooLong(sender) => {
+                NetworkEvent::RetransmitTimeout(sender) => {
                     connection.lane_mut(sender).timeout = None;
                     connection.handle_retransmission_timeout(medium, sender);
                 }
-                NetworkEvent::Credit(sender) => connection.handle_window_update(medium, sender),
+                NetworkEvent::WindowUpdate(sender) => {
+                    connection.handle_window_update(medium, sender)
+                }
                 NetworkEvent::Deadline => {
                     connection.deadline = None;
                     connection.fail(medium, Side::Client, Errno::TIMEDOUT);
@@ -271,7 +273,7 @@ impl Network {
         for stream in self.hosts.unbind(listener) {
             if let Some(connection) = self.connections.get_mut(&stream.connection) {
                 let was_open = connection.end(stream.side).state == State::Open;
-                connection.end_mut(stream.side).release_end(State::Gone);
+                connection.end_mut(stream.side).release_end(State::Closed);
                 if was_open {
                     connection.reject(&mut self.medium, stream.side);
                 }
@@ -305,18 +307,18 @@ impl Network {
         let Some((to, from_address, to_address)) = self.hosts.route(node, address) else {
             let mut client = End::new(node, address, State::Broken);
             client.error = Some(Errno::HOSTUNREACH);
-            let server = End::new(node, address, State::Gone);
+            let server = End::new(node, address, State::Closed);
             self.connections.insert(number, Connection::new(number, client, server));
             return stream;
         };
         medium.note(Some(node), TraceKind::Connect { connection: number, to });
         let client = End::new(node, from_address, State::Connecting);
-        let server = End::new(to, to_address, State::Unborn);
+        let server = End::new(to, to_address, State::NotCreated);
         let mut connection = Connection::new(number, client, server);
         let fate = match medium.fails_to_connect(node, number) {
-            false => ConnectOutcome::Made,
+            false => ConnectOutcome::Established,
             true if medium.coin() => ConnectOutcome::Refused,
-            true => ConnectOutcome::Broken,
+            true => ConnectOutcome::Reset,
         };
         connection.send(medium, Side::Client, Segment::Syn(fate));
         let deadline = medium.now + CONNECT_NANOS_MAX;
@@ -325,7 +327,7 @@ impl Network {
         stream
     }
 
-    fn connection(&mut self, stream: StreamId) -> io::Result<(&mut Connection, &mut Medium)> {
+    fn connection(&mut self, stream: StreamId) -> io::Result<(&mut Connection, &mut NetworkState)> {
         let connection = self.connections.get_mut(&stream.connection).ok_or(Errno::BADF)?;
         Ok((connection, &mut self.medium))
     }
@@ -343,7 +345,7 @@ impl Network {
         let end = connection.end_mut(stream.side);
         Poll::Ready(match end.state {
             State::Connecting => {
-                end.opener = Some(context.waker().clone());
+                end.connect_waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
             State::Open => Ok(()),

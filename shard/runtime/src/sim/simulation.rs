@@ -13,47 +13,47 @@ use std::time::Duration;
 
 use super::backend::Core as Body;
 use super::disk::{Crash, FaultFilter};
-use super::faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
+use super::faults::{DiskFault, DiskFaults, MisdirectedWrite, NetFault, NetFaults};
+use super::state::{self, Node, ScheduledEvent, SimulationState};
 use super::trace::{NodeId, TraceEvent, TraceKind};
-use super::universe::{self, Node, ScheduledEvent, SimulationState};
 use crate::backend;
 use crate::buffer::Loans;
-use crate::channel::{Event, Gate, Turns};
-use crate::doorbell::Bell;
+use crate::channel::{Event, FairLock, Gate};
+use crate::core_context::{self, CoreContext, Tasks};
+use crate::doorbell::Doorbell;
 use crate::file::descriptors::Descriptors;
 use crate::machine::{Core, MachineConfig, Stop, Stopper};
 use crate::task::Class;
 use crate::time::Monotonic;
-use crate::world::{self, CoreContext, Tasks};
 
 /// A deterministic simulation. Each thread can have one at a time. Dropping it ends all of its nodes.
 pub struct Simulation {
-    universe: Rc<SimulationState>,
+    state: Rc<SimulationState>,
 }
 
 /// Returns the virtual time since this thread's simulation started, which is the same on all nodes. Returns `None`
 /// outside a simulation.
 #[must_use]
 pub fn elapsed() -> Option<Duration> {
-    universe::try_current().map(|universe| Duration::from_nanos(universe.now.get()))
+    state::try_current().map(|universe| Duration::from_nanos(universe.now.get()))
 }
 
 /// Adds a note to the trace if this thread is inside a simulation.
 pub fn note(text: impl Into<String>) {
-    if let Some(universe) = universe::try_current() {
+    if let Some(universe) = state::try_current() {
         universe.trace(universe.current_node_index(), TraceKind::Note(text.into()));
     }
 }
 
 /// A guard that restores the previous current node when it is dropped.
 struct CurrentNodeGuard {
-    universe: Rc<SimulationState>,
+    state: Rc<SimulationState>,
     before: Option<usize>,
 }
 
 impl Drop for CurrentNodeGuard {
     fn drop(&mut self) {
-        self.universe.visited.set(self.before);
+        self.state.current_node.set(self.before);
     }
 }
 
@@ -64,47 +64,47 @@ impl Simulation {
     /// Panics if this thread is a core or is already inside a simulation.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        assert!(universe::try_current().is_none(), "this thread already has a simulation");
-        assert!(world::try_current().is_none(), "a simulation cannot be created on a core");
-        let universe = Rc::new(SimulationState::new(seed));
-        universe::install(Some(Rc::clone(&universe)));
-        Self { universe }
+        assert!(state::try_current().is_none(), "this thread already has a simulation");
+        assert!(core_context::try_current().is_none(), "a simulation cannot be created on a core");
+        let state = Rc::new(SimulationState::new(seed));
+        state::install(Some(Rc::clone(&state)));
+        Self { state }
     }
 
     /// Records all trace events from now on, for [`take_trace`](Self::take_trace).
     pub fn keep_trace(&self) {
-        self.universe.trace.borrow_mut().get_or_insert_default();
+        self.state.trace.borrow_mut().get_or_insert_default();
     }
 
     /// Returns the recorded trace and starts a new one.
     #[must_use]
     pub fn take_trace(&self) -> Vec<TraceEvent> {
-        let mut trace = self.universe.trace.borrow_mut();
+        let mut trace = self.state.trace.borrow_mut();
         trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the hash of all events so far, including scheduling, time and device operations. Notes are excluded.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
-        self.universe.hash()
+        self.state.hash()
     }
 
     /// Returns the virtual time since the simulation started.
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_nanos(self.universe.now.get())
+        Duration::from_nanos(self.state.now.get())
     }
 
     /// Returns the total number of task polls.
     #[must_use]
     pub fn polls(&self) -> u64 {
-        self.universe.polls.get()
+        self.state.polls.get()
     }
 
     /// Returns the task panics so far, as `(node, task name, message)`. Only durable tasks have a name.
     #[must_use]
     pub fn panics(&self) -> Vec<(NodeId, Option<&'static str>, String)> {
-        self.universe.panics.borrow().clone()
+        self.state.panics.borrow().clone()
     }
 
     // Nodes.
@@ -115,9 +115,9 @@ impl Simulation {
     /// Panics if there are already 250 nodes, because no more addresses are available.
     #[must_use]
     pub fn add_node(&self, name: &str) -> NodeId {
-        let node = NodeId(self.universe.add_node(name));
+        let node = NodeId(self.state.add_node(name));
         let address = self.address(node);
-        self.universe.net.borrow_mut().add_host(node, address);
+        self.state.net.borrow_mut().add_host(node, address);
         node
     }
 
@@ -148,13 +148,13 @@ impl Simulation {
     {
         assert!(!self.is_running(node), "{node} is already running");
         let state = self.node(node);
-        let life = state.life.get() + 1;
-        state.life.set(life);
-        state.booted_at.set(self.universe.now.get());
-        self.universe.net.borrow_mut().up(node);
-        self.universe.trace(Some(node.0), TraceKind::Boot { shards: config.shards });
-        let seed = config.seed.unwrap_or_else(|| self.universe.chance.borrow_mut().next_u64());
-        let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Bell::new())).collect();
+        let incarnation = state.incarnation.get() + 1;
+        state.incarnation.set(incarnation);
+        state.booted_at.set(self.state.now.get());
+        self.state.net.borrow_mut().up(node);
+        self.state.trace(Some(node.0), TraceKind::Boot { shards: config.shards });
+        let seed = config.seed.unwrap_or_else(|| self.state.rng.borrow_mut().next_u64());
+        let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Doorbell::new())).collect();
         let stop = Arc::new(Stop::new(bells.clone()));
         let stopper = Stopper::new(Arc::clone(&stop));
         for (shard, bell) in bells.into_iter().enumerate() {
@@ -166,7 +166,7 @@ impl Simulation {
                 stop: Arc::clone(&stop),
                 tasks: Tasks::default(),
                 blocking: Gate::new(),
-                away: Turns::default(),
+                offload_lock: FairLock::default(),
                 loans: Loans::default(),
                 // Depending on the seed, the limit on open files is between 1 and 32. With 1, files are constantly
                 // closed and reopened.
@@ -175,8 +175,8 @@ impl Simulation {
                 has_spare_cpu: seed.is_multiple_of(2),
                 run_started: Cell::new(Monotonic::ZERO),
                 class: Cell::new(Class::Foreground),
-                runs_of_others: Cell::new(0),
-                body: backend::Core::Sim(Body { node: node.0, life }),
+                foreground_polls: Cell::new(0),
+                body: backend::Core::Sim(Body { node: node.0, incarnation }),
             });
             state.cores.borrow_mut().push(Rc::clone(&world));
             let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);
@@ -201,11 +201,11 @@ impl Simulation {
     /// Runs `call` on a node outside its cores, like the main thread of a process. `call` uses the node's files and
     /// clocks, and its operations take no virtual time.
     pub fn on_node<R>(&self, node: NodeId, call: impl FnOnce() -> R) -> R {
-        let before = self.universe.visited.replace(Some(node.0));
-        let visit = CurrentNodeGuard { universe: Rc::clone(&self.universe), before };
+        let before = self.state.current_node.replace(Some(node.0));
+        let visit = CurrentNodeGuard { state: Rc::clone(&self.state), before };
         let result = call();
         drop(visit);
-        self.universe.crash_if_due(node.0);
+        self.state.crash_if_due(node.0);
         result
     }
 
@@ -220,13 +220,13 @@ impl Simulation {
     /// the last result of `done`.
     pub fn run_until(&self, most: Duration, mut done: impl FnMut() -> bool) -> bool {
         let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
-        let end = self.universe.now.get().saturating_add(nanos);
+        let end = self.state.now.get().saturating_add(nanos);
         loop {
             if done() {
                 return true;
             }
-            let more = self.universe.step(end);
-            if !more || self.universe.now.get() >= end {
+            let more = self.state.step(end);
+            if !more || self.state.now.get() >= end {
                 return done();
             }
         }
@@ -236,14 +236,14 @@ impl Simulation {
 
     /// Crashes a node. If the node's process is not running, only its disk is affected: the disk can still lose power.
     pub fn crash(&self, node: NodeId, crash: Crash) {
-        self.universe.crash(node.0, crash);
+        self.state.crash(node.0, crash);
     }
 
     /// Schedules a crash of the node in the middle of a sequence of calls, after `calls` more calls that modify its
     /// disk.
     pub fn crash_after_calls(&self, node: NodeId, calls: u64, crash: Crash) {
         let state = self.node(node);
-        state.death.set(crash);
+        state.pending_crash.set(crash);
         state.disk.borrow_mut().crash_after(calls);
     }
 
@@ -256,7 +256,7 @@ impl Simulation {
         crash: Crash,
     ) {
         let state = self.node(node);
-        state.death.set(crash);
+        state.pending_crash.set(crash);
         state.disk.borrow_mut().crash_after_calls_to(Rc::new(aim), calls);
     }
 
@@ -265,7 +265,7 @@ impl Simulation {
     /// to its peers.
     pub fn crash_after_messages(&self, node: NodeId, messages: u64, crash: Crash) {
         let state = self.node(node);
-        state.death.set(crash);
+        state.pending_crash.set(crash);
         state.messages_left.set(Some(messages.max(1)));
     }
 
@@ -282,18 +282,18 @@ impl Simulation {
             return;
         }
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let until = self.universe.now.get().saturating_add(nanos);
+        let until = self.state.now.get().saturating_add(nanos);
         let state = self.node(node);
         state.paused_until.set(until.max(state.paused_until.get()));
-        self.universe.trace(Some(node.0), TraceKind::Paused { until });
-        self.universe.schedule_at(until, ScheduledEvent::Resume(node.0));
+        self.state.trace(Some(node.0), TraceKind::Paused { until });
+        self.state.schedule_at(until, ScheduledEvent::Resume(node.0));
     }
 
     /// Moves a node's wall clock by `by_us` microseconds.
     pub fn jump_clock(&self, node: NodeId, by_us: i64) {
         let offset = &self.node(node).wall_offset_us;
         offset.set(offset.get().saturating_add(by_us));
-        self.universe.trace(Some(node.0), TraceKind::ClockJumped { by_us });
+        self.state.trace(Some(node.0), TraceKind::ClockJumped { by_us });
     }
 
     /// Makes a node's wall clock run fast by `ppm` parts per million, or slow if `ppm` is negative.
@@ -351,7 +351,7 @@ impl Simulation {
     pub fn wipe(&self, node: NodeId) {
         assert!(!self.is_running(node), "{node} runs");
         self.node(node).disk.borrow_mut().wipe();
-        self.universe.trace(Some(node.0), TraceKind::Wiped);
+        self.state.trace(Some(node.0), TraceKind::Wiped);
     }
 
     /// Corrupts one bit, sector or page of a file that the filter `may` allows, if there is such a file. Returns the
@@ -362,7 +362,7 @@ impl Simulation {
         may: &dyn Fn(&Path) -> bool,
     ) -> Option<(PathBuf, Range<u64>)> {
         let damaged = self.node(node).disk.borrow_mut().corrupt(may);
-        self.universe.trace_disk(node.0);
+        self.state.trace_disk(node.0);
         damaged
     }
 
@@ -373,10 +373,10 @@ impl Simulation {
         &self,
         node: NodeId,
         may: &dyn Fn(&Path) -> bool,
-        choose: &mut dyn FnMut(&[u8]) -> Option<Misplaced>,
+        choose: &mut dyn FnMut(&[u8]) -> Option<MisdirectedWrite>,
     ) -> Option<PathBuf> {
         let damaged = self.node(node).disk.borrow_mut().misplace(may, choose);
-        self.universe.trace_disk(node.0);
+        self.state.trace_disk(node.0);
         damaged
     }
 
@@ -384,7 +384,7 @@ impl Simulation {
     #[must_use]
     pub fn disk_fault_counts(&self) -> BTreeMap<DiskFault, u64> {
         let mut sum = BTreeMap::new();
-        for node in self.universe.nodes.borrow().iter() {
+        for node in self.state.nodes.borrow().iter() {
             for (fault, count) in node.disk.borrow().fault_counts() {
                 *sum.entry(*fault).or_default() += count;
             }
@@ -396,31 +396,31 @@ impl Simulation {
 
     /// Sets the delays and fault rates of the network.
     pub fn set_net_faults(&self, faults: NetFaults) {
-        self.universe.net.borrow_mut().set_faults(faults);
+        self.state.net.borrow_mut().set_faults(faults);
     }
 
     /// Partitions the network in the direction from `from` to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
-        let now = self.universe.now.get();
-        self.universe.net.borrow_mut().cut(now, from, to);
-        self.universe.trace_net();
+        let now = self.state.now.get();
+        self.state.net.borrow_mut().cut(now, from, to);
+        self.state.trace_net();
     }
 
     /// Ends the partition in the direction from `from` to `to`.
     pub fn heal(&self, from: NodeId, to: NodeId) {
-        let now = self.universe.now.get();
-        self.universe.net.borrow_mut().heal(now, from, to);
-        self.universe.trace_net();
+        let now = self.state.now.get();
+        self.state.net.borrow_mut().heal(now, from, to);
+        self.state.trace_net();
     }
 
     /// Returns how often each network fault was injected.
     #[must_use]
     pub fn net_fault_counts(&self) -> BTreeMap<NetFault, u64> {
-        self.universe.net.borrow().fault_counts().clone()
+        self.state.net.borrow().fault_counts().clone()
     }
 
     fn node(&self, node: NodeId) -> Rc<Node> {
-        self.universe.node(node.0)
+        self.state.node(node.0)
     }
 }
 
@@ -429,22 +429,22 @@ fn spawn_core(world: &Rc<CoreContext>, node: usize, main: impl Future<Output = (
     let living = Rc::clone(world);
     let life = async move {
         let shard = living.shard;
-        if let Some(panicked) = world::run_core(&living, main).await {
+        if let Some(panicked) = core_context::run_core(&living, main).await {
             note(format!("core {shard} panicked: {}", panicked.message()));
         }
-        universe::current().core_ended(node, shard);
+        state::current().core_ended(node, shard);
     };
-    let _installed = world::install(Rc::clone(world));
+    let _installed = core_context::install(Rc::clone(world));
     Body::spawn(life).forget();
 }
 
 impl Drop for Simulation {
     fn drop(&mut self) {
-        let nodes = self.universe.nodes.borrow().len();
+        let nodes = self.state.nodes.borrow().len();
         for node in 0..nodes {
-            self.universe.crash(node, Crash::Process);
+            self.state.crash(node, Crash::Process);
         }
-        universe::install(None);
+        state::install(None);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of whole-file and directory operations on an ordinary thread.
 
 use crate::harness::run;
-use pyralog_runtime::file::{self, Sync, blocking, blocking::Locking};
+use pyralog_runtime::file::{self, Sync, blocking, blocking::LockOutcome};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use tempfile::TempDir;
@@ -98,11 +98,11 @@ fn who_finds_a_lock_held_reads_what_the_holder_wrote() {
     let (_guard, dir) = directory();
     let path = dir.join("lock");
     let taken = || match blocking::lock(&path, 4) {
-        Ok(Locking::Taken(lock)) => lock,
+        Ok(LockOutcome::Acquired(lock)) => lock,
         other => panic!("{other:?}"),
     };
     let held = || match blocking::lock(&path, 4) {
-        Ok(Locking::Held { content }) => content,
+        Ok(LockOutcome::Contended { content }) => content,
         other => panic!("{other:?}"),
     };
     let lock = taken();

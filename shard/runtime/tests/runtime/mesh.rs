@@ -1,7 +1,7 @@
 //! Tests of the lanes between cores.
 
 use crate::harness::{Count, run_on};
-use pyralog_runtime::mesh::{Mesh, Origin, Refused};
+use pyralog_runtime::mesh::{Mesh, Origin, SendError};
 use pyralog_runtime::{Core, spawn, time, yield_now};
 use std::future::Future;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ fn what_was_sent_before_the_core_joined_is_waiting() {
             let (_lanes, mut inbox) = mesh.join(&core);
             let mut messages = Vec::new();
             inbox.recv_many(&mut messages).await;
-            assert_eq!(messages, [(Origin::Outside, 5)]);
+            assert_eq!(messages, [(Origin::External, 5)]);
         }
     });
 }
@@ -107,7 +107,7 @@ fn ordinary_threads_reach_a_sleeping_core() {
             while total.get() < THREADS * EACH {
                 inbox.recv_many(&mut messages).await;
                 total.add(messages.len());
-                assert!(messages.drain(..).all(|(origin, ())| origin == Origin::Outside));
+                assert!(messages.drain(..).all(|(origin, ())| origin == Origin::External));
             }
         }
     });
@@ -170,9 +170,9 @@ fn ended_receiver_refuses_and_frees_what_waited() {
         let waiting = spawn(async move { sender.send(0, late).await });
         yield_now().await;
         drop(inbox);
-        assert!(matches!(waiting.await.unwrap(), Err(Refused::Closed(_))));
+        assert!(matches!(waiting.await.unwrap(), Err(SendError::Closed(_))));
         assert_eq!(Arc::strong_count(&token), 1);
-        assert!(matches!(lanes.try_send(0, token), Err(Refused::Closed(_))));
+        assert!(matches!(lanes.try_send(0, token), Err(SendError::Closed(_))));
     });
 }
 

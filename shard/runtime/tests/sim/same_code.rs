@@ -3,7 +3,7 @@
 use super::on_core;
 use pyralog_runtime::buffer::{self, BufferMut};
 use pyralog_runtime::channel::{bounded, oneshot};
-use pyralog_runtime::file::blocking::{self, Locking};
+use pyralog_runtime::file::blocking::{self, LockOutcome};
 use pyralog_runtime::file::{self, DirectFile, Sync};
 use pyralog_runtime::mesh::Mesh;
 use pyralog_runtime::net::{ListenOptions, Listener, Stream, StreamOptions};
@@ -55,9 +55,9 @@ async fn files(directory: PathBuf) -> Vec<String> {
     direct.close().await.unwrap();
     let locked = || blocking::lock(&folder.join("lock"), 0).unwrap();
     let lock = locked();
-    assert!(matches!((&lock, locked()), (Locking::Taken(_), Locking::Held { .. })));
+    assert!(matches!((&lock, locked()), (LockOutcome::Acquired(_), LockOutcome::Contended { .. })));
     drop(lock);
-    assert!(matches!(locked(), Locking::Taken(_)));
+    assert!(matches!(locked(), LockOutcome::Acquired(_)));
     file::remove_dir_all(directory.join("a")).await.unwrap();
     seen.push(format!("{}", file::exists(&folder).await.unwrap()));
     seen
@@ -111,7 +111,7 @@ async fn tasks() -> Vec<String> {
 }
 
 #[test]
-fn the_same_code_sees_the_same_in_both_worlds() {
+fn the_same_code_behaves_identically_on_both_backends() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
     let (sender, receiver) = std::sync::mpsc::channel();

@@ -333,7 +333,7 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
 }
 
 #[test]
-fn the_world_repeats_itself_although_keys_are_drawn_outside_of_it() {
+fn the_simulation_is_deterministic_although_keys_are_random() {
     let run = || {
         in_simulation(4, |ip| async move {
             let (client, server) = pair(ip).await;

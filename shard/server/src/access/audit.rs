@@ -35,11 +35,11 @@ pub(crate) struct Audit {
     /// The number of audit records that have been removed from the `waiting` queue.
     written: Cell<usize>,
     wrote: Event,
-    /// The logins and denials since `noted_since`, each with its number of repetitions.
-    noted: RefCell<BTreeMap<String, u64>>,
-    noted_since: Cell<Monotonic>,
-    /// The number of events that were dropped because `noted` had [`AUDIT_NOTES_MAX`] entries.
-    untold: Cell<u64>,
+    /// The logins and denials since `events_since`, each with its number of repetitions.
+    events: RefCell<BTreeMap<String, u64>>,
+    events_since: Cell<Monotonic>,
+    /// The number of events that were dropped because `events` had [`AUDIT_NOTES_MAX`] entries.
+    dropped: Cell<u64>,
 }
 
 /// The audit record of a change that a client has requested.
@@ -133,14 +133,14 @@ pub(super) fn record_denial(
 /// Writes the repetition counts of logins and denials when their interval has ended.
 pub(super) fn tick(shard: &Rc<Shard>) {
     let audit = &shard.access.audit;
-    if time::now().since(audit.noted_since.get()) < AUDIT_NOTES_TIME {
+    if time::now().since(audit.events_since.get()) < AUDIT_NOTES_TIME {
         return;
     }
-    audit.noted_since.set(time::now());
-    for (record, again) in audit.noted.take().into_iter().filter(|(_, again)| *again > 0) {
+    audit.events_since.set(time::now());
+    for (record, again) in audit.events.take().into_iter().filter(|(_, again)| *again > 0) {
         write(shard, format!("{{\"again\":{again},{}", &record[1..]));
     }
-    if let untold @ 1.. = audit.untold.take() {
+    if let untold @ 1.. = audit.dropped.take() {
         let record = json!({ "event": "untold", "again": untold, "node": shard.config.node_name });
         write(shard, record.to_string());
     }
@@ -160,11 +160,11 @@ fn event(shard: &Shard, visitor: &Principal, event: &str) -> Value {
 /// repetition count instead.
 fn write_deduplicated(shard: &Rc<Shard>, record: &Value, weight: u64) {
     let (audit, record) = (&shard.access.audit, record.to_string());
-    let mut noted = audit.noted.borrow_mut();
+    let mut noted = audit.events.borrow_mut();
     if let Some(again) = noted.get_mut(&record) {
         *again += weight;
     } else if noted.len() >= AUDIT_NOTES_MAX {
-        audit.untold.update(|untold| untold + 1);
+        audit.dropped.update(|untold| untold + 1);
     } else {
         noted.insert(record.clone(), 0);
         drop(noted);
@@ -197,7 +197,7 @@ async fn write_all(shard: Rc<Shard>) {
         let (count, batch) = first_batch(&audit.waiting.borrow());
         let appended = Box::pin(append(&shard, batch)).await;
         if let Err(error) = &appended
-            && shard.phase() < Phase::Quiet
+            && shard.phase() < Phase::Quiesced
         {
             tracing::debug!(%error, "cannot append to the audit log; will retry");
             time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.

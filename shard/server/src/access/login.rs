@@ -12,7 +12,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use pyralog_runtime::channel::Turns;
+use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{file, rng, spawn_blocking};
 use pyralog_wire::message::{Login, LoginStep, Mechanism};
@@ -35,8 +35,8 @@ pub(super) struct Logins {
     /// of [`LOGIN_SLOTS`] shared slots. The number of slots is fixed so that clients cannot exhaust memory.
     paused: RefCell<BTreeMap<u16, Monotonic>>,
     /// For each account, the keyed hash of its salt and its correct password.
-    right: RefCell<BTreeMap<String, Fingerprint>>,
-    hashing: Turns,
+    verified: RefCell<BTreeMap<String, Fingerprint>>,
+    hashing: FairLock,
     key: OnceCell<Secret>,
 }
 
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Secret {
 /// One login attempt for one account name.
 struct LoginAttempt<'a> {
     shard: &'a Rc<Shard>,
-    visitor: &'a Principal,
+    principal: &'a Principal,
     name: &'a str,
     slot: u16,
     deadline: Monotonic,
@@ -106,11 +106,11 @@ pub(super) async fn step(
 }
 
 impl<'a> LoginAttempt<'a> {
-    fn new(shard: &'a Rc<Shard>, visitor: &'a Principal, name: &'a str) -> Self {
-        let address = visitor.peer.map(|peer| peer.ip().to_string()).unwrap_or_default();
+    fn new(shard: &'a Rc<Shard>, principal: &'a Principal, name: &'a str) -> Self {
+        let address = principal.peer.map(|peer| peer.ip().to_string()).unwrap_or_default();
         let drawn = shard.access.logins.fingerprint(address.as_bytes(), name.as_bytes());
         let slot = u16::from_le_bytes([drawn.as_bytes()[0], drawn.as_bytes()[1]]) % LOGIN_SLOTS;
-        Self { shard, visitor, name, slot, deadline: time::now() + LOGIN_WAIT }
+        Self { shard, principal, name, slot, deadline: time::now() + LOGIN_WAIT }
     }
 
     fn verifier(&self) -> Result<Verifier, ErrorReply> {
@@ -122,7 +122,7 @@ impl<'a> LoginAttempt<'a> {
     /// to the data directory.
     async fn recovery_login(&self) -> Option<MachineLogin> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return None };
-        if self.name != MACHINE_ACCOUNT || !self.visitor.is_local() {
+        if self.name != MACHINE_ACCOUNT || !self.principal.is_local() {
             return None;
         }
         let path = data.join(MACHINE_FILE);
@@ -156,7 +156,7 @@ impl<'a> LoginAttempt<'a> {
     ) -> Result<bool, ErrorReply> {
         let logins = &self.shard.access.logins;
         let fingerprint = logins.fingerprint(&verifier.salt, password);
-        let known = || logins.right.borrow().get(self.name).copied();
+        let known = || logins.verified.borrow().get(self.name).copied();
         self.wait_until_unthrottled().await?;
         match known() {
             Some(right) if right == fingerprint => return Ok(true),
@@ -176,7 +176,7 @@ impl<'a> LoginAttempt<'a> {
         let fits = fits.map_err(|_panicked| ErrorCode::Internal)?;
         if fits {
             let catalog = self.shard.catalog.borrow();
-            let mut right = logins.right.borrow_mut();
+            let mut right = logins.verified.borrow_mut();
             right.retain(|name, _| catalog.accounts().get(name).is_some());
             right.insert(self.name.to_owned(), fingerprint);
         } else {
@@ -196,22 +196,22 @@ impl<'a> LoginAttempt<'a> {
         proof: Credential,
         reply: Option<Vec<u8>>,
     ) -> Result<LoginStep, ErrorReply> {
-        let Self { shard, visitor, name, .. } = *self;
+        let Self { shard, principal, name, .. } = *self;
         if let Some(message) = reply {
-            visitor.set_proof(Some(proof));
-            match visitor.current_authorization(shard) {
+            principal.set_proof(Some(proof));
+            match principal.current_authorization(shard) {
                 Ok(_) => {
-                    audit::logged_in(shard, visitor);
+                    audit::logged_in(shard, principal);
                     return Ok(LoginStep { message, is_done: true });
                 }
                 Err(error) if error.is(ErrorCode::OverQuota) => return Err(error),
                 Err(_expired) => {}
             }
         }
-        visitor.set_proof(None);
+        principal.set_proof(None);
         self.pause();
         shard.metrics.add(Counter::LoginsFailed, 1);
-        audit::login_failed(shard, visitor, name);
+        audit::login_failed(shard, principal, name);
         time::sleep(LOGIN_PAUSE).await;
         Err(ErrorCode::LoginFailed.into())
     }

@@ -30,8 +30,8 @@ pub(crate) struct Principal {
     pub(super) is_paced: Cell<bool>,
     proof: RefCell<Option<Credential>>,
     /// The cached rights, with the catalog version at which they were looked up.
-    standing: RefCell<Option<(u64, Rc<AccountAuthorization>)>>,
-    seat: RefCell<Option<ConnectionPermit>>,
+    authorization: RefCell<Option<(u64, Rc<AccountAuthorization>)>>,
+    permit: RefCell<Option<ConnectionPermit>>,
 }
 
 /// The credential with which a principal has authenticated.
@@ -56,8 +56,8 @@ pub(super) struct AccountAuthorization {
 impl Principal {
     /// Creates an unauthenticated principal. `protocol` is recorded in the audit log.
     pub(crate) fn new(protocol: &'static str, peer: Option<SocketAddr>) -> Rc<Self> {
-        let (exchange, is_paced, proof, standing, seat) = Default::default();
-        Rc::new(Self { protocol, peer, exchange, is_paced, proof, standing, seat })
+        let (exchange, is_paced, proof, authorization, permit) = Default::default();
+        Rc::new(Self { protocol, peer, exchange, is_paced, proof, authorization, permit })
     }
 
     /// Authenticates the principal as `name`. The client has presented a certificate for this name from a trusted
@@ -72,8 +72,8 @@ impl Principal {
 
     pub(super) fn set_proof(&self, proof: Option<Credential>) {
         self.proof.replace(proof);
-        self.standing.take();
-        self.seat.take();
+        self.authorization.take();
+        self.permit.take();
     }
 
     /// Returns the authenticated account name, if any.
@@ -103,7 +103,7 @@ impl Principal {
         shard: &Shard,
     ) -> Result<Rc<AccountAuthorization>, ErrorReply> {
         let version = shard.catalog.borrow().version();
-        let known = self.standing.borrow().clone().filter(|(of, _)| *of == version);
+        let known = self.authorization.borrow().clone().filter(|(of, _)| *of == version);
         let standing = match known {
             Some((_, standing)) => standing,
             None => Rc::new(self.look_up(shard)?),
@@ -111,7 +111,7 @@ impl Principal {
         if standing.expires.is_some_and(|expires| expires <= shard.wall()) {
             return Err(ErrorReply::new(ErrorCode::LoginRequired, "the account has expired"));
         }
-        self.standing.replace(Some((version, Rc::clone(&standing))));
+        self.authorization.replace(Some((version, Rc::clone(&standing))));
         Ok(standing)
     }
 
@@ -140,7 +140,7 @@ impl Principal {
                 })?,
         };
         let meter = shard.access.meters.of(accounts, &rights.account);
-        let mut seat = self.seat.borrow_mut();
+        let mut seat = self.permit.borrow_mut();
         seat.take_if(|seat| !meter.as_ref().is_some_and(|meter| seat.is_at(meter)));
         if let (Some(meter), None) = (&meter, &*seat) {
             *seat = Some(meter.acquire_connection_permit()?);

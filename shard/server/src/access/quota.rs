@@ -38,7 +38,7 @@ pub(super) struct Meter {
     /// The user's paid-until times (see the module documentation): first for the byte rate, then for the request rate.
     paid_until: Cell<[Monotonic; 2]>,
     /// The usage on this core. It includes only the bytes and requests that were not yet reported to the other cores.
-    here: Cell<Usage>,
+    local: Cell<Usage>,
     /// The last usage that each other core reported.
     others: RefCell<BTreeMap<usize, Usage>>,
 }
@@ -135,7 +135,7 @@ impl Meter {
     /// Charges usage on this core to the user.
     pub(super) fn charge(&self, bytes: u64, requests: u64) {
         self.pay(bytes, requests);
-        self.here.update(|it| Usage {
+        self.local.update(|it| Usage {
             bytes: it.bytes + bytes,
             requests: it.requests + requests,
             ..it
@@ -154,7 +154,7 @@ impl Meter {
             );
             return Err(ErrorReply::new(ErrorCode::OverQuota, text));
         }
-        self.here.update(|it| Usage { connections: it.connections + 1, ..it });
+        self.local.update(|it| Usage { connections: it.connections + 1, ..it });
         Ok(ConnectionPermit(Rc::clone(self)))
     }
 
@@ -180,7 +180,7 @@ impl Meter {
     }
 
     fn sum(&self, of: fn(&Usage) -> u64) -> u64 {
-        of(&self.here.get()) + self.others.borrow().values().map(of).sum::<u64>()
+        of(&self.local.get()) + self.others.borrow().values().map(of).sum::<u64>()
     }
 }
 
@@ -192,7 +192,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.0.here.update(|it| Usage { connections: it.connections - 1, ..it });
+        self.0.local.update(|it| Usage { connections: it.connections - 1, ..it });
     }
 }
 
@@ -220,7 +220,7 @@ pub(super) fn tick(shard: &Shard) {
     let (mut used, mut sizes) = (Vec::new(), None);
     for user in accounts.after("").filter(|it| it.quota != Quota::default()) {
         let Some(meter) = meters.of(accounts, &user.name) else { continue };
-        let mut usage = meter.here.get();
+        let mut usage = meter.local.get();
         if let Some((rights, _)) =
             accounts.rights(&user.name).filter(|_| user.quota.stored_bytes > 0)
         {
@@ -228,11 +228,11 @@ pub(super) fn tick(shard: &Shard) {
             let own = logs.filter(|(log, _)| rights.allow(Permission::Write, Scope::Log, log));
             usage.stored_bytes = own.map(|(_, bytes)| bytes).sum();
         }
-        meter.here.set(Usage { bytes: 0, requests: 0, ..usage });
+        meter.local.set(Usage { bytes: 0, requests: 0, ..usage });
         used.push((user.name.clone(), usage));
     }
     for to in (0..shard.shards).filter(|to| *to != shard.index && !used.is_empty()) {
-        shard.post(to, Message::Used(used.clone()));
+        shard.post(to, Message::QuotaUsage(used.clone()));
     }
 }
 

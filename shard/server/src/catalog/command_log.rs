@@ -21,7 +21,7 @@ use crate::config::DataConfig;
 use crate::ownership::CATALOG_LOG;
 use crate::partitions::deleted_logs;
 use crate::partitions::disk_space;
-use crate::partitions::{log_folder, recovery_line, recycle_folder};
+use crate::partitions::{log_directory, recovery_line, recycle_directory};
 use crate::request::errors::append_error;
 use crate::shard::Shard;
 use crate::shard::in_flight::{PendingOperation, ShardCompletions};
@@ -79,7 +79,8 @@ impl CatalogLog {
         let DataConfig::Dir(data) = &shard.config.data else {
             return Ok((Self::in_memory(), CatalogReplay::default()));
         };
-        let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_folder(data) };
+        let storage =
+            Storage::Durable { dir: data.join("catalog"), recycle: recycle_directory(data) };
         let config = PartitionConfig {
             segment_bytes: SEGMENT_BYTES,
             tail_bytes: REPLAY_BYTES,
@@ -122,7 +123,7 @@ impl CatalogLog {
         let Some(partition) = &self.partition else { return Ok(()) };
         let batch = command_batch(command, shard.wall())?;
         let (sender, receiver) = oneshot();
-        let key = shard.flights.borrow_mut().insert(PendingOperation::Internal(sender));
+        let key = shard.operations.borrow_mut().insert(PendingOperation::Internal(sender));
         match partition.append(&batch, Durability::Synced, PendingOperation::ticket(key)) {
             ImmediateAppendResult::Pending => {}
             ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
@@ -148,7 +149,7 @@ fn reject_corruption(report: &RecoveryReport) -> Result<(), String> {
     if let Some(line) = &line {
         tracing::warn!("recovery of the catalog: {line}");
     }
-    if report.damaged.is_empty() {
+    if report.corrupt_ranges.is_empty() {
         return Ok(());
     }
     Err(format!(
@@ -169,7 +170,7 @@ async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String>
          commands, or is an older copy. Restore the directory `catalog` in the data directory \
          from a copy that includes log {log}; or move away the directories of log {log} and all \
          later logs, whose records are then no longer served",
-        log_folder(data, log).display()
+        log_directory(data, log).display()
     ))
 }
 
@@ -223,7 +224,7 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
         *log != CATALOG_LOG && catalog.has_allocated_id(*log) && catalog.get(*log).is_none()
     };
     for log in logs.into_iter().filter(is_deleted) {
-        match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
+        match deleted_logs::remove_directory(shard, log, &log_directory(data, log)).await {
             Ok(()) => {
                 tracing::info!(log = log.get(), "removed the leftover files of a deleted log");
             }

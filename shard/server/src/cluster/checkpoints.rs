@@ -80,7 +80,7 @@ pub(super) async fn lead(
 
 impl CheckpointReplicator {
     fn me(&self) -> NodeId {
-        self.shard.directory().me
+        self.shard.directory().local_node
     }
 
     /// Makes the partition's signed checkpoints continue from the newest checkpoint that a client may have seen.
@@ -95,7 +95,7 @@ impl CheckpointReplicator {
             tracing::debug!(partition = %self.key, %error, "cannot create signed checkpoints");
         }
         for (attempt, from) in (1..).zip(self.others().iter().cycle()) {
-            if !partition.lacks_nodes() {
+            if !partition.is_missing_nodes() {
                 return;
             }
             copy_tree(&self.shard, partition, self.key, *from).await;
@@ -213,7 +213,9 @@ pub(crate) async fn copy_tree(shard: &Shard, replica: &Partition, key: Partition
 /// Runs [`copy_tree`] in the background, with the leader as the source.
 pub(crate) fn spawn_tree_copy(shard: &Rc<Shard>, replica: &Partition, key: PartitionKey) {
     let leader = shard.directory().leadership(key).map(|leadership| leadership.leader);
-    let Some(from) = leader.filter(|leader| *leader != shard.directory().me) else { return };
+    let Some(from) = leader.filter(|leader| *leader != shard.directory().local_node) else {
+        return;
+    };
     let (shard, replica) = (Rc::clone(shard), replica.clone());
     let copying = async move { copy_tree(&shard, &replica, key, from).await };
     spawn_into(Class::Background, copying).detach(); // Ends with the partition.

@@ -10,7 +10,7 @@ use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::History;
 use pyralog_replication::epochs::Command as EpochCommand;
-use pyralog_replication::failover::{Command, CoordinatorView, Failover, Health, Sealed};
+use pyralog_replication::failover::{Command, CoordinatorView, Failover, Health, SealResponse};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::MemberState;
 use pyralog_runtime::time::{self, Monotonic};
@@ -56,7 +56,7 @@ impl Cluster {
 
     fn plan(&self, copyset: &Copyset, commands: &mut Vec<Command>) -> Monotonic {
         let directory = self.shard.directory();
-        if directory.view().muted.contains(&copyset.id) {
+        if directory.view().must_not_lead.contains(&copyset.id) {
             return Monotonic::MAX; // Another node is the coordinator, or is about to become it.
         }
         let (members, catalog) = (directory.members(), self.shard.catalog.borrow());
@@ -75,9 +75,9 @@ impl Cluster {
         };
         let view = CoordinatorView {
             epochs: &epochs,
-            wanted: &members.desired_replication(copyset.id),
+            desired: &members.desired_replication(copyset.id),
             health: &health.collect(),
-            avoids: &avoids,
+            is_last_resort: &avoids,
             has_handed_over: &|key, node| directory.has_handed_over(key, node),
             removed: members.removed(),
             is_deleted: &|log: LogId| catalog.has_allocated_id(log) && catalog.get(log).is_none(),
@@ -88,8 +88,8 @@ impl Cluster {
     /// Returns the known health of a node's process.
     pub(super) fn health(&self, node: NodeId) -> Health {
         let directory = self.shard.directory();
-        if node == directory.me {
-            return Health::Alive { life: directory.life };
+        if node == directory.local_node {
+            return Health::Alive { life: directory.incarnation };
         }
         self.links.health(node)
     }
@@ -165,11 +165,11 @@ impl Cluster {
     }
 }
 
-fn sealed(replica: SealedReplica) -> Sealed {
+fn sealed(replica: SealedReplica) -> SealResponse {
     let SealedReplica { epochs, low, end, has_all } = replica;
     let epochs = epochs.into_iter().map(|it| EpochStart { epoch: it.epoch, start: it.start });
     let history = History { epochs: epochs.collect(), low, end, stored: Offset::ZERO };
-    Sealed { rank: history.rank(), has_all, low }
+    SealResponse { rank: history.rank(), has_all_acked: has_all, low }
 }
 
 impl Shard {

@@ -29,8 +29,8 @@ pub(crate) type LeadershipUpdates = Vec<(PartitionKey, Option<Leadership>)>;
 /// A core's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct Directory {
-    pub(crate) me: NodeId,
-    pub(crate) life: u64,
+    pub(crate) local_node: NodeId,
+    pub(crate) incarnation: u64,
     /// The Kafka and Redis addresses and the health of the members.
     pub(crate) endpoints: RefCell<Endpoints>,
     members: RefCell<Members>,
@@ -46,20 +46,20 @@ pub(crate) struct Directory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServingNode {
     /// This node.
-    Here,
+    Local,
     /// Another node.
-    Node(NodeId),
+    Remote(NodeId),
     /// No node at the moment, because a partition leader is being chosen.
-    Nobody,
+    NoLeader,
     /// Unknown, because this node is cut off from the quorum or is on standby.
     Unknown,
 }
 
 impl Directory {
-    pub(crate) fn new(me: NodeId, life: u64) -> Self {
+    pub(crate) fn new(local_node: NodeId, incarnation: u64) -> Self {
         Self {
-            me,
-            life,
+            local_node,
+            incarnation,
             endpoints: RefCell::default(),
             members: RefCell::default(),
             leaders: RefCell::default(),
@@ -99,7 +99,7 @@ impl Directory {
 
     /// Returns whether this node stores the partition, as a replica or as the only copy.
     pub(crate) fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
-        self.members.borrow().has_replica(self.me, PartitionKey { log, partition })
+        self.members.borrow().has_replica(self.local_node, PartitionKey { log, partition })
     }
 
     /// Returns whether the log is replicated.
@@ -153,7 +153,7 @@ impl Directory {
 
     /// Returns whether this node is on standby: it is unfit to lead, and leaves leadership to other nodes.
     pub(crate) fn is_standby(&self) -> bool {
-        self.view().standby.contains(&self.me)
+        self.view().standby.contains(&self.local_node)
     }
 
     /// Returns whether `node` is on standby and has handed over the leadership of this partition.
@@ -162,7 +162,7 @@ impl Directory {
     }
 
     fn is_cut_off(&self, key: PartitionKey) -> bool {
-        let cut_off = &self.view().cut_off;
+        let cut_off = &self.view().without_quorum;
         let group = || self.members().partition(key).map(|place| place.group);
         !cut_off.is_empty() && group().is_some_and(|group| cut_off.contains(&group))
     }
@@ -170,30 +170,30 @@ impl Directory {
     /// Returns the node that executes the requests for a partition.
     pub(crate) fn serving_node(&self, log: LogId, partition: PartitionId) -> ServingNode {
         let key = PartitionKey { log, partition };
-        if self.is_cut_off(key) || self.has_handed_over(key, self.me) {
+        if self.is_cut_off(key) || self.has_handed_over(key, self.local_node) {
             return ServingNode::Unknown;
         }
         if let Some(leadership) = self.leaders.borrow().get(&key) {
             return match leadership.leader {
-                leader if self.has_handed_over(key, leader) => ServingNode::Nobody,
-                leader if leader != self.me => ServingNode::Node(leader),
-                _ if leadership.life == self.life => ServingNode::Here,
-                _ => ServingNode::Nobody,
+                leader if self.has_handed_over(key, leader) => ServingNode::NoLeader,
+                leader if leader != self.local_node => ServingNode::Remote(leader),
+                _ if leadership.incarnation == self.incarnation => ServingNode::Local,
+                _ => ServingNode::NoLeader,
             };
         }
         let members = self.members.borrow();
         let node = match members.partition(key) {
             // The partition belongs to another copyset, whose replicas know the leader. Try the replicas round-robin,
             // because one of them may be down.
-            Some(place) if !place.order.contains(&self.me) => {
+            Some(place) if !place.order.contains(&self.local_node) => {
                 let turn = self.turn.get();
                 self.turn.set(turn.wrapping_add(1));
                 place.order.get(turn % place.order.len()).copied()
             }
-            Some(_) => return ServingNode::Nobody,
+            Some(_) => return ServingNode::NoLeader,
             None => members.first(),
         };
-        node.filter(|node| *node != self.me).map_or(ServingNode::Here, ServingNode::Node)
+        node.filter(|node| *node != self.local_node).map_or(ServingNode::Local, ServingNode::Remote)
     }
 
     /// Returns the client addresses of all cores of all members.
@@ -214,8 +214,8 @@ impl Directory {
         let shard = |partition: PartitionId| {
             let key = PartitionKey { log: entry.id, partition };
             let node = match self.serving_node(entry.id, partition) {
-                ServingNode::Node(node) => node,
-                ServingNode::Here | ServingNode::Nobody => self.me,
+                ServingNode::Remote(node) => node,
+                ServingNode::Local | ServingNode::NoLeader => self.local_node,
                 ServingNode::Unknown => self.next_replica(key),
             };
             self.core_of(node, key)
@@ -252,16 +252,17 @@ impl Directory {
     fn next_replica(&self, key: PartitionKey) -> NodeId {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
-        let after_me = replicas.iter().skip_while(|node| **node != self.me).skip(1);
+        let after_me = replicas.iter().skip_while(|node| **node != self.local_node).skip(1);
         let (view, mut others) = (self.view(), after_me.chain(replicas).copied());
-        let healthy = others.clone().find(|node| *node != self.me && view.healthy.contains(node));
-        healthy.filter(|_| self.is_standby()).or_else(|| others.next()).unwrap_or(self.me)
+        let healthy =
+            others.clone().find(|node| *node != self.local_node && view.healthy.contains(node));
+        healthy.filter(|_| self.is_standby()).or_else(|| others.next()).unwrap_or(self.local_node)
     }
 
     /// Returns the cluster-wide number of a core of this node.
     pub(crate) fn shard_number(&self, core: usize) -> u16 {
         let members = self.members.borrow();
-        number(members.get(self.me).map_or(0, |member| member.slot), core)
+        number(members.get(self.local_node).map_or(0, |member| member.slot), core)
     }
 }
 
@@ -275,7 +276,7 @@ impl Shard {
     /// Returns whether this node executes the requests for one of this core's partitions.
     pub(crate) fn is_serving_node(&self, owned: &OwnedPartition) -> bool {
         let home = |directory: &Directory| directory.serving_node(owned.log(), owned.number());
-        self.directory.as_ref().is_none_or(|directory| home(directory) == ServingNode::Here)
+        self.directory.as_ref().is_none_or(|directory| home(directory) == ServingNode::Local)
     }
 
     /// Returns whether this node currently serves clients for a partition of this core. A new leader starts serving
@@ -313,8 +314,8 @@ impl Shard {
         };
         let leader = |entry: &LogEntry, partition| match directory.serving_node(entry.id, partition)
         {
-            ServingNode::Node(node) => Some(node),
-            ServingNode::Here | ServingNode::Nobody | ServingNode::Unknown => None,
+            ServingNode::Remote(node) => Some(node),
+            ServingNode::Local | ServingNode::NoLeader | ServingNode::Unknown => None,
         };
         let nodes: BTreeSet<NodeId> = logs
             .iter()

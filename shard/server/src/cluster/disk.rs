@@ -20,7 +20,7 @@ use crate::shard::Phase;
 
 /// The number of `cluster.silence` periods after which an unfinished probe counts as a stall. A sync on a loaded disk
 /// can take a second or two.
-const STALL_SILENCES: u32 = 3;
+const STALL_TIMEOUTS: u32 = 3;
 /// The disk counts as slow or failing if [`BAD_PROBES`] of this many recent probes were slow or failed.
 const RECENT_PROBES: usize = 5;
 const BAD_PROBES: usize = 3;
@@ -65,7 +65,7 @@ impl NodeProblem {
 /// The health of a disk, derived from the results of its probes.
 #[derive(Debug)]
 pub(super) struct DiskHealth {
-    silence: Duration,
+    failure_timeout: Duration,
     /// The elapsed time of the current probe. `last` is the duration of the previous probe.
     running: Duration,
     last: Duration,
@@ -75,9 +75,9 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
-    pub(super) fn new(silence: Duration) -> Self {
+    pub(super) fn new(failure_timeout: Duration) -> Self {
         let (running, last) = Default::default();
-        Self { silence, running, last, recent: VecDeque::new(), problem: None }
+        Self { failure_timeout, running, last, recent: VecDeque::new(), problem: None }
     }
 
     pub(super) const fn problem(&self) -> Option<NodeProblem> {
@@ -91,7 +91,7 @@ impl DiskHealth {
     /// Adds `time` to the elapsed time of the current probe.
     fn wait(&mut self, time: Duration) {
         self.running += time;
-        if self.running >= self.silence * STALL_SILENCES {
+        if self.running >= self.failure_timeout * STALL_TIMEOUTS {
             self.problem = Some(NodeProblem::DiskStalled);
         }
     }
@@ -99,7 +99,8 @@ impl DiskHealth {
     /// Records the end of the current probe, with its error if it failed.
     fn finish(&mut self, error: Option<NodeProblem>) {
         self.last = std::mem::take(&mut self.running);
-        let found = error.or((self.last >= self.silence / 2).then_some(NodeProblem::DiskSlow));
+        let found =
+            error.or((self.last >= self.failure_timeout / 2).then_some(NodeProblem::DiskSlow));
         self.recent.push_front(found);
         self.recent.truncate(RECOVERY_PROBES);
         let bad = self.recent.iter().take(RECENT_PROBES).flatten().count();
@@ -117,7 +118,7 @@ impl Cluster {
         let DataConfig::Dir(data) = &self.shard.config.data else { return };
         let (path, config) =
             (membership::folder(data).join(rollback::FILE), &self.shard.config.cluster);
-        while self.shard.phase() < Phase::Quiet {
+        while self.shard.phase() < Phase::Quiesced {
             let is_outdated = self.is_outdated();
             let mut probe = pin!(self.probe(&path));
             let error = loop {

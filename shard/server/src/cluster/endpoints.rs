@@ -126,7 +126,8 @@ impl Cluster {
     pub(super) async fn track_endpoints(self: Rc<Self>) {
         let own = self.shard.listening.borrow().endpoints.clone();
         // Maps each node to its published addresses and to the incarnation that published them.
-        let mut known = BTreeMap::from([(self.host.node, (self.shard.directory().life, own))]);
+        let mut known =
+            BTreeMap::from([(self.host.node, (self.shard.directory().incarnation, own))]);
         loop {
             let changed = select(self.changed.listen(), self.links.health_changed());
             let members: Vec<NodeId> =

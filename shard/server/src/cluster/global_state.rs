@@ -17,7 +17,7 @@ pub(crate) struct GlobalState {
 }
 
 #[derive(Archive, Serialize, Deserialize)]
-struct Saved {
+struct GlobalSnapshot {
     catalog: Vec<u8>,
     members: Vec<u8>,
     counters: Vec<u8>,
@@ -27,14 +27,18 @@ impl GlobalState {
     /// Encodes the state as a snapshot.
     pub(crate) fn save(&self) -> Vec<u8> {
         let catalog = self.catalog.save().expect("a catalog can be encoded");
-        let saved = Saved { catalog, members: self.members.save(), counters: self.counters.save() };
+        let saved = GlobalSnapshot {
+            catalog,
+            members: self.members.save(),
+            counters: self.counters.save(),
+        };
         rkyv::to_bytes::<rancor::Error>(&saved).expect("bytes can be encoded").to_vec()
     }
 
     /// Decodes a snapshot.
     pub(crate) fn restore(state: &[u8]) -> Result<Self, String> {
-        let saved =
-            rkyv::from_bytes::<Saved, rancor::Error>(state).map_err(|error| error.to_string())?;
+        let saved = rkyv::from_bytes::<GlobalSnapshot, rancor::Error>(state)
+            .map_err(|error| error.to_string())?;
         Ok(Self {
             catalog: Catalog::restore(&saved.catalog).map_err(|error| error.to_string())?,
             members: Members::restore(&saved.members).map_err(|error| error.to_string())?,

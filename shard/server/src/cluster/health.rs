@@ -26,7 +26,7 @@ use crate::shard::message::ShardRequest;
 
 /// The number of `cluster.silence` periods that must pass before it counts as a problem that this node is unreachable
 /// or that the global Raft group has no leader. This is longer than a reconnection or an election takes.
-const GRACE_SILENCES: u32 = 3;
+const GRACE_TIMEOUTS: u32 = 3;
 /// A node with a slow disk hands over its leadership only if the other nodes' disks are this many times faster. Disks
 /// that are not that much faster are probably slow for the same reason, and their nodes are about to report it too.
 const SLOWER_TIMES: u32 = 4;
@@ -35,12 +35,12 @@ const UNCONFIRMED: &str = "the node is starting and has not reached the other me
 
 /// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
-pub(super) struct Assessment {
+pub(super) struct HealthAssessment {
     problem: Option<NodeProblem>,
     /// The time when a majority of voters began to report that they cannot reach this node.
     unreachable_since: Option<Monotonic>,
     /// The last time at which the global Raft group had a leader.
-    led: Option<Monotonic>,
+    last_leader_seen: Option<Monotonic>,
 }
 
 pub(super) fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool {
@@ -86,10 +86,10 @@ impl Cluster {
         let copysets = copysets.values().map(|it| (it.id, it.group.status().voters));
         for (group, voters) in copysets.chain([(GroupId::GLOBAL, voters)]) {
             if is_majority(&voters, |node| view.unreachable.contains(&node)) {
-                view.cut_off.insert(group);
+                view.without_quorum.insert(group);
             }
             if view.standby.contains(&me) && is_majority(&voters, |it| view.healthy.contains(&it)) {
-                view.muted.insert(group);
+                view.must_not_lead.insert(group);
             }
         }
         view
@@ -150,12 +150,12 @@ impl Cluster {
             None => tracing::info!("the node is healthy again"),
         }
         state.problem = problem;
-        state.led = self.leader().map(|_| now).or(state.led);
+        state.last_leader_seen = self.leader().map(|_| now).or(state.last_leader_seen);
         problem
     }
 
     fn grace(&self) -> Duration {
-        self.shard.config.cluster.silence * GRACE_SILENCES
+        self.shard.config.cluster.silence * GRACE_TIMEOUTS
     }
 
     fn should_stand_by(
@@ -244,7 +244,7 @@ impl Cluster {
         let others = self.peers().into_iter().map(|node| self.condition_of(node));
         let latency_ms = self.disk.borrow().latency().as_millis();
         ClusterHealth {
-            life: self.shard.directory().life,
+            life: self.shard.directory().incarnation,
             disk_latency_ms: u32::try_from(latency_ms).unwrap_or(u32::MAX),
             accounts_version: self.machine.accounts_version.get(),
             members: [me].into_iter().chain(others).collect(),
@@ -260,8 +260,9 @@ impl Cluster {
             let standby = if directory.is_standby() { standby } else { "" };
             problems.push(format!("{}{standby}", problem.explanation()));
         }
-        let was_led = state.led.is_some_and(|led| time::now().since(led) < self.grace());
-        if !directory.view().cut_off.is_empty() {
+        let was_led =
+            state.last_leader_seen.is_some_and(|led| time::now().since(led) < self.grace());
+        if !directory.view().without_quorum.is_empty() {
             let names: Vec<_> =
                 directory.view().unreachable.iter().map(|it| self.name(*it)).collect();
             problems.push(format!(
@@ -297,9 +298,9 @@ impl Cluster {
         for entry in self.shard.catalog.borrow().iter().filter(|_| !directory.is_standby()) {
             let is_leaderless =
                 |partition: &u32| match directory.serving_node(entry.id, (*partition).into()) {
-                    ServingNode::Here => false,
-                    ServingNode::Node(node) => directory.is_unreachable(node),
-                    ServingNode::Nobody | ServingNode::Unknown => true,
+                    ServingNode::Local => false,
+                    ServingNode::Remote(node) => directory.is_unreachable(node),
+                    ServingNode::NoLeader | ServingNode::Unknown => true,
                 };
             let (name, all) = (&entry.name, entry.config.partitions);
             if let count @ 1.. = (0..all).filter(is_leaderless).count() {
@@ -340,7 +341,7 @@ impl Shard {
                 links.set_relay(*node, view.relays.get(node).copied());
             }
         }
-        let is_concerned = directory.is_standby() || before.standby.contains(&directory.me);
+        let is_concerned = directory.is_standby() || before.standby.contains(&directory.local_node);
         for owned in self.partitions.all() {
             if is_concerned {
                 self.update_leadership(&owned);

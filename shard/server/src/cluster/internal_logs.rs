@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use futures_util::future::select_all;
 use pyralog_replication::ids::{NodeId, PartitionKey};
-use pyralog_replication::members::{Command, Irreplaceable, LogPlacement};
+use pyralog_replication::members::{Command, LogPlacement, RemoveNodeError};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
 use pyralog_wire::name::is_internal;
@@ -27,7 +27,7 @@ impl Cluster {
                 select_all(wakes).await;
                 continue;
             }
-            let turn = self.placing.take().await;
+            let turn = self.placement_lock.take().await;
             // Compute the missing replicas again, because another change may have removed a node while this task waited
             // for the lock.
             let parts = self.missing_replicas();
@@ -60,19 +60,21 @@ impl Cluster {
             }
             let place =
                 self.choose_placement(Some(entry.id), entry.config.partitions, (replicas, 0));
-            Some(ChangePart::Members(Command::Place { log: entry.id, place: place.ok()? }.encode()))
+            Some(ChangePart::Members(
+                Command::SetPlacement { log: entry.id, place: place.ok()? }.encode(),
+            ))
         };
         self.internal_logs().into_iter().filter_map(grow).collect()
     }
 
     /// Returns the commands that remove a node. Internal logs lose a replica if the remaining cluster needs fewer. All
     /// other replicas of the node move to other nodes.
-    pub(super) fn removal(&self, node: NodeId) -> Result<Vec<Command>, Irreplaceable> {
+    pub(super) fn removal(&self, node: NodeId) -> Result<Vec<Command>, RemoveNodeError> {
         let mut members = self.shard.directory().members().clone();
         let mut commands = Vec::new();
         for LogEntry { id: log, .. } in self.internal_logs() {
             if let Some(place) = shrink_internal(&members, log, node) {
-                let command = Command::Place { log, place };
+                let command = Command::SetPlacement { log, place };
                 members.apply(&command.encode()).expect("a release can apply its own commands");
                 commands.push(command);
             }

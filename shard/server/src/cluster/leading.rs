@@ -37,7 +37,7 @@ use crate::shard::message::ShardRequest;
 
 /// The interval at which an epoch report is resent until the coordinator acts on it. Resending is needed because the
 /// coordinator may have changed in the meantime.
-const REPORT_AGAIN: Duration = Duration::from_millis(500);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An epoch that this core leads.
 #[derive(Debug)]
@@ -83,7 +83,9 @@ impl Shard {
         let (Some(directory), Some(links)) = (&self.directory, &self.links) else { return };
         self.pass_objects_to_partition(owned);
         let key = key_of(owned);
-        let is_mine = |it: &Leadership| it.leader == directory.me && it.life == directory.life;
+        let is_mine = |it: &Leadership| {
+            it.leader == directory.local_node && it.incarnation == directory.incarnation
+        };
         let Some(leadership) = directory.leadership(key).filter(is_mine) else {
             owned.set_led_epoch(None);
             return self.coordinator.recheck_term();
@@ -92,7 +94,7 @@ impl Shard {
         let current =
             owned.led_epoch().as_ref().filter(|it| it.epoch == epoch).map(LeaderEpoch::leading);
         if let Some(leading) = current {
-            if leading.is_serving() && directory.has_handed_over(key, directory.me) {
+            if leading.is_serving() && directory.has_handed_over(key, directory.local_node) {
                 leading.give_up();
             }
             return self.coordinator.recheck_term();
@@ -202,9 +204,9 @@ impl Shard {
                 continue;
             }
             match directory.serving_node(log, number) {
-                ServingNode::Node(_) => found.followed += 1,
-                ServingNode::Nobody | ServingNode::Unknown => found.without_leader += 1,
-                ServingNode::Here => {
+                ServingNode::Remote(_) => found.followed += 1,
+                ServingNode::NoLeader | ServingNode::Unknown => found.without_leader += 1,
+                ServingNode::Local => {
                     found.led += 1;
                     let end = owned.partition().map_or(Offset::ZERO, |it| it.watermarks().end);
                     let missing = |(_, at): (_, Position)| end.get().saturating_sub(at.end.get());
@@ -217,7 +219,7 @@ impl Shard {
         let links = self.links.as_ref()?;
         for (node, _) in directory.members().by_slot() {
             let is_reached =
-                node == directory.me || matches!(links.health(node), Health::Alive { .. });
+                node == directory.local_node || matches!(links.health(node), Health::Alive { .. });
             found.nodes_reached += u64::from(is_reached);
             found.nodes_missing += u64::from(!is_reached);
         }
@@ -236,7 +238,7 @@ async fn watch(
     loop {
         let changed = leading.changed();
         match leading.state() {
-            EpochState::Beginning => {}
+            EpochState::Starting => {}
             EpochState::Serving => {
                 shard.wake_leader_waiters(key);
                 spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // The task ends when the replicas have the list of the partition's objects, or when the epoch ends.
@@ -244,7 +246,7 @@ async fn watch(
             // This node was chosen as leader despite being on standby, because no other replica had all records. Other
             // replicas now have all records, so give up the leadership.
             EpochState::Established
-                if shard.directory().has_handed_over(key, shard.directory().me) =>
+                if shard.directory().has_handed_over(key, shard.directory().local_node) =>
             {
                 leading.give_up();
             }
@@ -261,7 +263,7 @@ async fn watch(
                 }
                 continue;
             }
-            EpochState::Over => return shard.report(key, epoch, false),
+            EpochState::Ended => return shard.report(key, epoch, false),
         }
         changed.await;
     }
@@ -295,7 +297,7 @@ impl Cluster {
             if is_idle {
                 added.await;
             } else {
-                time::timeout(REPORT_AGAIN, added).await.ok(); // On timeout, send the reports again.
+                time::timeout(REPORT_RETRY_INTERVAL, added).await.ok(); // On timeout, send the reports again.
             }
         }
     }
@@ -325,7 +327,7 @@ impl Cluster {
                 self.apply_epoch_reports(&copyset, &partitions);
             }
             Some(leader) => {
-                let (node, life) = (self.host.node.get(), self.shard.directory().life);
+                let (node, life) = (self.host.node.get(), self.shard.directory().incarnation);
                 let report = ReportEpochs { group: group.get(), node, life, partitions };
                 // A failed report is sent again later.
                 self.links.call(leader, report.into(), Vec::new()).await.ok();

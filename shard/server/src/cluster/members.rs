@@ -51,7 +51,8 @@ impl Cluster {
             let (me, abilities) = (self.describe_node(), self.abilities());
             let directory = self.shard.directory();
             let info = info_of(&me, abilities);
-            let is_known = directory.members().get(directory.me).is_some_and(|it| it.info == info);
+            let is_known =
+                directory.members().get(directory.local_node).is_some_and(|it| it.info == info);
             if is_known && !is_doubted || self.announce(me, abilities).await {
                 doubted.await;
                 is_doubted = true;
@@ -219,7 +220,7 @@ impl Cluster {
     }
 
     fn abilities(&self) -> NodeAbilities {
-        let takes = self.shard.config.cluster.takes;
+        let takes = self.shard.config.cluster.abilities;
         NodeAbilities {
             batch_bytes_max: takes.batch_bytes,
             partitions_max: takes.partitions,
@@ -231,7 +232,7 @@ impl Cluster {
     pub(super) fn broadcast_member_addresses(&self) {
         let nodes = self.addresses();
         for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
-            drop(self.shard.call_shard_reliably(to, ShardRequest::Meet(nodes.clone())));
+            drop(self.shard.call_shard_reliably(to, ShardRequest::MembersChanged(nodes.clone())));
         }
         self.links.set_members(nodes);
     }
@@ -402,7 +403,7 @@ impl Cluster {
 
     /// Executes a client's catalog change through the global Raft group.
     pub(crate) async fn change_logs(&self, request: &Request) -> Result<Applied, ErrorReply> {
-        let turn = self.placing.take().await;
+        let turn = self.placement_lock.take().await;
         let command = propose::command(&self.shard, request).await?;
         let created =
             command.creation(pyralog_log::ids::LogId::ZERO).map(|(entry, _)| entry.config);
@@ -428,7 +429,7 @@ impl Cluster {
         if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
             let directory = self.shard.directory();
             let is_led =
-                |partition| directory.serving_node(entry.id, partition) != ServingNode::Nobody;
+                |partition| directory.serving_node(entry.id, partition) != ServingNode::NoLeader;
             self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
         }
         if let Applied::Altered(entry) = &applied {
@@ -444,7 +445,7 @@ impl Cluster {
     /// Fails on timeout, or if this node is stopping. The nodes still apply the change later.
     async fn until_leaders_applied(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
         let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
-        while time::now() < deadline && self.shard.phase() < Phase::Quiet {
+        while time::now() < deadline && self.shard.phase() < Phase::Quiesced {
             // Use the current configuration, because another client may have altered the log in the meantime.
             let config = self.shard.catalog.borrow().get(entry.id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
@@ -472,13 +473,13 @@ impl Cluster {
         let members = self.shard.directory().members();
         Ok(match part {
             ChangePart::Log(catalog::Command::Delete { id }) => {
-                members.placement_of(*id).map(|_| Command::Forget { log: *id })
+                members.placement_of(*id).map(|_| Command::RemovePlacement { log: *id })
             }
             ChangePart::Log(catalog::Command::AddPartitions { id, partitions }) => {
                 let Some(place) = members.placement_of(*id) else { return Ok(None) };
                 let counts = (place.replicas(), place.writes);
                 let place = self.choose_placement(Some(*id), *partitions, counts)?;
-                Some(Command::Place { log: *id, place })
+                Some(Command::SetPlacement { log: *id, place })
             }
             _ => None,
         })

@@ -40,7 +40,7 @@ impl Cluster {
         let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());
         let Some(copyset) = copyset else { return };
         let ObjectListProposal { epoch, low, objects } = wanted;
-        let command = epochs::Command::Store { partition, epoch, low, objects };
+        let command = epochs::Command::SetObjects { partition, epoch, low, objects };
         if let Err(error) = copyset.group.submit(command.encode()).await {
             tracing::warn!(%partition, %error, "cannot commit the list of a partition's objects in the object store; will retry");
         }

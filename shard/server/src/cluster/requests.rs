@@ -94,7 +94,11 @@ impl Cluster {
             copyset.group.receive(message).await
         };
         let response = Response::Consensus(ConsensusAnswered {});
-        Ok(CoreReply { response, payload: Payload::Bytes(vec![Bytes::from(answer)]), held: None })
+        Ok(CoreReply {
+            response,
+            payload: Payload::Bytes(vec![Bytes::from(answer)]),
+            reservation: None,
+        })
     }
 
     fn describe(&self) -> ClusterDescription {
@@ -192,7 +196,7 @@ impl Cluster {
         };
         let is_known = !matches!(
             directory.serving_node(key.log, key.partition),
-            ServingNode::Unknown | ServingNode::Nobody
+            ServingNode::Unknown | ServingNode::NoLeader
         );
         let leader = leader.filter(|node| is_known && !directory.is_unreachable(*node));
         let status = |node: NodeId| {
@@ -269,7 +273,7 @@ impl Cluster {
             let text = "logs in memory cannot have replicas: create a durable log";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
-        let turn = self.placing.take().await;
+        let turn = self.placement_lock.take().await;
         let place = {
             let members = self.shard.directory().members();
             if replicas == 1 && members.placement_of(entry.id).is_none() {
@@ -280,7 +284,7 @@ impl Cluster {
             }
         };
         if let Some(place) = place {
-            let change = Command::Place { log: entry.id, place };
+            let change = Command::SetPlacement { log: entry.id, place };
             self.commit_admin_change(&[ChangePart::Members(change.encode())]).await?;
         }
         drop(turn);
@@ -421,7 +425,7 @@ impl Cluster {
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         let refused = |text: String| ErrorReply::new(ErrorCode::InvalidConfig, text);
-        let _turn = self.placing.take().await;
+        let _turn = self.placement_lock.take().await;
         let commands = match change.change {
             MemberChange::Drain => vec![Command::Drain { node, is_drained: true }],
             MemberChange::Undrain => vec![Command::Drain { node, is_drained: false }],

@@ -21,10 +21,10 @@ pub(crate) struct HealthView {
     pub(super) relays: BTreeMap<NodeId, NodeId>,
     /// Raft groups in which this node cannot reach a majority of voters. These groups may have committed changes
     /// without this node.
-    pub(super) cut_off: BTreeSet<GroupId>,
+    pub(super) without_quorum: BTreeSet<GroupId>,
     /// Raft groups that this node must not lead, because this node is on standby and a majority of the group's voters
     /// is healthy.
-    pub(super) muted: BTreeSet<GroupId>,
+    pub(super) must_not_lead: BTreeSet<GroupId>,
     /// The member that routes the requests of this node's clients while this node is on standby.
     pub(crate) proxy: Option<NodeId>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct HealthView {
 impl HealthView {
     /// Returns whether this node can reach a majority of the global Raft group's voters.
     pub(crate) fn has_quorum(&self) -> bool {
-        !self.cut_off.contains(&GroupId::GLOBAL)
+        !self.without_quorum.contains(&GroupId::GLOBAL)
     }
 
     /// Returns whether a node has handed over the leadership of a partition. That is the case if the node is on standby

@@ -25,7 +25,7 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
     let refusing = Rc::new(Cell::new(0_usize));
     loop {
         let changed = shard.phase_changed();
-        if shard.phase() >= Phase::Quiet {
+        if shard.phase() >= Phase::Quiesced {
             return;
         }
         match run_until_interrupted(changed, listener.accept()).await {
@@ -98,7 +98,7 @@ fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     };
     let is_closed = address.is_some_and(|address| shard.config.requires_accounts_and_tls(address))
         && shard.catalog.borrow().accounts().has_no_users();
-    if is_closed && shard.coordinator.complaints.is_due("accounts", time::now()) {
+    if is_closed && shard.coordinator.error_log_limiter.is_due("accounts", time::now()) {
         tracing::warn!(
             "refused a {port:?} client: the port is exposed to the network, and stays closed \
              until you run `pyralog user add`"
@@ -150,7 +150,7 @@ async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Optio
             tls::accept(shard, stream, ListenerKind::Clients),
         )
         .await??;
-        tls::identify(&stream, &connection.visitor);
+        tls::identify(&stream, &connection.principal);
         return Some(stream);
     };
     let securing = stream.secure(links.identity(), Peers::Any);
@@ -172,7 +172,7 @@ async fn run_reader_and_writer(shard: &Rc<Shard>, connection: &Rc<Connection>, s
     let (read, write) = stream.split();
     let reading = spawn(reader::run(Rc::clone(shard), Rc::clone(connection), read));
     let writing = spawn(writer::run(Rc::clone(shard), Rc::clone(connection), write));
-    if shard.phase() >= Phase::Quiet {
+    if shard.phase() >= Phase::Quiesced {
         // The connection was accepted during shutdown, after the other connections were drained.
         connection.drain();
         connection.finish();

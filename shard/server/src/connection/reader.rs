@@ -50,7 +50,7 @@ async fn linger(connection: &Connection, socket: &mut ReadHalf) {
     let mut deadline = None;
     loop {
         let nudged = connection.nudged();
-        if connection.end() == CloseState::Cut && deadline.is_none() {
+        if connection.end() == CloseState::Aborted && deadline.is_none() {
             deadline = Some(time::now() + LINGER);
         }
         let until = deadline.unwrap_or_else(|| time::now() + STOP_WAIT);
@@ -183,7 +183,7 @@ impl Reader {
     /// the request, arranges to skip its payload, and returns `None` so that the caller continues.
     async fn grow(&mut self, len: usize) -> Option<usize> {
         // An unauthenticated client must not use memory that other clients need.
-        if let Some(error) = self.connection.lacks_login(&self.shard) {
+        if let Some(error) = self.connection.needs_login(&self.shard) {
             self.connection.fail(&error);
             return None;
         }

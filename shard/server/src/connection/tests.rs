@@ -10,8 +10,8 @@ use super::{Connection, ListenerKind};
 use crate::limits::{BEAT, SILENCE};
 
 #[test]
-fn the_port_for_nodes_takes_nothing_of_strangers_but_their_wish_to_join() {
-    let member = MemberProcess { life: 1, identity: NodeIdentity::ephemeral(), port: 0 };
+fn the_node_port_accepts_only_join_requests_from_non_members() {
+    let member = MemberProcess { incarnation: 1, identity: NodeIdentity::ephemeral(), port: 0 };
     // Use shard 1, because `Links` starts no tasks to monitor the members on that shard.
     let me =
         LocalNode { node: NodeId::new(1), cluster: 9, member, owner_of: |_, _| None, shard: 1 };

@@ -23,7 +23,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     let peer = stream.peer_addr().ok()?; // An error means that the peer has disconnected.
     let complain = |problem: &str| {
         shard.metrics.add(Counter::ConnectionsFailed, 1);
-        if shard.coordinator.complaints.is_due(&peer.to_string(), time::now()) {
+        if shard.coordinator.error_log_limiter.is_due(&peer.to_string(), time::now()) {
             tracing::info!(%peer, "refused a client: {problem}");
         }
     };
@@ -31,7 +31,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     // Kafka and Redis clients get a longer timeout, because they may connect long before their first request.
     let patience = if port == ListenerKind::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
-    let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {
+    let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiesced))).await {
         Either::Left((Ok(accepted), _)) => accepted.map_err(|it| complain(&it.to_string())).ok()?,
         Either::Left((Err(_), _)) | Either::Right(_) => return None,
     };

@@ -37,7 +37,7 @@ fn check_connections(shard: &Shard, period: Duration) {
     // Holding this borrow is safe. Closing a connection may wake other connections, but the list changes only later,
     // when their tasks run.
     for connection in shard.connections.borrow().iter() {
-        connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
+        connection.shrink_if_idle(now, RECEIVE_SILENCE.max(period));
         if connection.end() == CloseState::Open
             && let Some(error) = connection.is_late_for_login(shard, now)
         {

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use pyralog_links::outbox::{Piece, SEND_BYTES, SEND_PIECES};
+use pyralog_links::outbox::{OutboxChunk, SEND_BYTES, SEND_CHUNKS};
 use pyralog_runtime::net::{Shutdown, WriteHalf};
 use pyralog_runtime::time;
 
@@ -12,8 +12,8 @@ use crate::shard::Shard;
 /// Sends responses until the connection has finished and everything is sent, or until it is aborted. If the future is
 /// dropped midway, the stream is unusable and must be closed.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: WriteHalf) {
-    let mut pieces = Vec::with_capacity(SEND_PIECES);
-    while connection.end() != CloseState::Cut {
+    let mut pieces = Vec::with_capacity(SEND_CHUNKS);
+    while connection.end() != CloseState::Aborted {
         let outgoing = connection.outgoing();
         connection.take_pieces(&mut pieces);
         if pieces.is_empty() {
@@ -40,8 +40,12 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
 }
 
 /// Writes the pieces in chunks of [`SEND_BYTES`]. Returns `None` if the connection broke or was aborted.
-async fn send(connection: &Connection, socket: &mut WriteHalf, pieces: &[Piece]) -> Option<()> {
-    let mut parts: [&[u8]; SEND_PIECES] = [&[]; SEND_PIECES];
+async fn send(
+    connection: &Connection,
+    socket: &mut WriteHalf,
+    pieces: &[OutboxChunk],
+) -> Option<()> {
+    let mut parts: [&[u8]; SEND_CHUNKS] = [&[]; SEND_CHUNKS];
     let mut used = 0;
     let mut bytes = 0;
     for piece in pieces {
@@ -70,7 +74,7 @@ async fn write_chunk(
         return Some(());
     }
     let nudged = connection.nudged();
-    if connection.end() == CloseState::Cut {
+    if connection.end() == CloseState::Aborted {
         return None;
     }
     connection.set_sending(Some(time::now()));
@@ -79,7 +83,7 @@ async fn write_chunk(
     let written = loop {
         match run_until_interrupted(interrupt, writing.as_mut()).await {
             Some(written) => break written,
-            None if connection.end() == CloseState::Cut => return None,
+            None if connection.end() == CloseState::Aborted => return None,
             None => interrupt = connection.nudged(),
         }
     };

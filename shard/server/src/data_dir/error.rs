@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use super::{FORMAT, FORMAT_OF_MEMBERS, NODE_FILE};
+use super::{FORMAT, MEMBER_FORMAT, NODE_FILE};
 
 /// The reason why a data directory cannot be used. Displays as a sentence with a remedy.
 #[derive(Debug)]
@@ -15,14 +15,14 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The directory contains files, but no `node.toml`.
-    NotOurs {
+    NotADataDir {
         /// The directory.
         path: PathBuf,
         /// The name of one of the files.
         entry: String,
     },
     /// The path for a new data directory is already a data directory.
-    Taken {
+    AlreadyExists {
         /// The directory.
         path: PathBuf,
     },
@@ -32,14 +32,14 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// The directory has an unsupported format version.
-    OtherFormat {
+    UnsupportedFormat {
         /// The directory.
         path: PathBuf,
         /// The directory's format version.
         found: u32,
     },
     /// The directory belongs to a different node than the configured one.
-    OtherNode {
+    WrongNode {
         /// The directory.
         path: PathBuf,
         /// The stored node id.
@@ -48,7 +48,7 @@ pub enum DataDirError {
         asked: u64,
     },
     /// The directory belongs to a different cluster than the configured one.
-    OtherCluster {
+    WrongCluster {
         /// The directory.
         path: PathBuf,
         /// The stored cluster id.
@@ -62,14 +62,14 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// `node.toml` is corrupt or invalid.
-    Damaged {
+    Corrupt {
         /// The directory.
         path: PathBuf,
         /// A description of the problem with the file.
         problem: String,
     },
     /// The node has lost its Raft votes, so it could vote a second time, for another leader.
-    NoVotes {
+    VotesLost {
         /// The missing directory.
         path: PathBuf,
     },
@@ -129,15 +129,15 @@ impl DataDirError {
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::NotADirectory { path }
-            | Self::NotOurs { path, .. }
-            | Self::Taken { path }
+            | Self::NotADataDir { path, .. }
+            | Self::AlreadyExists { path }
             | Self::Member { path }
-            | Self::OtherFormat { path, .. }
-            | Self::OtherNode { path, .. }
-            | Self::OtherCluster { path, .. }
+            | Self::UnsupportedFormat { path, .. }
+            | Self::WrongNode { path, .. }
+            | Self::WrongCluster { path, .. }
             | Self::Copied { path }
-            | Self::Damaged { path, .. }
-            | Self::NoVotes { path }
+            | Self::Corrupt { path, .. }
+            | Self::VotesLost { path }
             | Self::NotMember { path }
             | Self::Empty { path, .. }
             | Self::Removed { path }
@@ -157,24 +157,24 @@ impl fmt::Display for DataDirError {
             Self::NotADirectory { .. } => {
                 format!("{path} is not a directory: remove it or choose another data directory")
             }
-            Self::NotOurs { entry, .. } => format!(
+            Self::NotADataDir { entry, .. } => format!(
                 "{path} holds `{entry}` but no {NODE_FILE}, so it is not a data directory: choose an empty or new one"
             ),
-            Self::Taken { .. } => {
+            Self::AlreadyExists { .. } => {
                 format!("{path} is already a data directory: choose an empty or new one")
             }
             Self::Member { .. } => format!(
                 "{path} already belongs to a node of a cluster: start it with `pyralog serve --data-dir {path}`"
             ),
-            Self::OtherFormat { found, .. } => format!(
+            Self::UnsupportedFormat { found, .. } => format!(
                 "{path} has format {found}, but this build reads only formats {FORMAT} and \
-                 {FORMAT_OF_MEMBERS}: run the version that wrote it, or choose another data \
+                 {MEMBER_FORMAT}: run the version that wrote it, or choose another data \
                  directory"
             ),
-            Self::OtherNode { found, asked, .. } => format!(
+            Self::WrongNode { found, asked, .. } => format!(
                 "{path} belongs to node {found}, not to node {asked}: correct the node id or the data directory"
             ),
-            Self::OtherCluster { found, asked, .. } => format!(
+            Self::WrongCluster { found, asked, .. } => format!(
                 "{path} belongs to cluster {found}, not to cluster {asked}: correct the cluster id or the data directory"
             ),
             Self::Copied { .. } => format!(
@@ -183,13 +183,13 @@ impl fmt::Display for DataDirError {
                  run again, start this one once with --set tier.accept_copy=true; otherwise start \
                  it without tier.url, or restore a backup instead"
             ),
-            Self::Damaged { path, problem } => {
+            Self::Corrupt { path, problem } => {
                 format!(
                     "{}: {problem}; restore the file from a backup",
                     path.join(NODE_FILE).display()
                 )
             }
-            Self::NoVotes { .. } => format!(
+            Self::VotesLost { .. } => format!(
                 "{path} is missing, and with it the node's Raft votes: restore it, or remove this \
                  node (`pyralog cluster remove` on another node) and join with an empty directory"
             ),

@@ -30,10 +30,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::config::IdsConfig;
-use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, PendingDataDir, failed};
+use crate::data_dir::{
+    DataDir, DataDirError, ExpectedOwner, NodeIdentityFile, PendingDataDir, failed,
+};
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
 
-const FOLDER: &str = "cluster";
+const DIRECTORY: &str = "cluster";
 const FILE: &str = "first.toml";
 const FILE_NEW: &str = "first.toml.new";
 
@@ -117,7 +119,7 @@ impl KnownMember {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundedCluster {
     /// The identity of the node and its cluster.
-    pub identity: Identity,
+    pub identity: NodeIdentityFile,
     /// The token that other nodes need to join.
     pub token: String,
 }
@@ -171,8 +173,8 @@ pub fn check_founding_catalog(catalog: &Catalog) -> Result<(), String> {
 /// node.
 #[derive(Debug)]
 pub struct JoiningNode {
-    foundation: PendingDataDir,
-    identity: Identity,
+    data_dir: PendingDataDir,
+    identity: NodeIdentityFile,
     key: PeerKey,
 }
 
@@ -182,9 +184,9 @@ impl JoiningNode {
     /// # Errors
     /// Returns a [`DataDirError`] in the same cases as [`PendingDataDir::prepare_directory`].
     pub fn begin(data: &Path) -> Result<Self, DataDirError> {
-        let foundation = PendingDataDir::prepare_directory(data)?;
+        let data_dir = PendingDataDir::prepare_directory(data)?;
         let key = open_member_process(data)?.identity.public();
-        Ok(Self { foundation, identity: generate_identity(), key })
+        Ok(Self { data_dir, identity: generate_identity(), key })
     }
 
     /// Returns the id of the new node.
@@ -218,9 +220,9 @@ impl JoiningNode {
             ids_after_unix_ms: joined.ids_after_unix_ms,
             ..BootstrapInfo::default()
         };
-        write(self.foundation.path(), &first)?;
-        let identity = Identity { cluster_id: joined.cluster, ..self.identity };
-        self.foundation.finish(identity)?.become_member()
+        write(self.data_dir.path(), &first)?;
+        let identity = NodeIdentityFile { cluster_id: joined.cluster, ..self.identity };
+        self.data_dir.finish(identity)?.become_member()
     }
 }
 
@@ -239,7 +241,7 @@ pub fn token(data: &Path) -> Result<String, DataDirError> {
 
 /// Returns the subdirectory for the files that only cluster members have.
 pub(crate) fn folder(data: &Path) -> PathBuf {
-    data.join(FOLDER)
+    data.join(DIRECTORY)
 }
 
 /// Returns the directory of the node's Raft state: the replicated data and its votes.
@@ -261,7 +263,7 @@ pub(crate) fn prepare_member_start(data: &Path) -> Result<BootstrapInfo, DataDir
         if blocking::exists(&agreed).map_err(|source| failed(&agreed, source))? {
             return Ok(first);
         }
-        return Err(DataDirError::NoVotes { path: agreed });
+        return Err(DataDirError::VotesLost { path: agreed });
     }
     blocking::create_dir_all(&agreed).map_err(|source| failed(&agreed, source))?;
     first.has_started = true;
@@ -274,9 +276,9 @@ pub(crate) fn generate_token() -> String {
     format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
 }
 
-fn generate_identity() -> Identity {
+fn generate_identity() -> NodeIdentityFile {
     let id = || rng::entropy_u64() % NODE_ID_MAX + 1;
-    Identity { node_id: id(), cluster_id: id(), created_us: time::unix_us() }
+    NodeIdentityFile { node_id: id(), cluster_id: id(), created_us: time::unix_us() }
 }
 
 /// Saves the bootstrap information of a running node.
@@ -323,7 +325,7 @@ pub(crate) fn open_member_process(data: &Path) -> Result<MemberProcess, DataDirE
         opened => opened,
     };
     match opened {
-        Ok(identity) => Ok(MemberProcess { life: rng::entropy_u64(), identity, port: 0 }),
+        Ok(identity) => Ok(MemberProcess { incarnation: rng::entropy_u64(), identity, port: 0 }),
         Err(error) => Err(DataDirError::Key { path, problem: error.to_string() }),
     }
 }
@@ -343,7 +345,7 @@ mod tests {
         assert_eq!(blocking::mode_of_others(&folder(data.path())).unwrap(), 0);
         assert!(DataDir::open_existing(data.path()).unwrap().is_member());
         assert!(matches!(found(data.path()), Err(DataDirError::Member { .. })));
-        assert!(matches!(JoiningNode::begin(data.path()), Err(DataDirError::Taken { .. })));
+        assert!(matches!(JoiningNode::begin(data.path()), Err(DataDirError::AlreadyExists { .. })));
     }
 
     #[test]
@@ -378,7 +380,7 @@ mod tests {
         prepare_member_start(data.path()).unwrap();
         assert!(prepare_member_start(data.path()).unwrap().has_started);
         std::fs::remove_dir(raft_directory(data.path())).unwrap();
-        assert!(matches!(prepare_member_start(data.path()), Err(DataDirError::NoVotes { .. })));
+        assert!(matches!(prepare_member_start(data.path()), Err(DataDirError::VotesLost { .. })));
 
         let own = IdsConfig { slots: "0-7".parse().unwrap(), ..IdsConfig::default() };
         assert_eq!(first.ids(own), own);

@@ -16,7 +16,7 @@ use pyralog_runtime::rng;
 use crate::data_dir::{DataDirError, failed};
 
 /// The subdirectory of the data directory that holds the key.
-pub const KEY_FOLDER: &str = "keys";
+pub const KEY_DIR: &str = "keys";
 
 /// The name of the key file.
 pub const KEY_FILE: &str = "node.ed25519";
@@ -51,7 +51,7 @@ pub(crate) fn open(data: &Path) -> Result<NodeKey, DataDirError> {
 /// # Errors
 /// Fails if the directory already has a key, or cannot be written.
 pub(crate) fn store_node_key(data: &Path, key: &NodeKey) -> Result<(), DataDirError> {
-    let folder = data.join(KEY_FOLDER);
+    let folder = data.join(KEY_DIR);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let path = folder.join(KEY_FILE);
     blocking::create_private(&path, KEY_FILE_NEW, &key.encode())
@@ -64,7 +64,7 @@ pub(crate) fn store_node_key(data: &Path, key: &NodeKey) -> Result<(), DataDirEr
 /// # Errors
 /// Fails if the key file is corrupt or accessible to other users.
 pub fn read(data: &Path) -> Result<Option<NodeKey>, DataDirError> {
-    let path = data.join(KEY_FOLDER).join(KEY_FILE);
+    let path = data.join(KEY_DIR).join(KEY_FILE);
     let refused = |problem: String| DataDirError::Key { path: path.clone(), problem };
     match blocking::mode_of_others(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -102,7 +102,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         assert!(read(data.path()).unwrap().is_none());
         let key = open(data.path()).unwrap();
-        let path = data.path().join(KEY_FOLDER).join(KEY_FILE);
+        let path = data.path().join(KEY_DIR).join(KEY_FILE);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(open(data.path()).unwrap().public(), key.public());
         assert_eq!(read(data.path()).unwrap().unwrap().public(), key.public());
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn a_crash_before_the_key_had_its_name_leaves_nothing_in_the_way() {
         let data = tempfile::tempdir().unwrap();
-        let folder = data.path().join(KEY_FOLDER);
+        let folder = data.path().join(KEY_DIR);
         fs::create_dir(&folder).unwrap();
         fs::write(folder.join(KEY_FILE_NEW), b"half").unwrap();
         open(data.path()).unwrap();
@@ -123,7 +123,7 @@ mod tests {
     fn a_key_that_others_may_read_or_that_has_changed_is_refused_and_stays() {
         let data = tempfile::tempdir().unwrap();
         open(data.path()).unwrap();
-        let path = data.path().join(KEY_FOLDER).join(KEY_FILE);
+        let path = data.path().join(KEY_DIR).join(KEY_FILE);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
         let said = open(data.path()).unwrap_err().to_string();
         assert!(said.contains("mode bits 040") && said.contains("chmod 600"), "{said}");

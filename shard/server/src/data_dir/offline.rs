@@ -25,7 +25,7 @@ use crate::catalog::command_log::CatalogReplay;
 use crate::catalog::{Catalog, LogEntry};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::limits::OFFLINE_BUFFER_BYTES;
-use crate::partitions::{log_folder, partition_config, recycle_folder};
+use crate::partitions::{log_directory, partition_config, recycle_directory};
 
 /// The reason why an offline operation on a data directory failed.
 #[derive(Debug)]
@@ -65,8 +65,8 @@ impl From<DataDirError> for OfflineError {
 
 /// Returns the directory of a partition within a data directory.
 #[must_use]
-pub fn partition_folder(data: &Path, log: LogId, partition: PartitionId) -> PathBuf {
-    log_folder(data, log).join(partition.to_string())
+pub fn partition_directory(data: &Path, log: LogId, partition: PartitionId) -> PathBuf {
+    log_directory(data, log).join(partition.to_string())
 }
 
 /// A reader that rebuilds the catalog by replaying the batches of its partition in order.
@@ -125,8 +125,8 @@ async fn repair_all(data: PathBuf, partitions: Vec<(LogEntry, PartitionId)>) -> 
     let mut all = Vec::with_capacity(partitions.len());
     for (entry, partition) in partitions {
         let storage = Storage::Durable {
-            dir: partition_folder(&data, entry.id, partition),
-            recycle: recycle_folder(&data),
+            dir: partition_directory(&data, entry.id, partition),
+            recycle: recycle_directory(&data),
         };
         let config = PartitionConfig {
             extent: RecoveryExtent::Everything,

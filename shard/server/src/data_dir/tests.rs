@@ -5,7 +5,8 @@ use pyralog_runtime::sim::{Crash, NodeId, Simulation};
 
 use super::*;
 
-const FRESH: Identity = Identity { node_id: 0xbeef, cluster_id: 0xcafe, created_us: 7 };
+const FRESH: NodeIdentityFile =
+    NodeIdentityFile { node_id: 0xbeef, cluster_id: 0xcafe, created_us: 7 };
 
 /// Returns an expected owner that requires only this node id, or nothing.
 fn node(node: Option<u64>) -> ExpectedOwner {
@@ -27,7 +28,7 @@ fn identity_is_drawn_once_and_kept() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("a/b");
     assert_eq!(DataDir::open(&path, ExpectedOwner::default(), FRESH).unwrap().identity(), FRESH);
-    let later = Identity { node_id: 1, cluster_id: 2, created_us: 3 };
+    let later = NodeIdentityFile { node_id: 1, cluster_id: 2, created_us: 3 };
     assert_eq!(DataDir::open(&path, ExpectedOwner::default(), later).unwrap().identity(), FRESH);
     assert_eq!(DataDir::open(&path, node(Some(0xbeef)), later).unwrap().identity(), FRESH);
 }
@@ -60,7 +61,7 @@ fn another_format_is_refused_even_if_the_file_has_unknown_keys() {
     let root = created();
     std::fs::write(root.path().join(NODE_FILE), "format = 9\nshape = \"round\"\n").unwrap();
     let error = refusal(root.path(), None);
-    assert!(matches!(error, DataDirError::OtherFormat { found: 9, .. }), "{error}");
+    assert!(matches!(error, DataDirError::UnsupportedFormat { found: 9, .. }), "{error}");
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn a_damaged_node_file_is_never_replaced() {
     ] {
         std::fs::write(root.path().join(NODE_FILE), text).unwrap();
         let error = refusal(root.path(), None);
-        assert!(matches!(error, DataDirError::Damaged { .. }), "{text:?}: {error}");
+        assert!(matches!(error, DataDirError::Corrupt { .. }), "{text:?}: {error}");
         assert_eq!(std::fs::read_to_string(root.path().join(NODE_FILE)).unwrap(), text);
     }
     std::fs::write(root.path().join(NODE_FILE), "#".repeat(5000)).unwrap();
@@ -154,14 +155,19 @@ fn a_directory_that_cannot_be_written_is_refused() {
 const DATA: &str = "/srv/pyralog/data";
 
 /// Opens [`DATA`] as the node does on its start number `start`. If the directory is new, it gets `start` as its id.
-fn open_as(start: u64) -> Result<Identity, DataDirError> {
-    let fresh = Identity { node_id: start, cluster_id: start, created_us: 0 };
+fn open_as(start: u64) -> Result<NodeIdentityFile, DataDirError> {
+    let fresh = NodeIdentityFile { node_id: start, cluster_id: start, created_us: 0 };
     DataDir::open(Path::new(DATA), ExpectedOwner::default(), fresh).map(|held| held.identity())
 }
 
 /// Simulates a start that crashes after `calls` disk changes. If the start makes fewer changes, it crashes right after
 /// it completes.
-fn die_opening(world: &Simulation, node: NodeId, calls: u64, crash: Crash) -> Option<Identity> {
+fn die_opening(
+    world: &Simulation,
+    node: NodeId,
+    calls: u64,
+    crash: Crash,
+) -> Option<NodeIdentityFile> {
     world.crash_after_calls(node, calls, crash);
     world.on_node(node, || {
         let opened = open_as(1);
@@ -226,5 +232,5 @@ fn a_directory_keeps_the_cluster_that_it_was_made_for() {
     drop(DataDir::open(root.path(), ExpectedOwner::default(), FRESH).unwrap());
     let eight = ExpectedOwner { node: None, cluster: Some(8) };
     let error = DataDir::open(root.path(), eight, FRESH).unwrap_err();
-    assert!(matches!(error, DataDirError::OtherCluster { found: 7, asked: 8, .. }), "{error}");
+    assert!(matches!(error, DataDirError::WrongCluster { found: 7, asked: 8, .. }), "{error}");
 }

@@ -26,7 +26,7 @@ use super::ActiveCoordinator;
 use crate::service::busy;
 
 /// The number of committed offsets that one heartbeat looks up concurrently.
-const LOOKUPS_AT_ONCE: usize = 64;
+const CONCURRENT_LOOKUPS: usize = 64;
 
 /// A heartbeat that is being processed.
 struct MemberRequest<'a> {
@@ -181,7 +181,7 @@ impl MemberRequest<'_> {
             Ok::<_, ErrorReply>(GroupPosition { partition, next })
         };
         let ends: Vec<_> =
-            stream::iter(all()).map(end).buffered(LOOKUPS_AT_ONCE).try_collect().await?;
+            stream::iter(all()).map(end).buffered(CONCURRENT_LOOKUPS).try_collect().await?;
         self.commit(epoch, &ends).await
     }
 
@@ -199,7 +199,7 @@ impl MemberRequest<'_> {
             let committed = host.committed_offset(log, &self.request.group, partition).await?;
             Ok((partition, committed.map(|it| it.next)))
         };
-        stream::iter(partitions).map(look_up).buffered(LOOKUPS_AT_ONCE).try_collect().await
+        stream::iter(partitions).map(look_up).buffered(CONCURRENT_LOOKUPS).try_collect().await
     }
 
     fn key(&self, partition: PartitionId) -> PartitionKey {

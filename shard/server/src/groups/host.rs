@@ -4,14 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use pyralog_groups::{Answer, Host};
+use pyralog_groups::{Host, ResponseFuture};
 use pyralog_log::ids::Timestamp;
 use pyralog_runtime::{rng, time};
 use pyralog_wire::Request;
 use pyralog_wire::fields::Pieces;
 
 use super::is_upgraded;
-use super::term::Term;
+use super::term::CoordinatorTerm;
 use crate::access::Principal;
 use crate::service::local_requests::submit_request_as;
 use crate::shard::Shard;
@@ -19,22 +19,22 @@ use crate::shard::Shard;
 /// Submits requests to the Service of this core.
 pub(crate) struct LocalHost {
     shard: Rc<Shard>,
-    visitor: Option<Rc<Principal>>,
+    principal: Option<Rc<Principal>>,
     /// If this host belongs to a coordinator, that coordinator's term. The host may use the offsets log only during
     /// this term.
-    term: Option<Term>,
+    term: Option<CoordinatorTerm>,
 }
 
 impl LocalHost {
     /// Returns a `LocalHost` with the rights of the client `visitor`, or with the server's own rights if there is no
     /// client.
-    pub(crate) fn for_client(shard: &Rc<Shard>, visitor: Option<Rc<Principal>>) -> Rc<dyn Host> {
-        Rc::new(Self { shard: Rc::clone(shard), visitor, term: None })
+    pub(crate) fn for_client(shard: &Rc<Shard>, principal: Option<Rc<Principal>>) -> Rc<dyn Host> {
+        Rc::new(Self { shard: Rc::clone(shard), principal, term: None })
     }
 
     /// Returns a `LocalHost` whose requests to the offsets log fail once `term` has ended.
-    pub(super) fn for_term(shard: &Rc<Shard>, term: Term) -> Rc<dyn Host> {
-        Rc::new(Self { shard: Rc::clone(shard), visitor: None, term: Some(term) })
+    pub(super) fn for_term(shard: &Rc<Shard>, term: CoordinatorTerm) -> Rc<dyn Host> {
+        Rc::new(Self { shard: Rc::clone(shard), principal: None, term: Some(term) })
     }
 }
 
@@ -43,14 +43,14 @@ impl Host for LocalHost {
         clippy::async_yields_async,
         reason = "the outer future submits the request, and the inner one awaits the response"
     )]
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
-        let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture> {
+        let (shard, visitor, term) = (Rc::clone(&self.shard), self.principal.clone(), self.term);
         Box::pin(async move {
             let asked = match term {
                 Some(term) => term.submit_fenced(&shard, request, payload).await,
                 None => Ok(submit_request_as(&shard, visitor, request, payload).await),
             };
-            let answer: Answer = Box::pin(async move {
+            let answer: ResponseFuture = Box::pin(async move {
                 let (response, records) = asked?.await?.into_sendable(&shard);
                 Ok((response, Pieces(records)))
             });
@@ -74,8 +74,8 @@ impl Host for LocalHost {
         is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
     }
 
-    fn complain(&self, client: &str, problem: &str) {
-        if self.shard.coordinator.complaints.is_due(client, time::now()) {
+    fn log_client_error(&self, client: &str, problem: &str) {
+        if self.shard.coordinator.error_log_limiter.is_due(client, time::now()) {
             tracing::info!(client, "rejected a request from a Kafka client: {problem}");
         }
     }

@@ -42,7 +42,7 @@ async fn watch(shard: Rc<Shard>) {
     loop {
         run_until_interrupted(shard.phase_changed(), time::sleep(LOCK_EXPIRY_INTERVAL)).await;
         let known = coordinator.shares.borrow().clone();
-        let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiet) else { break };
+        let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiesced) else { break };
         let has_queues = shares.run_maintenance(&coordinator.groups, now()).await;
         shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
         if !has_queues {

@@ -20,14 +20,14 @@ use crate::shard::{Phase, Shard};
 
 /// An uninterrupted period during which this core is the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Term {
+pub(super) struct CoordinatorTerm {
     /// The partition of the offsets log.
     pub(super) positions: AskCoordinator,
     /// The epoch in which this node leads the partition, if the partition is replicated.
     epoch: Option<Epoch>,
 }
 
-impl Term {
+impl CoordinatorTerm {
     pub(super) fn current(shard: &Shard, positions: AskCoordinator) -> Self {
         let owned = shard.partitions.get(positions.log, positions.partition);
         Self {
@@ -74,7 +74,7 @@ impl Term {
         let deadline = time::now() + LEADER_WAIT;
         // Without this lock, a later append could overtake one that is waiting for buffer space.
         let _turn = shard.coordinator.appending.take().await;
-        while time::now() < deadline && shard.phase() < Phase::Quiet {
+        while time::now() < deadline && shard.phase() < Phase::Quiesced {
             let relief = shard.capacity_released();
             if let Some(asked) = append_here(shard, &*self.partition(shard)?, append, &payload) {
                 return Ok(asked);

@@ -27,7 +27,7 @@ const OPEN_TRANSACTION_REPORT_AGE: Duration = Duration::from_secs(10);
 const TRANSACTION_EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first feature level at which nodes hide uncommitted transactions from readers.
-const LEVEL_OF_TRANSACTIONS: u32 = 2;
+const TRANSACTIONS_FEATURE_LEVEL: u32 = 2;
 
 impl ActiveCoordinator {
     /// Runs `work` on the transaction coordinator. First creates the coordinator if there is none, or if the existing
@@ -57,7 +57,7 @@ impl ActiveCoordinator {
         &self,
         frame: Vec<u8>,
     ) -> Result<Vec<u8>, ErrorReply> {
-        if feature_level(&self.shard) < LEVEL_OF_TRANSACTIONS && !is_offset_fetch(&frame) {
+        if feature_level(&self.shard) < TRANSACTIONS_FEATURE_LEVEL && !is_offset_fetch(&frame) {
             let text = "an older node of the cluster would expose uncommitted records: upgrade it";
             tracing::warn!("a Kafka client requested transactions, but {text}");
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
@@ -77,7 +77,7 @@ impl ActiveCoordinator {
 /// because slow partitions can stall it, and that must not delay consumer group members.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
-    while shard.phase() < Phase::Quiet {
+    while shard.phase() < Phase::Quiesced {
         let stopping = shard.phase_changed();
         let known = coordinator.transactions.borrow().clone();
         let Some(transactions) = known else { break };

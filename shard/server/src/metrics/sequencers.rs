@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdsSnapshot {
     /// The number of ids issued since startup.
-    pub dealt: u64,
+    pub issued: u64,
     /// The number of milliseconds by which the timestamp of the current id slot is ahead of the clock.
     pub ahead_ms: u64,
     /// An upper bound on the timestamps in all ids issued by this or any earlier run of the process, in milliseconds
@@ -14,7 +14,7 @@ pub struct IdsSnapshot {
     pub slots: u64,
     /// The number of milliseconds by which the wall clock is ahead of the time that the id generator expects. Negative
     /// if the wall clock is behind. Zero as long as the timestamps in ids follow the wall clock.
-    pub clock_astray_ms: i64,
+    pub clock_skew_ms: i64,
     /// The reason why the core cannot issue ids, or empty if it can.
     pub problem: String,
 }
@@ -29,5 +29,5 @@ pub struct CountersSnapshot {
     /// The names of the open counters that can no longer issue numbers.
     pub failed: Vec<String>,
     /// The count of numbers issued since startup.
-    pub dealt: u64,
+    pub issued: u64,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pyralog_log::compaction::CompactionStats;
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::partition::TreeStatus;
-use pyralog_log::partition_file::TierUse;
+use pyralog_log::partition_file::TierUsage;
 use pyralog_log::tier::TierStats;
 use pyralog_wire::message::SpaceStats;
 
@@ -84,7 +84,7 @@ pub struct PartitionSnapshot {
     /// The number of producer sessions that the partition tracks.
     pub sessions: u64,
     /// The partition's usage of the object store.
-    pub tier: TierUse,
+    pub tier: TierUsage,
     /// The number of records evicted from an in-memory log so far.
     pub evicted: u64,
     /// The number of records that retention and truncation have removed since the partition was opened.
@@ -101,7 +101,7 @@ pub struct PartitionSnapshot {
     /// remedy. The partition resumes automatically.
     pub starved: Option<String>,
     /// The corrupt offset ranges, each with an inclusive start and an exclusive end.
-    pub damaged: Vec<(u64, u64)>,
+    pub corrupt_ranges: Vec<(u64, u64)>,
     /// Whether this node leads the partition. A standalone node always does.
     pub is_led: bool,
 }

@@ -13,7 +13,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, MetricEnc
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 use pyralog_log::durability::Durability;
-use pyralog_log::partition_file::TierUse;
+use pyralog_log::partition_file::TierUsage;
 use pyralog_log::tier::TierStats;
 use pyralog_wire::message::SpaceStats;
 use pyralog_wire::{ErrorCode, Kind};
@@ -244,7 +244,7 @@ fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
     gauge(encoder, "session_count", "Producer sessions tracked", sum(|p| p.sessions))?;
     let failed = sum(|p| u64::from(p.failed.is_some()));
     gauge(encoder, "failed_partitions", "Partitions that reject appends until a restart", failed)?;
-    let damaged = sum(|p| p.damaged.len() as u64);
+    let damaged = sum(|p| p.corrupt_ranges.len() as u64);
     gauge(encoder, "damaged_ranges", "Known corrupt ranges", damaged)?;
     encode_trees(encoder, &partitions)?;
     let help = "Bytes of closed segments written since the last compaction";
@@ -314,7 +314,7 @@ fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
         (
             "tier_unsound",
             "Responses from the object store whose data differs from what was written",
-            |tier| tier.unsound,
+            |tier| tier.corrupt_reads,
         ),
         ("tier_cache_hits", "Blocks of objects read from memory", |tier| tier.cache_hits),
         ("tier_cache_misses", "Blocks of objects read from the store", |tier| tier.cache_misses),
@@ -324,7 +324,7 @@ fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
     let cached = tiers.iter().map(|tier| tier.cached_bytes).sum();
     gauge(encoder, "tier_cache_bytes", "Bytes of objects cached in memory", cached)?;
     let partitions = snapshot.partitions();
-    let sum = |read: fn(&TierUse) -> u64| partitions.iter().map(|p| read(&p.tier)).sum();
+    let sum = |read: fn(&TierUsage) -> u64| partitions.iter().map(|p| read(&p.tier)).sum();
     let help = "Bytes of closed segments still to be uploaded";
     gauge(encoder, "tier_lag_bytes", help, sum(|tier| tier.waiting_bytes))?;
     gauge(
@@ -334,7 +334,7 @@ fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
         sum(|tier| tier.waiting),
     )?;
     let help = "Closed segments not uploaded because they contain corrupt records";
-    gauge(encoder, "tier_held_back_segments", help, sum(|tier| tier.held_back))?;
+    gauge(encoder, "tier_held_back_segments", help, sum(|tier| tier.corrupt_segments))?;
     gauge(encoder, "tier_segments", "Segments in the object store", sum(|tier| tier.segments))?;
     let help = "Segments that are only in the object store";
     gauge(encoder, "tier_remote_only_segments", help, sum(|tier| tier.remote_only))
@@ -366,8 +366,8 @@ fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> E
 
 fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Encoded {
     let counters: [Series<ShardSnapshot>; 2] = [
-        ("ids_dealt", "Ids issued, including record ids", |shard| shard.ids.dealt),
-        ("counter_numbers", "Numbers issued by counters", |shard| shard.sequencers.dealt),
+        ("ids_dealt", "Ids issued, including record ids", |shard| shard.ids.issued),
+        ("counter_numbers", "Numbers issued by counters", |shard| shard.sequencers.issued),
     ];
     totals(encoder, &snapshot.shards.iter().collect::<Vec<_>>(), &counters)?;
     let gauges: [Series<ShardSnapshot>; 5] = [
@@ -387,7 +387,7 @@ fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
     let astray: Series<ShardSnapshot, i64> = (
         "clock_astray_ms",
         "Milliseconds by which the clock differs from the time that ids follow; 0 is normal",
-        |shard| shard.ids.clock_astray_ms,
+        |shard| shard.ids.clock_skew_ms,
     );
     shard_gauges(encoder, snapshot, None, &[astray])?;
     // Export the two millisecond gauges again in seconds, the unit that the metrics formats require.
@@ -398,7 +398,7 @@ fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
         (
             "clock_astray",
             "Time by which the clock is ahead of the expected time; 0 while ids follow the clock",
-            |shard| seconds_of(shard.ids.clock_astray_ms),
+            |shard| seconds_of(shard.ids.clock_skew_ms),
         ),
     ];
     shard_gauges(encoder, snapshot, Some(&Unit::Seconds), &seconds)

@@ -32,10 +32,12 @@ use crate::ownership::CATALOG_SHARD;
 use crate::partitions::deleted_logs;
 use crate::partitions::disk_space;
 use crate::partitions::housekeeping;
-use crate::partitions::recycle_folder;
+use crate::partitions::recycle_directory;
 use crate::partitions::scrubber;
 use crate::partitions::tiering;
-use crate::shard::message::{AdvertisedAddresses, Boot, Booted, ShardRequest, ShardResponse};
+use crate::shard::message::{
+    AdvertisedAddresses, BootInfo, BootResult, ShardRequest, ShardResponse,
+};
 use crate::shard::{Phase, Shard, shard_number};
 use crate::spaces;
 
@@ -60,7 +62,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         .map(|it| listen(shard, ListenerKind::Redis, it.listen, true))
         .transpose()?;
     make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
-    let OpenedCatalog { log, catalog, begun } =
+    let OpenedCatalog { log, catalog, bootstrap } =
         open_catalog(shard).await.map_err(StartError::Catalog)?;
     command_log::remove_leftovers(shard, &catalog).await;
     refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
@@ -68,7 +70,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
     let key = signing_key(shard).await;
     let key = key.map_err(|problem| StartError::Shard { shard: 0, problem })?;
     let (public, key) = (key.public(), Box::new(key));
-    let order = Boot {
+    let order = BootInfo {
         catalog,
         members,
         key,
@@ -98,7 +100,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
     }
     serve(shard, told);
     if let Some(cluster) = shard.cluster() {
-        cluster.run(begun);
+        cluster.run(bootstrap);
     }
     deleted_logs::start(shard);
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
@@ -111,7 +113,7 @@ struct OpenedCatalog {
     log: CatalogLog,
     catalog: Catalog,
     /// The standalone catalog, if this node bootstraps a cluster with it.
-    begun: Option<Catalog>,
+    bootstrap: Option<Catalog>,
 }
 
 /// Opens the catalog. A cluster member uses the catalog that the global Raft group has committed.
@@ -122,12 +124,12 @@ async fn open_catalog(shard: &Rc<Shard>) -> Result<OpenedCatalog, String> {
         shard.set_cluster(Some(cluster));
         if !begins {
             let catalog = shard.catalog.borrow().clone();
-            return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, begun: None });
+            return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, bootstrap: None });
         }
     }
     let (log, replayed) = CatalogLog::open(shard).await?;
-    let begun = shard.links.is_some().then(|| replayed.catalog.clone());
-    Ok(OpenedCatalog { log, catalog: replayed.catalog, begun })
+    let bootstrap = shard.links.is_some().then(|| replayed.catalog.clone());
+    Ok(OpenedCatalog { log, catalog: replayed.catalog, bootstrap })
 }
 
 /// Returns the node's signing key. A node that has just joined a cluster fetches it from another member and stores it.
@@ -159,7 +161,7 @@ fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
 }
 
 /// Starts all shards concurrently. Returns their results in shard order.
-async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartError> {
+async fn boot_all(shard: &Rc<Shard>, order: BootInfo) -> Result<Vec<BootResult>, StartError> {
     let questions = (0..shard.shards).map(|to| {
         let order = order.clone();
         async move {
@@ -179,7 +181,7 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
 }
 
 /// Returns the shard addresses that are advertised to clients and other nodes.
-fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> AdvertisedAddresses {
+fn listening(shard: &Shard, addresses: &Addresses, booted: &[BootResult]) -> AdvertisedAddresses {
     let told = |own: &mut dyn Iterator<Item = SocketAddr>, host: Option<&String>| {
         let host = host.cloned().unwrap_or_default();
         let told = own.enumerate().map(|(index, address)| ShardAddress {
@@ -206,7 +208,7 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Adverti
 }
 
 /// Starts this shard: binds its listeners, and opens its ids, counters and partitions.
-pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: Boot) -> Result<Booted, String> {
+pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<BootResult, String> {
     let listen_on = |port, shared, configured| {
         if shard.index != CATALOG_SHARD {
             listen(shard, port, shared, true)?;
@@ -245,7 +247,7 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: Boot) -> Result<Booted,
     }
     let recovery = shard.open_logs(&logs).await;
     tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
-    Ok(Booted {
+    Ok(BootResult {
         address: Some(address),
         address_for_nodes,
         port_for_kafka,
@@ -257,7 +259,7 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: Boot) -> Result<Booted,
 /// Creates the directory for recycled segment files.
 async fn make_folders(shard: &Shard) -> Result<(), String> {
     let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
-    let folder = recycle_folder(data);
+    let folder = recycle_directory(data);
     file::create_dir_all(&folder).await.map_err(|error| error.to_string())
 }
 

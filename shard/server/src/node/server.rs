@@ -14,7 +14,7 @@ use pyralog_seq::pharaoh::SlotSet;
 use pyralog_wire::service::Service;
 
 use crate::config::{ConfigError, KafkaConfig, RedisConfig, ServerConfig};
-use crate::data_dir::{DataDir, DataDirError, Identity};
+use crate::data_dir::{DataDir, DataDirError, NodeIdentityFile};
 use crate::limits::{OPTIONAL_PORT_TRIES, PORT_RELEASE_STEP, PORT_RELEASE_WAIT};
 use crate::node::{Node, StartedNode};
 use crate::service::threads::ThreadService;
@@ -158,7 +158,7 @@ pub struct Server {
     stopper: pyralog_runtime::Stopper,
     http: Option<HttpServer>,
     addresses: Addresses,
-    identity: Identity,
+    identity: NodeIdentityFile,
     slots: SlotSet,
     recovery: Vec<String>,
     service: Arc<ThreadService>,

@@ -90,7 +90,7 @@ async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>
 
 /// Stops accepting new connections and new requests.
 pub(crate) fn quiesce(shard: &Shard) {
-    shard.advance(Phase::Quiet);
+    shard.advance(Phase::Quiesced);
     for connection in shard.connections.borrow().iter() {
         connection.drain();
     }

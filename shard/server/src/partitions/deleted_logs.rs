@@ -20,13 +20,13 @@ use pyralog_runtime::{Class, IoError, file, spawn_into};
 
 use crate::config::DataConfig;
 use crate::limits::{OBJECTS_LATE_MAX, OBJECTS_RETRY_AFTER};
-use crate::partitions::tier_owner::TIER_FOLDER;
+use crate::partitions::tier_owner::TIER_DIR;
 use crate::shard::Shard;
 
 const ENDING: &str = ".deleted";
 
 fn folder(data: &Path) -> PathBuf {
-    data.join(TIER_FOLDER)
+    data.join(TIER_DIR)
 }
 
 /// Writes the marker file for a deleted log, if the server has or once had an object store.
@@ -49,7 +49,11 @@ async fn try_mark_deleted(shard: &Shard, log: LogId) -> Result<(), IoError> {
 
 /// Removes the directory that an incomplete log deletion left behind. Writes the log's marker file first, because
 /// objects of the log may also remain in the object store.
-pub(crate) async fn remove_folder(shard: &Shard, log: LogId, folder: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_directory(
+    shard: &Shard,
+    log: LogId,
+    folder: &Path,
+) -> Result<(), IoError> {
     try_mark_deleted(shard, log).await?;
     file::remove_dir_all(folder).await
 }
@@ -68,9 +72,9 @@ async fn run(shard: &Shard) {
              will leave their objects behind");
     }
     let pause = OBJECTS_RETRY_AFTER.min(shard.config.housekeeping.interval);
-    let mut work = ObjectCleanup { tier, folder: &folder, empty_since: BTreeMap::new() };
+    let mut work = ObjectCleanup { tier, directory: &folder, empty_since: BTreeMap::new() };
     loop {
-        let left = shard.objects_left.listen();
+        let left = shard.cleanup_due.listen();
         if work.round().await {
             left.await;
         } else {
@@ -82,7 +86,7 @@ async fn run(shard: &Shard) {
 /// The state of the task that deletes the objects of deleted logs.
 struct ObjectCleanup<'a> {
     tier: &'a Tier,
-    folder: &'a Path,
+    directory: &'a Path,
     /// For each log id, the time since which the cleanup has found no objects of that log.
     empty_since: BTreeMap<u64, Monotonic>,
 }
@@ -90,9 +94,9 @@ struct ObjectCleanup<'a> {
 impl ObjectCleanup<'_> {
     /// Runs one cleanup pass over all markers. Returns whether no marker remains.
     async fn round(&mut self) -> bool {
-        let entries = match file::exists(self.folder).await {
+        let entries = match file::exists(self.directory).await {
             Ok(false) => return true,
-            _ => file::list_dir(self.folder).await.unwrap_or_default(),
+            _ => file::list_dir(self.directory).await.unwrap_or_default(),
         };
         let mut is_done = true;
         for entry in entries {
@@ -102,7 +106,7 @@ impl ObjectCleanup<'_> {
             if self.delete_objects(log).await {
                 tracing::info!(log, "all objects of a deleted log have been removed");
                 // If the marker cannot be removed, the next start just checks the log again and finds no objects.
-                file::remove_file(self.folder.join(&entry.name)).await.ok();
+                file::remove_file(self.directory.join(&entry.name)).await.ok();
                 self.empty_since.remove(&log);
             } else {
                 is_done = false;

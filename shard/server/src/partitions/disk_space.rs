@@ -22,7 +22,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage};
 
 use crate::config::DataConfig;
 use crate::ownership::CATALOG_SHARD;
-use crate::partitions::recycle_folder;
+use crate::partitions::recycle_directory;
 use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
@@ -76,7 +76,7 @@ impl DiskSpaceMonitor {
 
 /// Notifies shard 0 when this core's partitions start and stop rejecting appends. Ends when the core is quiesced.
 pub(crate) async fn watch(shard: Rc<Shard>) {
-    while shard.phase() < Phase::Quiet {
+    while shard.phase() < Phase::Quiesced {
         let began = shard.partitions.space.began.listen();
         let changed = shard.phase_changed();
         let Some((fault, _)) = shard.partitions.space.starved.get() else {
@@ -84,7 +84,7 @@ pub(crate) async fn watch(shard: Rc<Shard>) {
             continue;
         };
         report_disk_fault(&shard, Some(fault));
-        while shard.phase() < Phase::Quiet && !is_over(&shard).await {
+        while shard.phase() < Phase::Quiesced && !is_over(&shard).await {
             time::sleep(CHECK_PERIOD).await;
         }
         shard.partitions.space.starved.set(None);
@@ -97,7 +97,12 @@ fn report_disk_fault(shard: &Shard, fault: Option<StorageFault>) {
         shard.partitions.space.update_core_fault(shard.index, fault);
     } else {
         // The response carries no information.
-        drop(shard.call_shard_reliably(CATALOG_SHARD, ShardRequest::Starved(shard.index, fault)));
+        drop(
+            shard.call_shard_reliably(
+                CATALOG_SHARD,
+                ShardRequest::AppendsRejected(shard.index, fault),
+            ),
+        );
     }
 }
 
@@ -134,7 +139,7 @@ async fn has_room(recycle: &Path) -> bool {
 /// Returns the directory of recycled segment files, if the node has a data directory.
 pub(crate) fn recycle(shard: &Shard) -> Option<PathBuf> {
     match &shard.config.data {
-        DataConfig::Dir(data) => Some(recycle_folder(data)),
+        DataConfig::Dir(data) => Some(recycle_directory(data)),
         DataConfig::MemoryOnly { .. } => None,
     }
 }

@@ -15,12 +15,12 @@ pub(crate) struct GrowthSample {
 /// The last two size samples of a partition. Rates are computed since the older sample, so that they never cover a very
 /// short interval.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Growth {
+pub(crate) struct GrowthRate {
     older: GrowthSample,
     newer: GrowthSample,
 }
 
-impl Growth {
+impl GrowthRate {
     /// Creates the state for a partition that was opened at `at`.
     pub(crate) const fn new(at: Monotonic) -> Self {
         let nothing = GrowthSample { at, records: 0, bytes: 0 };
@@ -55,7 +55,7 @@ mod tests {
             records,
             bytes: 10 * records,
         };
-        let growth = Growth::new(Monotonic::ZERO);
+        let growth = GrowthRate::new(Monotonic::ZERO);
         assert_eq!(growth.per_second(at(0, 0)), (0, 0));
         assert_eq!(growth.per_second(at(10, 1000)), (100, 1000));
         let growth = growth.after(at(60, 6000));

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures_util::future::select;
 use pyralog_log::compaction::CompactionPolicy;
 use pyralog_log::ids::Timestamp;
-use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::TruncateError;
 use pyralog_log::partition_file::Partition;
+use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_runtime::channel::Listener;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Class, spawn_into};
@@ -35,7 +35,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 /// Rolls segments and enforces retention on all partitions, round after round.
 async fn run_retention(shard: Rc<Shard>) {
     let mut clock = AgingClock::new(shard.wall(), time::now());
-    while shard.phase() < Phase::Quiet {
+    while shard.phase() < Phase::Quiesced {
         let due = shard.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             owned.sample_growth();
@@ -47,7 +47,7 @@ async fn run_retention(shard: Rc<Shard>) {
                 transactions::abort_abandoned_transactions(&shard, &owned, &partition, now).await;
             }
             pyralog_runtime::yield_if_needed().await;
-            if shard.phase() >= Phase::Quiet {
+            if shard.phase() >= Phase::Quiesced {
                 return;
             }
         }
@@ -59,13 +59,13 @@ async fn run_retention(shard: Rc<Shard>) {
 
 /// Compacts the partitions of compacted logs.
 async fn compact_all(shard: Rc<Shard>) {
-    let pace = Rc::clone(&shard.pace);
-    while shard.phase() < Phase::Quiet {
+    let pace = Rc::clone(&shard.limiter);
+    while shard.phase() < Phase::Quiesced {
         let due = shard.housekeeping_due.listen();
         for (owned, partition) in opened_partitions(&shard) {
             compact(&shard, &owned, &partition, &pace).await;
             pyralog_runtime::yield_if_needed().await;
-            if shard.phase() >= Phase::Quiet {
+            if shard.phase() >= Phase::Quiesced {
                 return;
             }
         }
@@ -96,33 +96,33 @@ async fn wait_for_next_round(shard: &Shard, due: Listener) {
 #[derive(Debug)]
 struct AgingClock {
     /// The last trusted wall clock reading, taken at the monotonic time `at`.
-    shown: Timestamp,
+    last_trusted: Timestamp,
     at: Monotonic,
-    has_leapt: bool,
+    has_jumped: bool,
 }
 
 impl AgingClock {
-    const fn new(shown: Timestamp, at: Monotonic) -> Self {
-        Self { shown, at, has_leapt: false }
+    const fn new(last_trusted: Timestamp, at: Monotonic) -> Self {
+        Self { last_trusted, at, has_jumped: false }
     }
 
     fn now(&mut self, wall: Timestamp, now: Monotonic) -> Timestamp {
         let us = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
-        let expected = self.shown.get().saturating_add(us(now.since(self.at)));
+        let expected = self.last_trusted.get().saturating_add(us(now.since(self.at)));
         let ahead = wall.get().saturating_sub(expected);
         let leaps = ahead > us(CLOCK_LEAP_MAX);
-        if leaps && !self.has_leapt {
+        if leaps && !self.has_jumped {
             tracing::error!(
                 ahead_seconds = ahead / 1_000_000,
                 "the system clock jumped forward, and retention ignores the jump: correct the \
                  clock, or restart the server if the new time is right"
             );
         }
-        self.has_leapt = leaps;
+        self.has_jumped = leaps;
         if leaps {
             return Timestamp::new(expected);
         }
-        (self.shown, self.at) = (wall, now);
+        (self.last_trusted, self.at) = (wall, now);
         wall
     }
 }

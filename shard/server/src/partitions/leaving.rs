@@ -11,7 +11,7 @@ use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{Class, file, spawn_into};
 
-use super::{OwnedPartition, log_folder};
+use super::{OwnedPartition, log_directory};
 use crate::catalog::LogEntry;
 use crate::config::DataConfig;
 use crate::shard::{Phase, Shard};
@@ -29,7 +29,7 @@ impl Shard {
         let is_start = self.phase() == Phase::Booting;
         for entry in logs.iter().filter(|entry| is_start && directory.is_replicated(entry.id)) {
             // An error means that the log has no directory here.
-            let files = file::list_dir(&log_folder(data, entry.id)).await.unwrap_or_default();
+            let files = file::list_dir(&log_directory(data, entry.id)).await.unwrap_or_default();
             let partitions = files.into_iter().filter_map(|entry| entry.name.parse().ok());
             let partitions = partitions.map(|number: u32| (entry.id, PartitionId::new(number)));
             found.extend(partitions.filter(|(log, number)| !directory.keeps(*log, *number)));
@@ -53,7 +53,7 @@ impl Shard {
         let Some(directory) = &self.directory else { return false };
         let key = PartitionKey { log: owned.log, partition: owned.partition };
         let is_counted = |leadership: Leadership| {
-            leadership.quorums.iter().any(|set| set.replicas.contains(&directory.me))
+            leadership.quorums.iter().any(|set| set.replicas.contains(&directory.local_node))
         };
         !directory.keeps(key.log, key.partition)
             && directory.leadership(key).is_some_and(|leadership| !is_counted(leadership))

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_log::partition_file::Partition;
-use pyralog_runtime::channel::Turn;
+use pyralog_runtime::channel::FairLockGuard;
 use pyralog_runtime::{Class, spawn_into, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
@@ -34,7 +34,7 @@ impl Shard {
         {
             return Ok(partition.clone());
         }
-        let is_due = time::now() >= owned.reopen_after.get() && self.phase() < Phase::Quiet;
+        let is_due = time::now() >= owned.reopen_after.get() && self.phase() < Phase::Quiesced;
         if let Some(owned) = self.partitions.get(owned.log, owned.partition).filter(|_| is_due)
             && let Some(turn) = owned.opening.try_take()
         {
@@ -44,7 +44,7 @@ impl Shard {
         Err(busy("the replica is being opened"))
     }
 
-    async fn reopen(self: Rc<Self>, owned: Rc<OwnedPartition>, _turn: Turn) {
+    async fn reopen(self: Rc<Self>, owned: Rc<OwnedPartition>, _turn: FairLockGuard) {
         let before = owned.state.borrow().clone();
         if let State::Open(partition) = before {
             partition.close().await;
@@ -91,7 +91,7 @@ impl Shard {
 
 impl OwnedPartition {
     /// Acquires the exclusive right to close and reopen the replica. Returns `Busy` if another task holds it.
-    pub(crate) fn begin_opening(&self) -> Result<Turn, ErrorReply> {
+    pub(crate) fn begin_opening(&self) -> Result<FairLockGuard, ErrorReply> {
         self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))
     }
 

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::select;
-use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition_file::ScrubReport;
+use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_log::recovery::CorruptRange;
 use pyralog_runtime::{Class, spawn_into, time};
 
@@ -39,8 +39,8 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     let (pace, shard) =
         (BackgroundRateLimiter::new(settings.scrub_bytes_per_second), Rc::clone(shard));
     spawn_into(Class::Background, async move {
-        while shard.phase() < Phase::Quiet {
-            let quiet = shard.reached(Phase::Quiet);
+        while shard.phase() < Phase::Quiesced {
+            let quiet = shard.reached(Phase::Quiesced);
             time::timeout(settings.interval, quiet).await.ok(); // On timeout, the next pass is due.
             pass(&shard, &pace).await;
         }
@@ -51,7 +51,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 /// Scrubs every partition once.
 async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
     for owned in shard.partitions.all() {
-        if shard.phase() >= Phase::Quiet {
+        if shard.phase() >= Phase::Quiesced {
             return;
         }
         // An error means that the partition could not be opened or is closing. Requests for the partition report that
@@ -68,12 +68,12 @@ async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
 
 /// Repairs the corruption that was found at startup or by readers.
 async fn run_repairs(shard: Rc<Shard>) {
-    while shard.phase() < Phase::Quiet {
-        let woken = select(shard.partitions.damaged.listen(), shard.phase_changed());
+    while shard.phase() < Phase::Quiesced {
+        let woken = select(shard.partitions.corruption_found.listen(), shard.phase_changed());
         let interval = REPAIR_CHECK_INTERVAL.min(shard.config.housekeeping.interval);
         time::timeout(interval, woken).await.ok(); // On timeout, the next check is due.
         for owned in shard.partitions.all() {
-            if shard.phase() < Phase::Quiet && time::now() >= owned.heal_after.get() {
+            if shard.phase() < Phase::Quiesced && time::now() >= owned.repair_after.get() {
                 repair_partition(&shard, &owned, &[]).await;
             }
         }
@@ -87,7 +87,7 @@ pub(crate) async fn compare_and_repair(
     pace: &BackgroundRateLimiter,
     scrubbed: &ScrubReport,
 ) {
-    repair_partition(shard, owned, &scrubbed.damaged).await;
+    repair_partition(shard, owned, &scrubbed.corrupt_ranges).await;
     if let Err(error) = comparing::compare(shard, owned, pace).await {
         let (log, number) = (owned.name(), owned.number().get());
         tracing::debug!(log, partition = number, %error, "not all records were compared");
@@ -104,12 +104,12 @@ async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[Co
         return;
     }
     let others = replicas::remote_replica_reader(shard, owned);
-    owned.heal_after.set(time::now() + REPAIR_BACKOFF);
-    match partition.repair_from_replicas(&*others, found, &shard.pace).await {
+    owned.repair_after.set(time::now() + REPAIR_BACKOFF);
+    match partition.repair_from_replicas(&*others, found, &shard.limiter).await {
         Ok(records) => {
             shard.metrics.add(Counter::HealedRecords, records);
             if partition.damaged_ranges().is_empty() {
-                owned.heal_after.take(); // New corruption needs no backoff.
+                owned.repair_after.take(); // New corruption needs no backoff.
             }
         }
         Err(error) => {

@@ -20,7 +20,7 @@ use crate::data_dir::{DataDirError, failed};
 use crate::limits::TIER_HOME_BYTES;
 
 /// The subdirectory of the data directory that holds local state about the object store.
-pub(crate) const TIER_FOLDER: &str = "tier";
+pub(crate) const TIER_DIR: &str = "tier";
 
 const HOME_FILE: &str = "home";
 const HOME_FILE_NEW: &str = "home.new";
@@ -34,7 +34,7 @@ pub(crate) fn claim_object_ownership(
     data: &Path,
     is_vouched_for: bool,
 ) -> Result<(), DataDirError> {
-    let folder = data.join(TIER_FOLDER);
+    let folder = data.join(TIER_DIR);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let made = blocking::created_ns(&folder).map_err(|source| failed(&folder, source))?;
     let Some(made) = made.filter(|made| *made != 0) else {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_refused_until_somebody_vouches_for_it() {
+    fn a_copy_is_rejected_until_an_operator_accepts_it() {
         let all = tempfile::tempdir().unwrap();
         let (data, copy, moved) =
             (all.path().join("data"), all.path().join("copy"), all.path().join("moved"));
@@ -96,8 +96,8 @@ mod tests {
         if blocking::created_ns(&data).unwrap().is_none_or(|made| made == 0) {
             return; // This file system has no creation times.
         }
-        fs::create_dir_all(copy.join(TIER_FOLDER)).unwrap();
-        let home = |data: &Path| data.join(TIER_FOLDER).join(HOME_FILE);
+        fs::create_dir_all(copy.join(TIER_DIR)).unwrap();
+        let home = |data: &Path| data.join(TIER_DIR).join(HOME_FILE);
         fs::copy(home(&data), home(&copy)).unwrap();
         let refused = claim_object_ownership(&copy, false).unwrap_err();
         assert!(matches!(refused, DataDirError::Copied { .. }), "{refused}");
@@ -111,7 +111,7 @@ mod tests {
     fn what_is_damaged_is_written_again() {
         let data = tempfile::tempdir().unwrap();
         claim_object_ownership(data.path(), false).unwrap();
-        let home = data.path().join(TIER_FOLDER).join(HOME_FILE);
+        let home = data.path().join(TIER_DIR).join(HOME_FILE);
         let Ok(sound) = fs::read(&home) else { return }; // This file system has no creation times.
         for length in 0..sound.len() {
             fs::write(&home, &sound[..length]).unwrap();

@@ -19,7 +19,7 @@ use crate::shard::{Phase, Shard};
 
 /// The time to wait for this core to learn that the replicas have agreed on an object. It covers a few heartbeats of
 /// the Raft leader.
-const AGREED_WITHIN: Duration = Duration::from_millis(500);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts the tiering task, if the server has an object store. The task ends when the core is quiesced.
 pub(crate) fn start(shard: &Rc<Shard>) {
@@ -28,9 +28,9 @@ pub(crate) fn start(shard: &Rc<Shard>) {
     }
     let (interval, shard) = (shard.config.housekeeping.interval, Rc::clone(shard));
     spawn_into(Class::Background, async move {
-        while shard.phase() < Phase::Quiet {
+        while shard.phase() < Phase::Quiesced {
             if !round(&shard).await {
-                let quiet = shard.reached(Phase::Quiet);
+                let quiet = shard.reached(Phase::Quiesced);
                 time::timeout(interval, quiet).await.ok(); // On timeout, the next round is due.
             }
         }
@@ -44,7 +44,7 @@ async fn round(shard: &Rc<Shard>) -> bool {
     let mut has_more = false;
     for owned in shard.partitions.all() {
         let mut rounds = 0;
-        while is_ready() && shard.phase() < Phase::Quiet {
+        while is_ready() && shard.phase() < Phase::Quiesced {
             match step(shard, &owned).await {
                 false => break,
                 true if rounds == TIER_ROUNDS_MAX => {
@@ -60,7 +60,7 @@ async fn round(shard: &Rc<Shard>) -> bool {
 
 async fn step(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
-    match partition.tier(&shard.pace).await {
+    match partition.tier(&shard.limiter).await {
         // An uploaded object enters the manifest once the replicas have agreed on it. Only then does the next upload
         // start.
         Ok(has_more) => has_more || propose_objects(shard, owned).await,
@@ -76,7 +76,7 @@ async fn step(shard: &Shard, owned: &OwnedPartition) -> bool {
 async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
-    let (deadline, key) = (time::now() + AGREED_WITHIN, cluster::key_of(owned));
+    let (deadline, key) = (time::now() + AGREEMENT_TIMEOUT, cluster::key_of(owned));
     let question = ShardRequest::AgreeOnObjects(key, wanted.clone());
     // Ignore the result. `None` only means that the proposal is still in progress, or must be repeated.
     drop(shard.call_shard(CATALOG_SHARD, question).await);
@@ -94,8 +94,8 @@ async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
 /// Proposes the existing objects of a log that was tiered before it was replicated. The new replicas do not follow the
 /// leader until they have the list of these objects.
 pub(crate) async fn introduce_objects(shard: Rc<Shard>, key: PartitionKey) {
-    let mut pause = AGREED_WITHIN;
-    while shard.phase() < Phase::Quiet
+    let mut pause = AGREEMENT_TIMEOUT;
+    while shard.phase() < Phase::Quiesced
         && let Some(owned) = shard.partitions.get(key.log, key.partition)
         && owned.partition().is_ok_and(|partition| partition.objects_to_agree().is_some())
         && !propose_objects(&shard, &owned).await

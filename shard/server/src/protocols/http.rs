@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::sync::{Mutex, oneshot};
 
 use crate::config::{DataConfig, ServerConfig};
-use crate::data_dir::Identity;
+use crate::data_dir::NodeIdentityFile;
 use crate::limits::SNAPSHOT_WAIT;
 use crate::metrics::{
     Counter, GroupLag, IdsSnapshot, NodeSnapshot, PartitionSnapshot, ShardSnapshot, text,
@@ -29,8 +29,8 @@ use crate::shard::message::{Message, SnapshotReply};
 /// The HTTP listener's view of the node. It lives on the listener's thread.
 #[derive(Debug)]
 pub(crate) struct Admin {
-    outside: ExternalSender<Message>,
-    identity: Identity,
+    sender: ExternalSender<Message>,
+    identity: NodeIdentityFile,
     key: PublicKey,
     node: String,
     role: Role,
@@ -45,19 +45,19 @@ pub(crate) struct Admin {
 impl Admin {
     pub(crate) fn new(
         config: &ServerConfig,
-        identity: Identity,
+        identity: NodeIdentityFile,
         key: PublicKey,
-        outside: ExternalSender<Message>,
+        sender: ExternalSender<Message>,
         certificates: Certificates,
     ) -> Self {
-        let service = Arc::new(ThreadService::new(outside.clone()));
+        let service = Arc::new(ThreadService::new(sender.clone()));
         let data = match &config.data {
             DataConfig::Dir(path) => path.display().to_string(),
             DataConfig::MemoryOnly { .. } => "memory only".into(),
         };
         let node = config.node_name.clone();
         Self {
-            outside,
+            sender,
             identity,
             key,
             node,
@@ -72,10 +72,10 @@ impl Admin {
 
     /// Requests a snapshot from all cores concurrently, and waits for every one.
     async fn snapshot(&self) -> Result<NodeSnapshot, Unavailable> {
-        let asked = (0..self.outside.shards()).map(|shard| {
+        let asked = (0..self.sender.shards()).map(|shard| {
             let (sender, receiver) = oneshot::channel();
             // Posting fails if the core's queue is full or the core has ended. The sender is then dropped.
-            let posted = self.outside.post(shard, Message::Snapshot(SnapshotReply(sender)));
+            let posted = self.sender.post(shard, Message::Snapshot(SnapshotReply(sender)));
             (shard, posted.is_ok(), receiver)
         });
         let asked: Vec<_> = asked.collect();
@@ -291,10 +291,10 @@ impl<'s> IdsStatus<'s> {
     fn of(ids: &'s IdsSnapshot) -> Self {
         Self {
             slots: ids.slots,
-            dealt: ids.dealt,
+            dealt: ids.issued,
             ahead_ms: ids.ahead_ms,
             high_water_unix_ms: ids.high_water_unix_ms,
-            clock_astray_ms: ids.clock_astray_ms,
+            clock_astray_ms: ids.clock_skew_ms,
             problem: &ids.problem,
         }
     }
@@ -318,7 +318,7 @@ impl<'s> PartitionStatus<'s> {
             store_lag_bytes: partition.tier.waiting_bytes,
             tree: partition.tree.as_ref().map(TreeStatusText::of),
             failed: partition.failed.as_deref(),
-            damaged: &partition.damaged,
+            damaged: &partition.corrupt_ranges,
         }
     }
 }

@@ -3,9 +3,9 @@
 //! One task receives requests and starts them in order. Another awaits the responses and sends them in the same order,
 //! as Kafka clients expect.
 
-pub(crate) mod bodies;
 mod brokers;
-pub(crate) mod complaints;
+pub(crate) mod conversion;
+pub(crate) mod error_log_limiter;
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -23,7 +23,7 @@ use pyralog_kafka::limits::{
 use pyralog_kafka::{
     Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Reply, Settings,
 };
-use pyralog_links::outbox::SEND_PIECES;
+use pyralog_links::outbox::SEND_CHUNKS;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
@@ -51,7 +51,7 @@ const LENDING_TIME: Duration = Duration::from_millis(250);
 /// The delay inserted between the requests of a client that sends faster than it is served. Without this delay, the
 /// connection's tasks would always be runnable, and other connections would be polled only every 10 ms. Yielding does
 /// not help, because the two halves of a connection wake each other.
-const FLOOD_PAUSE: Duration = Duration::from_millis(1);
+const FLOOD_DELAY: Duration = Duration::from_millis(1);
 /// The API key with which a Produce request starts.
 const PRODUCE: [u8; 2] = [0, 0];
 /// The size of the length prefix of each request.
@@ -61,7 +61,7 @@ const LENGTH_BYTES: usize = 4;
 /// the server itself.
 struct KafkaCore {
     shard: Rc<Shard>,
-    visitor: Option<Rc<Principal>>,
+    principal: Option<Rc<Principal>>,
     /// The brokers as the client sees them. The server's own requests need no such view, because they are always
     /// forwarded.
     view: Option<BrokerView>,
@@ -69,7 +69,7 @@ struct KafkaCore {
 
 /// Returns a broker for the server's own requests.
 pub(crate) fn server_broker(shard: &Rc<Shard>) -> Broker {
-    let core = KafkaCore { shard: Rc::clone(shard), visitor: None, view: None };
+    let core = KafkaCore { shard: Rc::clone(shard), principal: None, view: None };
     Broker::new(
         LocalHost::for_client(shard, None),
         Rc::new(core),
@@ -83,12 +83,12 @@ impl Core for KafkaCore {
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
-        let visitor = self.visitor.as_ref();
+        let visitor = self.principal.as_ref();
         visitor.map_or_else(|| Ok(Rights::of_everybody().into()), |it| it.rights(&self.shard))
     }
 
     fn require(&self, permission: Permission, scope: Scope, name: &str) -> Result<(), ErrorReply> {
-        let visitor = self.visitor.as_ref();
+        let visitor = self.principal.as_ref();
         visitor.map_or(Ok(()), |it| access::require(&self.shard, it, (permission, scope, name)))
     }
 
@@ -146,7 +146,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let settings = settings(&shard, view.own_id(), &peer);
     let core = KafkaCore {
         shard: Rc::clone(&shard),
-        visitor: Some(Rc::clone(&visitor)),
+        principal: Some(Rc::clone(&visitor)),
         view: Some(view),
     };
     let broker = Broker::new(
@@ -161,16 +161,16 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let late = Box::pin(until_unauthenticated(&shard, &visitor));
     // Close the connection if the node loses contact with the majority of its cluster. Requests in flight would
     // otherwise wait for a quorum until the client times out.
-    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(ReceiveEndReason::Left));
+    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(ReceiveEndReason::Disconnected));
     let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
     let sending = Box::pin(send(write, receiver));
     match select(reading, sending).await {
-        Either::Left((Ok(ReceiveEndReason::Quiet), sending)) => sending.await,
-        Either::Left((Ok(ReceiveEndReason::Left), _)) | Either::Right(_) => {}
+        Either::Left((Ok(ReceiveEndReason::Quiescing), sending)) => sending.await,
+        Either::Left((Ok(ReceiveEndReason::Disconnected), _)) | Either::Right(_) => {}
         Either::Left((Err(problem), _)) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
-            if shard.coordinator.complaints.is_due(&peer, time::now()) {
+            if shard.coordinator.error_log_limiter.is_due(&peer, time::now()) {
                 tracing::info!(peer, "closed a Kafka connection: {problem}");
             }
         }
@@ -194,9 +194,9 @@ fn settings(shard: &Shard, broker: i32, peer: &str) -> Settings {
 /// The reason why a connection stopped receiving requests.
 enum ReceiveEndReason {
     /// The core is stopping. Requests in flight still get their responses.
-    Quiet,
+    Quiescing,
     /// The client has disconnected, or must move to another node.
-    Left,
+    Disconnected,
 }
 
 /// Resolves with an error when the client has not logged in within the timeout, or when its login session has ended.
@@ -219,7 +219,7 @@ async fn throttle(shard: &Shard, visitor: &Principal, request: &[u8]) -> Result<
     let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
     let mut left = THROTTLE_MAX;
     while let Some(debt) =
-        quota::throttle_request(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
+        quota::throttle_request(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiesced)
     {
         if left.is_zero() {
             return Err(format!("the user has exceeded a rate quota for {THROTTLE_MAX:?}"));
@@ -242,21 +242,21 @@ async fn receive(
     let mut in_a_row = 0;
     loop {
         let changed = shard.phase_changed();
-        if shard.phase() >= Phase::Quiet {
-            return Ok(ReceiveEndReason::Quiet);
+        if shard.phase() >= Phase::Quiesced {
+            return Ok(ReceiveEndReason::Quiescing);
         }
         let is_stranger = || visitor.rights(shard).is_err();
         let Some(next) = run_until_interrupted(changed, requests.next(is_stranger)).await else {
             continue;
         };
-        let Some(request) = next? else { return Ok(ReceiveEndReason::Left) };
+        let Some(request) = next? else { return Ok(ReceiveEndReason::Disconnected) };
         throttle(shard, visitor, &request).await?;
         // Wait for the in-flight budget, so that requests in progress have enough memory.
         let held = loop {
             let take = || shard.in_flight.try_take(request.len() as u64);
             match shard.wait_for(APPEND_WAIT, take).await {
                 Some(held) => break held,
-                None if shard.phase() >= Phase::Quiet => return Ok(ReceiveEndReason::Quiet),
+                None if shard.phase() >= Phase::Quiesced => return Ok(ReceiveEndReason::Quiescing),
                 None => {}
             }
         };
@@ -265,11 +265,11 @@ async fn receive(
         drop(held);
         shard.notify_capacity_released();
         if answers.send(answer).await.is_err() {
-            return Ok(ReceiveEndReason::Left); // The sending half has ended.
+            return Ok(ReceiveEndReason::Disconnected); // The sending half has ended.
         }
         in_a_row = if requests.filled > 0 && !has_records { in_a_row + 1 } else { 0 };
         if in_a_row > REQUESTS_AT_ONCE_MAX {
-            time::sleep(FLOOD_PAUSE).await;
+            time::sleep(FLOOD_DELAY).await;
         }
     }
 }
@@ -294,7 +294,7 @@ async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
 async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<(), IoError> {
     let deadline = time::now() + LENDING_TIME;
     while !pieces.is_empty() {
-        let parts: Vec<_> = pieces.iter().take(SEND_PIECES).map(|it| IoSlice::new(it)).collect();
+        let parts: Vec<_> = pieces.iter().take(SEND_CHUNKS).map(|it| IoSlice::new(it)).collect();
         let Ok(sent) = time::timeout_at(deadline, socket.write_some(&parts)).await else {
             let rest = Vec::from(pieces).concat();
             return socket.write_all(&rest).await;

@@ -34,7 +34,7 @@ const RECEIVE_BYTES: usize = 16 << 10;
 /// Gives a Redis session access to this core, on behalf of its client.
 struct RedisCore {
     shard: Rc<Shard>,
-    visitor: Rc<Principal>,
+    principal: Rc<Principal>,
     reached: SocketAddr,
     /// A cache of the last key-value space that was looked up, with the catalog version for which it is valid.
     known: RefCell<Option<(u64, String, Rc<SpaceInfo>)>>,
@@ -60,19 +60,19 @@ fn ask(
 
 impl Core for RedisCore {
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture {
-        ask(&self.shard, Some(Rc::clone(&self.visitor)), request, payload)
+        ask(&self.shard, Some(Rc::clone(&self.principal)), request, payload)
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
-        self.visitor.rights(&self.shard)
+        self.principal.rights(&self.shard)
     }
 
     fn log_out(&self) {
-        self.visitor.log_out();
+        self.principal.log_out();
     }
 
     fn require(&self, permission: Permission, space: &str) -> Result<(), ErrorReply> {
-        access::require(&self.shard, &self.visitor, (permission, Scope::Log, space))
+        access::require(&self.shard, &self.principal, (permission, Scope::Log, space))
     }
 
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>> {
@@ -143,7 +143,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     shard.metrics.add(Counter::Connections, 1);
     let here = RedisCore {
         shard: Rc::clone(&shard),
-        visitor: Rc::clone(&visitor),
+        principal: Rc::clone(&visitor),
         reached,
         known: RefCell::default(),
     };
@@ -203,7 +203,7 @@ async fn serve_commands(
     (mut input, mut socket): (Input, WriteHalf),
     logged_out: impl Future,
 ) {
-    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiet)), pin!(logged_out));
+    let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiesced)), pin!(logged_out));
     loop {
         let (taken, mut needed) =
             session.process_input(&input.buffer[input.start..input.end]).await;
@@ -246,7 +246,7 @@ async fn serve_commands(
             }
             // During shutdown, close the connection instead of sending an error reply. Clients reconnect after a closed
             // connection, but pass an error on to the application.
-            if shard.phase() >= Phase::Quiet && session.output().starts_with(b"-") {
+            if shard.phase() >= Phase::Quiesced && session.output().starts_with(b"-") {
                 return;
             }
         }

@@ -16,7 +16,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::encryption;
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::bodies;
+use crate::protocols::kafka::conversion;
 use crate::sequencers::ids::IdShortage;
 use crate::service::PendingRequest;
 use crate::shard::Shard;
@@ -55,7 +55,7 @@ pub(crate) fn submit_to_partition(
     let shard = Rc::clone(pending.shard());
     let key = owned.partition().ok().and_then(|partition| partition.config().key.clone());
     let is_made = pending.has_made_batches();
-    let replaced = bodies::convert_for_append(&shard, &owned.config(), payload)
+    let replaced = conversion::convert_for_append(&shard, &owned.config(), payload)
         .transpose()
         .and_then(|columns| {
             let encrypted = encryption::encrypt_for_append(
@@ -72,7 +72,7 @@ pub(crate) fn submit_to_partition(
             return Ok(());
         }
     };
-    let (payload, is_sound) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
+    let (payload, is_verified) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
     if let Some(error) = oversized_batch_error(&shard, payload) {
         pending.refuse(error);
         return Ok(());
@@ -87,12 +87,12 @@ pub(crate) fn submit_to_partition(
         }
     };
     let operation = PendingOperation::Append { pending, level, bytes: payload.len() as u64 };
-    let key = shard.flights.borrow_mut().insert(operation);
+    let key = shard.operations.borrow_mut().insert(operation);
     let guard = AbortOnPanic;
     let ticket = PendingOperation::ticket(key);
     let wanted = PartitionAppendRequest {
         batches: payload,
-        is_sound,
+        is_verified,
         level,
         acks: append.acks,
         expected_end,
@@ -104,14 +104,14 @@ pub(crate) fn submit_to_partition(
         ImmediateAppendResult::Pending => {}
         ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
         ImmediateAppendResult::Refused(AppendError::Busy) => {
-            let operation = shard.flights.borrow_mut().remove(key);
+            let operation = shard.operations.borrow_mut().remove(key);
             if let Some(PendingOperation::Append { pending, .. }) = operation {
                 let reason = match ids.id_shortage() {
-                    Some(IdShortage::Refused(error)) => {
+                    Some(IdShortage::Persistent(error)) => {
                         pending.refuse(error);
                         return Ok(());
                     }
-                    Some(IdShortage::Soon) => "record ids are being reserved",
+                    Some(IdShortage::Temporary) => "record ids are being reserved",
                     None => "the partition's buffers are full",
                 };
                 return Err(DeferredAppend { pending, reason });

@@ -4,7 +4,7 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{AppendError, ReadError};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 
-use crate::catalog::{LogEntry, Refusal};
+use crate::catalog::{CatalogError, LogEntry};
 use crate::service::busy;
 
 /// Returns the protocol error for an append that was rejected or failed.
@@ -17,8 +17,10 @@ pub(crate) fn append_error(error: &AppendError) -> ErrorReply {
         AppendError::TooLarge { .. } | AppendError::TooManyRecords { .. } => {
             reply(ErrorCode::BatchTooLarge)
         }
-        AppendError::Proven | AppendError::TooManyTransactions => reply(ErrorCode::InvalidRequest),
-        AppendError::OutOfTurn { expected } => {
+        AppendError::ProofsEnabled | AppendError::TooManyTransactions => {
+            reply(ErrorCode::InvalidRequest)
+        }
+        AppendError::OffsetMismatch { expected } => {
             reply(ErrorCode::OutOfTurn).with_detail(ErrorDetail::OutOfTurn { expected: *expected })
         }
         AppendError::ConditionFailed { end } => reply(ErrorCode::ConditionFailed)
@@ -50,7 +52,7 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
             ),
         )
         .with_detail(ErrorDetail::OffsetOutOfRange { low: *low, high: *high }),
-        ReadError::Damaged { offsets } => ErrorReply::new(
+        ReadError::Corrupt { offsets } => ErrorReply::new(
             ErrorCode::DataDamaged,
             format!(
                 "the records {} to {} are corrupt on disk: fetch from offset {}, or restore a copy",
@@ -65,21 +67,21 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
 }
 
 /// Returns the protocol error for a rejected catalog change.
-pub(crate) fn refusal(refusal: &Refusal) -> ErrorReply {
+pub(crate) fn refusal(refusal: &CatalogError) -> ErrorReply {
     let code = match refusal {
-        Refusal::Name(_) => ErrorCode::InvalidName,
-        Refusal::Config(_)
-        | Refusal::Fixed { .. }
-        | Refusal::Space(_)
-        | Refusal::FewerPartitions { .. }
-        | Refusal::KeysWouldPart { .. }
-        | Refusal::KeysParted { .. } => ErrorCode::InvalidConfig,
-        Refusal::Account(_) => ErrorCode::AccountRefused,
-        Refusal::NameTaken { .. } => ErrorCode::LogExists,
-        Refusal::UnknownLog { .. } => ErrorCode::UnknownLog,
-        Refusal::TooManyLogs | Refusal::TooManyPartitions { .. } | Refusal::TooLarge => {
-            ErrorCode::TooManyLogs
-        }
+        CatalogError::Name(_) => ErrorCode::InvalidName,
+        CatalogError::Config(_)
+        | CatalogError::Immutable { .. }
+        | CatalogError::Space(_)
+        | CatalogError::FewerPartitions { .. }
+        | CatalogError::WouldSplitKeys { .. }
+        | CatalogError::KeysSplit { .. } => ErrorCode::InvalidConfig,
+        CatalogError::Account(_) => ErrorCode::AccountRefused,
+        CatalogError::NameTaken { .. } => ErrorCode::LogExists,
+        CatalogError::UnknownLog { .. } => ErrorCode::UnknownLog,
+        CatalogError::TooManyLogs
+        | CatalogError::TooManyPartitions { .. }
+        | CatalogError::TooLarge => ErrorCode::TooManyLogs,
     };
     ErrorReply::new(code, refusal.to_string())
 }

@@ -81,7 +81,7 @@ pub(super) async fn read(
     shard.metrics.add(Counter::ReadsAhead, is_ahead.into());
     let (low, high) = (watermarks.low, watermarks.high);
     let response = Response::Fetch(Fetched { first_offset, next_offset, low, high });
-    Ok(CoreReply { response, payload, held: Some(hold) })
+    Ok(CoreReply { response, payload, reservation: Some(hold) })
 }
 
 /// Reads records for a backup, which keeps them in their stored form, without decryption.
@@ -119,7 +119,7 @@ pub(super) async fn read_batch(
     }
     let payload = Payload::Slices(slices);
     hold.resize(payload.len() as u64);
-    Ok(CoreReply { response: Response::FetchBatch(fetched), payload, held: Some(hold) })
+    Ok(CoreReply { response: Response::FetchBatch(fetched), payload, reservation: Some(hold) })
 }
 
 /// Resolves a position to an offset. Fails if the offset is outside the partition's range.

@@ -41,5 +41,5 @@ pub(super) async fn look_up(
         low: watermarks.low,
         high: watermarks.high,
     });
-    Ok(CoreReply { response, payload, held: Some(hold) })
+    Ok(CoreReply { response, payload, reservation: Some(hold) })
 }

@@ -193,8 +193,8 @@ pub(super) async fn measure(
 ) -> Result<Response, ErrorReply> {
     let (names, logs) = first_logs(shard, all);
     let partitions =
-        shard.call_all_shards(ShardRequest::Measure(logs.clone()), |answer| match answer {
-            ShardResponse::Measured(partitions) => Some(partitions),
+        shard.call_all_shards(ShardRequest::Usage(logs.clone()), |answer| match answer {
+            ShardResponse::Usage(partitions) => Some(partitions),
             _ => None,
         });
     let mut partitions = partitions.await?.concat();

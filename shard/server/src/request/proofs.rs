@@ -158,7 +158,7 @@ async fn reserve_node_budget(
 fn with_nodes(response: Response, nodes: &[Node], mut hold: BudgetReservation) -> CoreReply {
     let bytes = nodes.iter().map(Node::encode).collect::<Vec<_>>().concat();
     hold.resize(bytes.len() as u64);
-    CoreReply { response, payload: Payload::Bytes(vec![bytes.into()]), held: Some(hold) }
+    CoreReply { response, payload: Payload::Bytes(vec![bytes.into()]), reservation: Some(hold) }
 }
 
 /// Stores a checkpoint from the leader. If the request has none, returns the latest checkpoint that this replica
@@ -178,7 +178,7 @@ pub(super) async fn keep_checkpoint(
         Ok(Some(stated))
     };
     let kept = time::timeout(CHECKPOINT_STORE_WAIT, kept).await;
-    if partition.lacks_nodes() {
+    if partition.is_missing_nodes() {
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
         spawn_tree_copy(shard, &partition, key);
     }

@@ -127,9 +127,9 @@ pub(crate) fn other_replica_nodes(shard: &Shard, key: PartitionKey) -> Vec<NodeI
     let members = directory.members();
     let mut nodes = members.partition(key).map(|place| place.order.clone()).unwrap_or_default();
     nodes.sort_unstable();
-    let after = nodes.partition_point(|node| *node <= directory.me);
+    let after = nodes.partition_point(|node| *node <= directory.local_node);
     nodes.rotate_left(after);
-    nodes.retain(|node| *node != directory.me);
+    nodes.retain(|node| *node != directory.local_node);
     nodes
 }
 
@@ -210,13 +210,13 @@ pub(super) async fn fetch_elsewhere(
         None
     };
     let Some((next_offset, batches)) = read else { return Err(read_error(error)) };
-    shard.partitions.damaged.notify_all();
+    shard.partitions.corruption_found.notify_all();
     let header = BatchHeader::parse(&batches).map_err(|_malformed| read_error(error))?;
     let Watermarks { low, high, .. } = owned.partition()?.watermarks();
     let first_offset = header.covered_from();
     let response = Response::Fetch(Fetched { first_offset, next_offset, low, high });
     hold.resize(batches.len() as u64);
-    Ok(CoreReply { response, payload: Payload::Bytes(vec![batches]), held: Some(hold) })
+    Ok(CoreReply { response, payload: Payload::Bytes(vec![batches]), reservation: Some(hold) })
 }
 
 /// Serves another node's read of this replica's committed data.
@@ -227,7 +227,7 @@ pub(super) async fn read(
 ) -> Outcome {
     let ReadReplica { part, from, until, bytes_max, .. } = read;
     let partition = owned.partition()?;
-    let (next, payload, held) = match part {
+    let (next, payload, reservation) = match part {
         ReplicaPart::Sessions => {
             let sessions = Bytes::from(partition.sessions_until(from));
             (until, Payload::Bytes(vec![sessions]), None)
@@ -242,12 +242,12 @@ pub(super) async fn read(
         }
         ReplicaPart::Digest | ReplicaPart::Checksums => {
             let (shard, of_records) = (pending.shard(), part == ReplicaPart::Checksums);
-            let checksums = partition.checksums(from..until, of_records, &shard.pace).await;
+            let checksums = partition.checksums(from..until, of_records, &shard.limiter).await;
             let checksums = checksums.map_err(|error| read_error(&error))?;
             (checksums.next, Payload::Bytes(vec![Bytes::from(checksums.encode())]), None)
         }
     };
-    Ok(CoreReply { response: Response::ReadReplica(ReplicaRead { next }), payload, held })
+    Ok(CoreReply { response: Response::ReadReplica(ReplicaRead { next }), payload, reservation })
 }
 
 /// Appends the leader's batches in `payload` to a replica. The response is sent when they reach the requested
@@ -314,7 +314,7 @@ pub(crate) fn lead(
         // Use at least the start offset of the committed object list, because the objects below that offset may already
         // be deleted.
         low: leadership.low.max(shard.directory().objects(key).map_or(Offset::ZERO, |it| it.low)),
-        silence: shard.config.cluster.silence,
+        failure_timeout: shard.config.cluster.silence,
     };
     Ok(leader::lead(owned.partition()?, leadership, followers))
 }
@@ -402,7 +402,7 @@ const fn position_of(position: Position) -> ReplicaPosition {
 fn to_follow_error(error: &ErrorReply) -> FollowError {
     match error.detail {
         ErrorDetail::WrongEpoch { current } => FollowError::WrongEpoch { current },
-        ErrorDetail::OutOfTurn { expected } => FollowError::OutOfTurn { expected },
+        ErrorDetail::OutOfTurn { expected } => FollowError::OffsetMismatch { expected },
         _ => FollowError::Refused(error.to_string()),
     }
 }
@@ -412,7 +412,7 @@ fn follow_error(error: &FollowError) -> ErrorReply {
     match error {
         FollowError::WrongEpoch { current } => ErrorReply::new(ErrorCode::WrongEpoch, text)
             .with_detail(ErrorDetail::WrongEpoch { current: *current }),
-        FollowError::OutOfTurn { expected } => ErrorReply::new(ErrorCode::OutOfTurn, text)
+        FollowError::OffsetMismatch { expected } => ErrorReply::new(ErrorCode::OutOfTurn, text)
             .with_detail(ErrorDetail::OutOfTurn { expected: *expected }),
         _ => busy(&text),
     }

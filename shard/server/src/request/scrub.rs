@@ -18,10 +18,10 @@ pub(super) async fn scrub(
     owned: &OwnedPartition,
 ) -> Result<Response, ErrorReply> {
     let partition = owned.partition()?;
-    let found = partition.scrub(&shard.pace).await.map_err(|error| read_error(&error))?;
+    let found = partition.scrub(&shard.limiter).await.map_err(|error| read_error(&error))?;
     scrubber::count(shard, &found);
-    scrubber::compare_and_repair(shard, owned, &shard.pace, &found).await;
-    let ranges = found.damaged.iter().map(|damage| DamagedRange {
+    scrubber::compare_and_repair(shard, owned, &shard.limiter, &found).await;
+    let ranges = found.corrupt_ranges.iter().map(|damage| DamagedRange {
         segment: damage.segment,
         first: damage.offsets.start,
         next: damage.offsets.end,
@@ -29,7 +29,7 @@ pub(super) async fn scrub(
     Ok(Response::Scrub(Scrubbed {
         segments: found.segments,
         bytes: found.bytes,
-        damaged_ranges: found.damaged.len() as u64,
+        damaged_ranges: found.corrupt_ranges.len() as u64,
         damaged: ranges.take(SCRUB_RANGES_MAX).collect(),
     }))
 }

@@ -11,9 +11,9 @@
 //! Any other request runs in its own task.
 //!
 //! In a cluster, the leader of the global Raft group issues all numbers, and reservations are committed through Raft
-//! instead of being written to files. See [`agreed`].
+//! instead of being written to files. See [`replicated`].
 
-mod agreed;
+mod replicated;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::{IoErrorKind, file};
 use pyralog_seq::counter::{Counter, CounterError};
 use pyralog_seq::obelisk::Mode;
@@ -34,14 +34,14 @@ use pyralog_wire::{ErrorCode, ErrorReply, Retry};
 
 use crate::cluster::ServingNode;
 use crate::config::DataConfig;
-use crate::data_dir::OBELISK_FOLDER;
+use crate::data_dir::OBELISK_DIR;
 use crate::limits::{COUNTERS_OPEN_MAX, COUNTERS_PER_SHARD_MAX, OPENING_AT_ONCE};
 use crate::metrics::CountersSnapshot;
 use crate::ownership;
 use crate::service::busy;
 use crate::shard::Shard;
-use agreed::{Issuer, is_reopenable};
-pub(crate) use agreed::{execute_on_issuer, superseded};
+use replicated::{Issuer, is_reopenable};
+pub(crate) use replicated::{execute_on_issuer, superseded};
 
 /// The counters of a core, by name.
 #[derive(Debug, Default)]
@@ -50,15 +50,15 @@ pub(crate) struct Counters {
     /// The number of counters that are open or being opened.
     open: Cell<usize>,
     /// The number of requests so far, used as a clock to find the least recently used counter.
-    asked: Cell<u64>,
+    request_count: Cell<u64>,
     /// The count of numbers issued since startup.
-    dealt: Cell<u64>,
+    issued: Cell<u64>,
     /// Fires when a counter has finished opening or closing, or has failed to open.
     settled: Event,
     /// In a cluster, the node that issues the numbers.
     issuer: Cell<Issuer>,
     /// The lock that is held while checking whether this node is the issuer.
-    asking: Turns,
+    issuer_check: FairLock,
 }
 
 /// A counter that this core owns.
@@ -66,10 +66,10 @@ pub(crate) struct Counters {
 struct CounterEntry {
     name: String,
     state: RefCell<State>,
-    /// The value of [`Counters::asked`] at the counter's last use.
+    /// The value of [`Counters::request_count`] at the counter's last use.
     used: Cell<u64>,
     /// The count of numbers that the counter had issued when it was last closed. Not every mode stores this on disk.
-    dealt: Cell<u64>,
+    issued: Cell<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -100,13 +100,13 @@ impl Counters {
     }
 
     fn note_use(&self, known: &CounterEntry) {
-        self.asked.set(self.asked.get() + 1);
-        known.used.set(self.asked.get());
+        self.request_count.set(self.request_count.get() + 1);
+        known.used.set(self.request_count.get());
     }
 
     fn insert(&self, name: &str, state: State) -> Rc<CounterEntry> {
         let (name_of, state) = (name.to_owned(), RefCell::new(state));
-        let known = CounterEntry { name: name_of, state, used: Cell::new(0), dealt: Cell::new(0) };
+        let known = CounterEntry { name: name_of, state, used: Cell::new(0), issued: Cell::new(0) };
         let known = Rc::new(known);
         let before = self.known.borrow_mut().insert(name.into(), Rc::clone(&known));
         assert!(before.is_none(), "counter {name} is registered only once");
@@ -137,7 +137,7 @@ impl Shard {
         let State::Open(counter) = &*state else { return None };
         let dealt = counter.try_take(count)?;
         counters.note_use(known);
-        counters.dealt.set(counters.dealt.get() + count.get());
+        counters.issued.set(counters.issued.get() + count.get());
         Some(dealt)
     }
 
@@ -150,20 +150,20 @@ impl Shard {
             _ => false,
         };
         CountersSnapshot {
-            owned: if self.counter_issuer_node() == ServingNode::Here {
+            owned: if self.counter_issuer_node() == ServingNode::Local {
                 known.len() as u64
             } else {
                 0
             },
             open: counters.open.get() as u64,
             failed: known.values().filter(has_failed).map(|known| known.name.clone()).collect(),
-            dealt: counters.dealt.get(),
+            issued: counters.issued.get(),
         }
     }
 
-    fn obelisk_folder(&self) -> Option<PathBuf> {
+    fn obelisk_directory(&self) -> Option<PathBuf> {
         match &self.config.data {
-            DataConfig::Dir(data) => Some(data.join(OBELISK_FOLDER)),
+            DataConfig::Dir(data) => Some(data.join(OBELISK_DIR)),
             DataConfig::MemoryOnly { .. } => None,
         }
     }
@@ -174,7 +174,7 @@ impl Shard {
     /// # Errors
     /// Returns a one-sentence message if the directory cannot be read.
     pub(crate) async fn list_counters(&self) -> Result<(), String> {
-        let folder = self.obelisk_folder().filter(|_| self.directory.is_none());
+        let folder = self.obelisk_directory().filter(|_| self.directory.is_none());
         let Some(folder) = folder else { return Ok(()) };
         if !file::exists(&folder).await.map_err(|error| error.to_string())? {
             return Ok(());
@@ -210,7 +210,7 @@ impl Shard {
 
     /// Registers a counter that is about to be created.
     fn new_counter(&self, name: &str, mode: Mode) -> Result<Rc<CounterEntry>, ErrorReply> {
-        if self.obelisk_folder().is_none() && mode != Mode::Memory {
+        if self.obelisk_directory().is_none() && mode != Mode::Memory {
             let text = "an in-memory server supports only counters of the mode `memory`";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
@@ -228,7 +228,7 @@ impl Shard {
     ) -> Result<Range<u64>, ErrorReply> {
         let counter = self.counter(name).await?;
         let dealt = counter.take(count).await.map_err(|error| counter_error(name, &error))?;
-        self.counters.dealt.set(self.counters.dealt.get() + count.get());
+        self.counters.issued.set(self.counters.issued.get() + count.get());
         Ok(dealt)
     }
 
@@ -348,7 +348,7 @@ impl Shard {
         known.state.replace(State::Moving);
         self.evict_idle_counters().await;
         let resumed = match self.open(&known.name, opening).await {
-            Ok(counter) => resume(&known.name, counter, known.dealt.get()).await,
+            Ok(counter) => resume(&known.name, counter, known.issued.get()).await,
             refused => refused,
         };
         let (state, outcome) = match resumed {
@@ -372,7 +372,7 @@ impl Shard {
         if self.directory.is_some() {
             return self.open_agreed(name, opening).await;
         }
-        let Some(folder) = self.obelisk_folder() else { return Ok(Counter::in_memory()) };
+        let Some(folder) = self.obelisk_directory() else { return Ok(Counter::in_memory()) };
         let options = Options::default();
         let opened = match opening {
             CounterOpenMode::Create(mode) => {
@@ -384,7 +384,7 @@ impl Shard {
             }
         };
         opened.map_err(|error| {
-            if !matches!(error, ObeliskError::NotMade { .. }) {
+            if !matches!(error, ObeliskError::NotCreated { .. }) {
                 tracing::error!(counter = name, %error, "a counter could not be opened");
             }
             obelisk_error(name, &error)
@@ -405,7 +405,7 @@ impl Shard {
         if let Err(error) = counter.close().await {
             tracing::warn!(counter = known.name, %error, "a counter was not closed cleanly");
         }
-        known.dealt.set(counter.stat().next);
+        known.issued.set(counter.stat().next);
         self.counters.open.set(self.counters.open.get() - 1);
         known.state.replace(State::Closed);
         self.counters.settled.notify_all();
@@ -480,17 +480,19 @@ fn counter_error(name: &str, error: &CounterError) -> ErrorReply {
 
 fn obelisk_error(name: &str, error: &ObeliskError) -> ErrorReply {
     let code = match error {
-        ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. } => {
+        ObeliskError::RolledBack { .. } | ObeliskError::Unverifiable { .. } => {
             ErrorCode::CounterBehind
         }
-        ObeliskError::NotMade { .. } => return unknown(name),
+        ObeliskError::NotCreated { .. } => return unknown(name),
         ObeliskError::Refused(_) => ErrorCode::NoSpace,
-        ObeliskError::Unopened(cause) if cause.kind() == IoErrorKind::NoSpace => ErrorCode::NoSpace,
-        ObeliskError::Unopened(_) | ObeliskError::AlreadyOpen { .. } => ErrorCode::ReadFailed,
+        ObeliskError::OpenFailed(cause) if cause.kind() == IoErrorKind::NoSpace => {
+            ErrorCode::NoSpace
+        }
+        ObeliskError::OpenFailed(_) | ObeliskError::AlreadyOpen { .. } => ErrorCode::ReadFailed,
         ObeliskError::Exhausted => ErrorCode::InvalidRequest,
         ObeliskError::Superseded => ErrorCode::NotOwner,
         ObeliskError::Unconfirmed => ErrorCode::DeadlineExceeded,
-        ObeliskError::Newer { .. } | ObeliskError::BadName { .. } => ErrorCode::Internal,
+        ObeliskError::NewerVersion { .. } | ObeliskError::BadName { .. } => ErrorCode::Internal,
         _ => ErrorCode::StorageFailed,
     };
     let way_out = match code {

@@ -1,6 +1,6 @@
 //! The id generator of a core, which issues ids for appended records and for clients of the id service.
 //!
-//! Each core has its own `Mint` (id generator) for its share of the node's id slots, so issuing an id needs no message
+//! Each core has its own `IdGenerator` (id generator) for its share of the node's id slots, so issuing an id needs no message
 //! between cores. Records get their ids synchronously during the append. If ids are briefly unavailable, the append and
 //! its connection wait as they do when buffers are full.
 //!
@@ -17,17 +17,17 @@ use pyralog_log::limits::APPEND_RECORDS_MAX;
 use pyralog_log::partition::RecordIds;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_seq::clock::{State as Clock, Trust};
+use pyralog_seq::clock::{ClockTrust, State as Clock};
 use pyralog_seq::limits::READY_COUNT_MAX;
 use pyralog_seq::minter::NotReady;
-use pyralog_seq::minter_file::{Mint, MintError, MintOptions, OpenError};
+use pyralog_seq::minter_file::{IdGenerator, IdGeneratorError, IdGeneratorOptions, OpenError};
 use pyralog_seq::obelisk_file::ObeliskError;
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::message::{DealIds, IdsDealt};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Response, Retry};
 
 use crate::config::DataConfig;
-use crate::data_dir::SCARAB_FOLDER;
+use crate::data_dir::SCARAB_DIR;
 use crate::limits::{BUSY_RETRY, IDS_RETRY};
 use crate::metrics::IdsSnapshot;
 use crate::service::busy;
@@ -41,11 +41,11 @@ const _: () = assert!(
 /// The id generator of a core.
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
-    mint: RefCell<Option<Rc<Mint>>>,
+    mint: RefCell<Option<Rc<IdGenerator>>>,
     /// The reason why the id generator could not be opened.
     problem: RefCell<String>,
     /// Whether the problem persists until an operator fixes it, in which case clients should not retry.
-    is_lasting: Cell<bool>,
+    is_persistent: Cell<bool>,
     /// The time of the last attempt to open the id generator. Used only while the generator is not open.
     tried: Cell<Monotonic>,
     /// Whether a task is waiting for the high-water mark to be synced, or for the clock to catch up with the timestamps
@@ -56,25 +56,25 @@ pub(crate) struct Ids {
 /// The source of ids for the records of one append.
 pub(crate) struct AppendIdSource<'a> {
     shard: &'a Rc<Shard>,
-    mint: Rc<Mint>,
+    mint: Rc<IdGenerator>,
     /// The reason why no ids were available, if the append was rejected for that.
-    refusal: Option<MintError>,
+    refusal: Option<IdGeneratorError>,
 }
 
 /// The outcome of an append for which no ids were available.
 pub(crate) enum IdShortage {
     /// Ids will be available shortly.
-    Soon,
+    Temporary,
     /// No ids will be available until a problem is fixed.
-    Refused(ErrorReply),
+    Persistent(ErrorReply),
 }
 
 impl AppendIdSource<'_> {
     /// Returns the outcome if the append was rejected for lack of ids.
     pub(crate) fn id_shortage(&self) -> Option<IdShortage> {
         Some(match self.refusal.as_ref()? {
-            MintError::NotReady(_) => IdShortage::Soon,
-            error => IdShortage::Refused(mint_error(error)),
+            IdGeneratorError::NotReady(_) => IdShortage::Temporary,
+            error => IdShortage::Persistent(mint_error(error)),
         })
     }
 }
@@ -82,7 +82,7 @@ impl AppendIdSource<'_> {
 impl RecordIds for AppendIdSource<'_> {
     fn ready(&mut self, records: u64) -> bool {
         let Err(error) = self.mint.ready(records) else { return true };
-        if let MintError::NotReady(reason) = error {
+        if let IdGeneratorError::NotReady(reason) = error {
             self.shard.wake_when_ids_ready(&self.mint, reason);
         }
         self.refusal = Some(error);
@@ -107,14 +107,14 @@ impl Ids {
         let stat = mint.stat();
         let ms = |by_ms: u64| i64::try_from(by_ms).unwrap_or(i64::MAX);
         IdsSnapshot {
-            dealt: stat.dealt,
+            issued: stat.issued,
             ahead_ms: stat.ahead_ms,
             high_water_unix_ms: stat.high_water_ms.map_or(0, |mark_ms| EPOCH_UNIX_MS + mark_ms),
             slots: stat.slots as u64,
-            clock_astray_ms: match stat.clock.state {
+            clock_skew_ms: match stat.clock.state {
                 Clock::Steady => 0,
                 Clock::Regressed { by_ms } => -ms(by_ms),
-                Clock::Leapt { by_ms } => ms(by_ms),
+                Clock::JumpedAhead { by_ms } => ms(by_ms),
             },
             problem: mint.failure().map_or_else(String::new, |error| error.to_string()),
         }
@@ -126,16 +126,16 @@ impl Shard {
     pub(crate) async fn open_ids(&self) {
         let ids = &self.config.ids;
         let slots = ids.slots.split(self.shards).expect("the slot settings were validated");
-        let options = MintOptions {
+        let options = IdGeneratorOptions {
             slots: slots[self.index],
-            trust: if ids.accept_clock { Trust::Vouched } else { Trust::Bounded },
+            trust: if ids.accept_clock { ClockTrust::Confirmed } else { ClockTrust::Bounded },
             not_before_unix_ms: ids.not_before_unix_ms,
         };
         let opened = match &self.config.data {
             DataConfig::Dir(data) => {
-                Mint::open(&data.join(SCARAB_FOLDER), self.index, &options).await
+                IdGenerator::open(&data.join(SCARAB_DIR), self.index, &options).await
             }
-            DataConfig::MemoryOnly { .. } => Mint::in_memory(&options),
+            DataConfig::MemoryOnly { .. } => IdGenerator::in_memory(&options),
         };
         match opened {
             Ok(mint) => {
@@ -147,7 +147,7 @@ impl Shard {
                 tracing::error!(shard = self.index, problem, "this core cannot issue ids");
                 *self.ids.problem.borrow_mut() = problem;
                 let is_lasting = matches!(&error, OpenError::Mark(cause) if !cause.is_retryable());
-                self.ids.is_lasting.set(is_lasting);
+                self.ids.is_persistent.set(is_lasting);
             }
         }
     }
@@ -190,7 +190,7 @@ impl Shard {
         }))
     }
 
-    fn mint(self: &Rc<Self>) -> Result<Rc<Mint>, ErrorReply> {
+    fn mint(self: &Rc<Self>) -> Result<Rc<IdGenerator>, ErrorReply> {
         if let Some(mint) = &*self.ids.mint.borrow() {
             return Ok(Rc::clone(mint));
         }
@@ -202,14 +202,14 @@ impl Shard {
         }
         let text = format!("this server issues no ids: {}", self.ids.problem.borrow());
         let mut refusal = ErrorReply::new(ErrorCode::StorageFailed, text);
-        if self.ids.is_lasting.get() {
+        if self.ids.is_persistent.get() {
             refusal.retry = Retry::Never;
         }
         Err(refusal)
     }
 
     /// Wakes the appends that are waiting, once ids are available.
-    fn wake_when_ids_ready(self: &Rc<Self>, mint: &Rc<Mint>, reason: NotReady) {
+    fn wake_when_ids_ready(self: &Rc<Self>, mint: &Rc<IdGenerator>, reason: NotReady) {
         if self.ids.is_watched.replace(true) {
             return;
         }
@@ -232,7 +232,7 @@ impl Shard {
 /// appends it to the error message. The remedy is manual, because no command can raise an id high-water mark.
 fn mint_error_remedy(error: &OpenError) -> &'static str {
     match error {
-        OpenError::Mark(ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. }) => {
+        OpenError::Mark(ObeliskError::RolledBack { .. } | ObeliskError::Unverifiable { .. }) => {
             ". Stop the server, move that directory away, and restart with ids.not_before at \
              least 5 s after the last issued id"
         }
@@ -240,18 +240,20 @@ fn mint_error_remedy(error: &OpenError) -> &'static str {
     }
 }
 
-fn mint_error(error: &MintError) -> ErrorReply {
+fn mint_error(error: &IdGeneratorError) -> ErrorReply {
     let later = |code, wait: Duration| {
         let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         ErrorReply::new(code, error.to_string()).with_detail(ErrorDetail::RetryAfter { ms })
     };
     match error {
-        MintError::NotReady(NotReady::Ahead { wait_ms }) => {
+        IdGeneratorError::NotReady(NotReady::Ahead { wait_ms }) => {
             later(ErrorCode::Busy, Duration::from_millis(*wait_ms))
         }
-        MintError::NotReady(NotReady::NotDurable) => busy("ids are being reserved"),
-        MintError::Mark(cause) if cause.is_retryable() => later(ErrorCode::NoSpace, BUSY_RETRY),
-        MintError::Closed => ErrorCode::ShuttingDown.into(),
+        IdGeneratorError::NotReady(NotReady::NotDurable) => busy("ids are being reserved"),
+        IdGeneratorError::Mark(cause) if cause.is_retryable() => {
+            later(ErrorCode::NoSpace, BUSY_RETRY)
+        }
+        IdGeneratorError::Closed => ErrorCode::ShuttingDown.into(),
         _ => ErrorReply::new(ErrorCode::StorageFailed, error.to_string()),
     }
 }

@@ -20,15 +20,15 @@ use crate::shard::{Phase, Shard};
 #[derive(Debug)]
 struct LocalCaller {
     sender: RefCell<Option<OnceSender<Outcome>>>,
-    gave_up: Event,
-    visitor: Option<Rc<Principal>>,
+    cancelled: Event,
+    principal: Option<Rc<Principal>>,
 }
 
 /// A future for the response to a request. Dropping it cancels the request.
 #[derive(Debug)]
 pub(crate) struct ResponseFuture {
     receiver: OnceReceiver<Outcome>,
-    asking: Rc<LocalCaller>,
+    caller: Rc<LocalCaller>,
 }
 
 /// Submits a request on behalf of the server itself, with the same validation as a request from a connection. Resolves
@@ -44,27 +44,27 @@ pub(crate) async fn submit_request(
 /// Submits a request like [`submit_request`], and authorizes it against the account of `visitor`, if given.
 pub(crate) async fn submit_request_as(
     shard: &Rc<Shard>,
-    visitor: Option<Rc<Principal>>,
+    principal: Option<Rc<Principal>>,
     mut request: Request,
     payload: impl AsRef<[u8]>,
 ) -> ResponseFuture {
     // A stopping node must still be able to cancel its blocking commands on other nodes.
     let may_cancel =
-        visitor.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
+        principal.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
     let (sender, receiver) = oneshot();
     let sender = RefCell::new(Some(sender));
-    let asking = Rc::new(LocalCaller { sender, gave_up: Event::new(), visitor });
+    let asking = Rc::new(LocalCaller { sender, cancelled: Event::new(), principal });
     let caller = Rc::<LocalCaller>::clone(&asking);
     let pending = PendingRequest::new(shard, caller, 0, request.kind());
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
         Err(error) => pending.refuse(error),
-        Ok(()) if shard.phase() >= Phase::Quiet && !may_cancel => {
+        Ok(()) if shard.phase() >= Phase::Quiesced && !may_cancel => {
             pending.refuse(ErrorCode::ShuttingDown);
         }
         Ok(()) => super::handle_request(pending, request, payload.as_ref()).await,
     }
-    ResponseFuture { receiver, asking }
+    ResponseFuture { receiver, caller: asking }
 }
 
 /// Appends to a partition of this core, and never forwards to another leader. Returns `None` if there is no buffer
@@ -76,14 +76,14 @@ pub(crate) fn append_here(
     batches: &[u8],
 ) -> Option<ResponseFuture> {
     let (sender, receiver) = oneshot();
-    let asking = Rc::new(LocalCaller {
+    let caller = Rc::new(LocalCaller {
         sender: RefCell::new(Some(sender)),
-        gave_up: Event::new(),
-        visitor: None,
+        cancelled: Event::new(),
+        principal: None,
     });
-    let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&asking), 0, Kind::Append);
+    let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&caller), 0, Kind::Append);
     match request::append::submit_to_partition(pending, owned, append, None, batches) {
-        Ok(()) => Some(ResponseFuture { receiver, asking }),
+        Ok(()) => Some(ResponseFuture { receiver, caller }),
         Err(refused) => {
             refused.pending.refuse(super::busy(refused.reason));
             None
@@ -104,7 +104,7 @@ impl Drop for ResponseFuture {
     fn drop(&mut self) {
         // It is safe to notify before the receiver is dropped. The woken tasks run only after this drop has completed,
         // so they see that the receiver is closed.
-        self.asking.gave_up.notify_all();
+        self.caller.cancelled.notify_all();
     }
 }
 
@@ -117,7 +117,7 @@ impl Caller for LocalCaller {
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {
-        self.visitor.as_ref()
+        self.principal.as_ref()
     }
 
     fn has_made_batches(&self) -> bool {
@@ -133,6 +133,6 @@ impl Caller for LocalCaller {
     }
 
     fn changed(&self, _shard: &Shard) -> Listener {
-        self.gave_up.listen()
+        self.cancelled.listen()
     }
 }

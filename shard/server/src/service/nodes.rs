@@ -7,7 +7,7 @@ use super::{RequestRoute, RequestTarget, busy, is_about_counters};
 use crate::cluster::ServingNode;
 use crate::shard::Shard;
 
-const CUT_OFF: &str = "the node is cut off from the quorum of its cluster";
+const NO_QUORUM: &str = "the node is cut off from the quorum of its cluster";
 const ON_STANDBY: &str = "the node is on standby (see `pyralog status`)";
 
 impl Shard {
@@ -19,26 +19,26 @@ impl Shard {
     ) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         match directory.serving_node(log, partition) {
-            ServingNode::Node(node) if directory.is_unreachable(node) => {
-                Some(RequestRoute::Later("the node that leads the partition does not respond"))
+            ServingNode::Remote(node) if directory.is_unreachable(node) => {
+                Some(RequestRoute::Deferred("the node that leads the partition does not respond"))
             }
-            ServingNode::Node(node) => Some(RequestRoute::Node(node)),
-            ServingNode::Nobody => {
-                Some(RequestRoute::Later("the partition is changing its leader"))
+            ServingNode::Remote(node) => Some(RequestRoute::OtherNode(node)),
+            ServingNode::NoLeader => {
+                Some(RequestRoute::Deferred("the partition is changing its leader"))
             }
             ServingNode::Unknown => Some(directory.view().proxy.map_or_else(
                 || {
-                    let reason = if directory.is_standby() { ON_STANDBY } else { CUT_OFF };
+                    let reason = if directory.is_standby() { ON_STANDBY } else { NO_QUORUM };
                     let text = format!("{reason}: try another node");
-                    RequestRoute::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text))
+                    RequestRoute::Rejected(ErrorReply::new(ErrorCode::NotOwner, text))
                 },
                 RequestRoute::Proxy,
             )),
-            ServingNode::Here => {
+            ServingNode::Local => {
                 let owned = self.partitions.get(log, partition)?;
                 let is_ready = self.serves(&owned);
                 (!is_ready)
-                    .then_some(RequestRoute::Later("the node is about to lead the partition"))
+                    .then_some(RequestRoute::Deferred("the node is about to lead the partition"))
             }
         }
     }
@@ -68,7 +68,7 @@ impl Shard {
         match view.proxy {
             Some(proxy) if needs_leader || is_report => Some(RequestRoute::Proxy(proxy)),
             None if needs_leader => {
-                Some(RequestRoute::Nowhere(busy(if is_standby { ON_STANDBY } else { CUT_OFF })))
+                Some(RequestRoute::Rejected(busy(if is_standby { ON_STANDBY } else { NO_QUORUM })))
             }
             _ => None,
         }
@@ -87,9 +87,9 @@ impl Shard {
         };
         if is_agreed {
             return match self.cluster()?.leader() {
-                Some(leader) if leader == directory.me => None,
-                Some(leader) => Some(RequestRoute::Node(leader)),
-                None => Some(RequestRoute::Later("the cluster is electing a leader")),
+                Some(leader) if leader == directory.local_node => None,
+                Some(leader) => Some(RequestRoute::OtherNode(leader)),
+                None => Some(RequestRoute::Deferred("the cluster is electing a leader")),
             };
         }
         None

@@ -23,7 +23,7 @@ use crate::admission::BudgetReservation;
 use crate::connection::run_until_interrupted;
 use crate::limits::{FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
 use crate::metrics::Counter;
-use crate::protocols::kafka::bodies;
+use crate::protocols::kafka::conversion;
 use crate::shard::message::Forward;
 use crate::shard::{Phase, Shard};
 
@@ -34,7 +34,7 @@ pub(crate) trait Caller: fmt::Debug {
 
     /// Reserves the caller's capacity for a response with the given number of record bytes.
     fn keep_room(&self, _number: u64, _bytes: u32) -> CallerCapacity {
-        CallerCapacity::Kept
+        CallerCapacity::Reserved
     }
 
     /// Returns whether the caller built its batches in this process, so that they cannot have been corrupted in
@@ -71,11 +71,11 @@ pub(crate) trait Caller: fmt::Debug {
 /// The result of reserving a caller's capacity for a response.
 pub(crate) enum CallerCapacity {
     /// The capacity is reserved.
-    Kept,
+    Reserved,
     /// The caller has no capacity until this listener resolves.
     Full(Listener),
     /// The caller no longer accepts responses.
-    Gone,
+    Closed,
 }
 
 /// The result of a request.
@@ -88,12 +88,12 @@ pub(crate) struct CoreReply {
     /// The records of a fetch, or Merkle tree nodes. It is empty for most responses.
     pub(crate) payload: Payload,
     /// The payload's share of the core's budget, held until the caller has consumed the payload.
-    pub(crate) held: Option<BudgetReservation>,
+    pub(crate) reservation: Option<BudgetReservation>,
 }
 
 impl From<Response> for CoreReply {
     fn from(response: Response) -> Self {
-        Self { response, payload: Payload::Slices(Vec::new()), held: None }
+        Self { response, payload: Payload::Slices(Vec::new()), reservation: None }
     }
 }
 
@@ -124,12 +124,12 @@ impl Payload {
 /// The share of a core's budget that is held while its record buffers are lent to another thread.
 struct LentBudgetGuard {
     _held: Option<BudgetReservation>,
-    relief: Event,
+    capacity_freed: Event,
 }
 
 impl Drop for LentBudgetGuard {
     fn drop(&mut self) {
-        self.relief.notify_all();
+        self.capacity_freed.notify_all();
     }
 }
 
@@ -137,8 +137,9 @@ impl CoreReply {
     /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large payload
     /// is lent, so that the other thread reads it in place.
     pub(crate) fn into_sendable(self, shard: &Shard) -> (Response, Vec<Bytes>) {
-        let Self { response, payload, held } = self;
-        let lent = LentBudgetGuard { _held: held, relief: shard.relief.clone() };
+        let Self { response, payload, reservation } = self;
+        let lent =
+            LentBudgetGuard { _held: reservation, capacity_freed: shard.capacity_freed.clone() };
         let len = payload.len();
         let payload = match payload {
             Payload::Bytes(pieces) => pieces,
@@ -168,12 +169,12 @@ pub(crate) struct PendingRequest {
     is_from_node: bool,
     is_answered: bool,
     /// The request's share of the core's budget, held until the response is sent.
-    hold: Option<BudgetReservation>,
+    reservation: Option<BudgetReservation>,
     /// The budget reserved for the records in another core's response.
-    room: Option<BudgetReservation>,
+    response_budget: Option<BudgetReservation>,
     /// The number of record bytes for which budget was granted.
     granted: Cell<u32>,
-    pub(crate) afterwards: CompletionAction,
+    pub(crate) on_completion: CompletionAction,
 }
 
 impl PendingRequest {
@@ -188,10 +189,10 @@ impl PendingRequest {
             started: time::now(),
             was_forwarded: false,
             is_answered: false,
-            hold: None,
-            room: None,
+            reservation: None,
+            response_budget: None,
             granted: Cell::new(0),
-            afterwards: CompletionAction::Nothing,
+            on_completion: CompletionAction::Nothing,
         }
     }
 
@@ -242,10 +243,10 @@ impl PendingRequest {
     /// Holds `bytes` of the core's in-flight budget until the response is sent. Returns false if the budget is
     /// insufficient.
     pub(crate) fn hold(&mut self, bytes: usize) -> bool {
-        if self.hold.is_none() {
-            self.hold = self.shard.in_flight.try_take(bytes as u64);
+        if self.reservation.is_none() {
+            self.reservation = self.shard.in_flight.try_take(bytes as u64);
         }
-        self.hold.is_some()
+        self.reservation.is_some()
     }
 
     /// Reserves capacity for a response with at most `wanted` bytes of records. First reserves capacity at the
@@ -265,12 +266,12 @@ impl PendingRequest {
             let most = (shard.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
             let bytes = u32::try_from(most).unwrap_or(u32::MAX).min(wanted);
             match self.caller.keep_room(self.number, bytes) {
-                CallerCapacity::Kept => {}
+                CallerCapacity::Reserved => {}
                 CallerCapacity::Full(relieved) => {
                     relieved.await;
                     continue;
                 }
-                CallerCapacity::Gone => return Err(ErrorCode::Internal.into()), // No caller reads this error.
+                CallerCapacity::Closed => return Err(ErrorCode::Internal.into()), // No caller reads this error.
             }
             if let Some(hold) = shard.fetched.try_take(u64::from(bytes)) {
                 self.granted.set(bytes);
@@ -295,7 +296,7 @@ impl PendingRequest {
     pub(crate) async fn reserve_relay_budget(&mut self, wanted: u32) -> Result<u32, ErrorReply> {
         let room = self.reserve_response_budget(wanted).await?;
         let bytes = u32::try_from(room.bytes()).unwrap_or(wanted);
-        self.room = Some(room);
+        self.response_budget = Some(room);
         Ok(bytes)
     }
 
@@ -305,7 +306,7 @@ impl PendingRequest {
         loop {
             let (stopping, changed) =
                 (self.shard.phase_changed(), self.caller.changed(&self.shard));
-            if self.shard.phase() >= Phase::Quiet || self.caller.is_leaving() {
+            if self.shard.phase() >= Phase::Quiesced || self.caller.is_leaving() {
                 return;
             }
             if run_until_interrupted(stopping, run_until_interrupted(changed, event.as_mut()))
@@ -320,7 +321,7 @@ impl PendingRequest {
 
     /// Sends the response, after converting its records to a format that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
-        let outcome = match (std::mem::take(&mut self.afterwards), self.caller.visitor()) {
+        let outcome = match (std::mem::take(&mut self.on_completion), self.caller.visitor()) {
             (CompletionAction::Deliver(log), Some(visitor)) => {
                 outcome.and_then(|reply| access::deliver(&self.shard, visitor, log, reply))
             }
@@ -330,7 +331,7 @@ impl PendingRequest {
             (CompletionAction::Record(change), _) => {
                 let recording = async move {
                     change.record(&self.shard, outcome.as_ref().err()).await;
-                    self.answer_once(outcome);
+                    self.respond_once(outcome);
                 };
                 return spawn(recording).detach(); // The task owns the request.
             }
@@ -338,24 +339,24 @@ impl PendingRequest {
         };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
         match outcome {
-            Ok(reply) if bodies::has_kafka_batches(&reply) && !reads_all() => {
+            Ok(reply) if conversion::has_kafka_batches(&reply) && !reads_all() => {
                 let converting = async move {
                     let reply =
-                        bodies::convert_fetch_reply(reply, self.granted.get() as usize).await;
-                    self.answer_once(Ok(reply));
+                        conversion::convert_fetch_reply(reply, self.granted.get() as usize).await;
+                    self.respond_once(Ok(reply));
                 };
                 spawn(converting).detach(); // The task owns the request.
             }
-            outcome => self.answer_once(outcome),
+            outcome => self.respond_once(outcome),
         }
     }
 
     /// Passes another core's response on to the caller.
     pub(crate) fn relay(mut self, outcome: Result<(Response, Vec<Bytes>), ErrorReply>) {
-        let held = self.room.take();
+        let reservation = self.response_budget.take();
         self.answer(outcome.map(|(response, payload)| {
             let payload = Payload::Bytes(payload);
-            CoreReply { response, payload, held }
+            CoreReply { response, payload, reservation }
         }));
     }
 
@@ -364,7 +365,7 @@ impl PendingRequest {
         self.answer(Err(error.into()));
     }
 
-    fn answer_once(&mut self, outcome: Outcome) {
+    fn respond_once(&mut self, outcome: Outcome) {
         if std::mem::replace(&mut self.is_answered, true) {
             return;
         }
@@ -385,7 +386,7 @@ impl PendingRequest {
 impl Drop for PendingRequest {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.answer_once(Err(ErrorCode::Internal.into()));
+            self.respond_once(Err(ErrorCode::Internal.into()));
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use pyralog_runtime::channel::{Event, Listener};
-use pyralog_runtime::mesh::{ExternalSender, Refused};
+use pyralog_runtime::mesh::{ExternalSender, SendError};
 use pyralog_runtime::spawn;
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::service::{Guest, PendingReply, Service, ServiceReply};
@@ -31,7 +31,7 @@ type ThreadOutcome = Result<ServiceReply, ErrorReply>;
 #[derive(Debug)]
 pub(crate) struct ThreadService {
     cores: ExternalSender<Message>,
-    under_way: Arc<ThreadRequestLimiter>,
+    limiter: Arc<ThreadRequestLimiter>,
     /// The client on whose behalf requests are sent, or `None` for the server itself.
     guest: Option<Arc<Guest>>,
 }
@@ -48,14 +48,14 @@ struct ThreadRequestLimiter {
 /// One request's share of the in-flight limits, which is released on drop.
 #[derive(Debug)]
 struct ThreadRequestPermit {
-    under_way: Arc<ThreadRequestLimiter>,
+    limiter: Arc<ThreadRequestLimiter>,
     append_bytes: usize,
 }
 
 /// A request that a thread sends to a core.
 #[derive(Debug)]
 pub(crate) struct ThreadRequest {
-    /// The number that identifies the request in [`Message::GaveUp`].
+    /// The number that identifies the request in [`Message::Cancel`].
     number: u64,
     request: Request,
     payload: Vec<u8>,
@@ -68,8 +68,8 @@ pub(crate) struct ThreadRequest {
 #[derive(Debug)]
 pub(crate) struct ThreadCaller {
     sender: RefCell<Option<oneshot::Sender<ThreadOutcome>>>,
-    gave_up: Event,
-    visitor: Option<Rc<Principal>>,
+    cancelled: Event,
+    principal: Option<Rc<Principal>>,
     _share: ThreadRequestPermit,
 }
 
@@ -77,7 +77,7 @@ impl ThreadRequestLimiter {
     fn enter(self: &Arc<Self>, append_bytes: usize) -> Option<ThreadRequestPermit> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let before = self.append_bytes.fetch_add(append_bytes, Ordering::Relaxed);
-        let share = ThreadRequestPermit { under_way: Arc::clone(self), append_bytes };
+        let share = ThreadRequestPermit { limiter: Arc::clone(self), append_bytes };
         let fits = append_bytes == 0 || before + append_bytes <= THREAD_APPEND_BYTES_MAX;
         (fits && requests < THREAD_REQUESTS_MAX).then_some(share)
     }
@@ -85,14 +85,14 @@ impl ThreadRequestLimiter {
 
 impl Drop for ThreadRequestPermit {
     fn drop(&mut self) {
-        self.under_way.requests.fetch_sub(1, Ordering::Relaxed);
-        self.under_way.append_bytes.fetch_sub(self.append_bytes, Ordering::Relaxed);
+        self.limiter.requests.fetch_sub(1, Ordering::Relaxed);
+        self.limiter.append_bytes.fetch_sub(self.append_bytes, Ordering::Relaxed);
     }
 }
 
 impl ThreadService {
     pub(crate) fn new(cores: ExternalSender<Message>) -> Self {
-        Self { cores, under_way: Arc::default(), guest: None }
+        Self { cores, limiter: Arc::default(), guest: None }
     }
 
     /// Sends a request to its core, with the same validation as a request from a connection.
@@ -102,20 +102,20 @@ impl ThreadService {
         payload: Vec<u8>,
     ) -> Result<SentThreadRequest, ErrorReply> {
         request.admit(payload.len(), &ProtocolConfig::default().limits)?;
-        let share = self.under_way.enter(payload.len());
+        let share = self.limiter.enter(payload.len());
         let share = share.ok_or_else(|| {
             busy("the server has reached its limit of in-flight requests from other clients")
         })?;
         // Shard 0 is the default, because it is the first to learn of a new log.
         let owner = RequestTarget::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
-        let number = self.under_way.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.limiter.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         let guest = self.guest.clone();
         let message = ThreadRequest { number, request, payload, sender, share, guest };
         match self.cores.post(owner, Message::Thread(Box::new(message))) {
             Ok(()) => Ok(SentThreadRequest { cores: self.cores.clone(), owner, number, receiver }),
-            Err(Refused::Full(_)) => Err(busy("the core that handles the request is overloaded")),
-            Err(Refused::Closed(_)) => Err(ErrorCode::ShuttingDown.into()),
+            Err(SendError::Full(_)) => Err(busy("the core that handles the request is overloaded")),
+            Err(SendError::Closed(_)) => Err(ErrorCode::ShuttingDown.into()),
         }
     }
 }
@@ -130,8 +130,8 @@ impl Service for ThreadService {
     }
 
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service> {
-        let (cores, under_way) = (self.cores.clone(), Arc::clone(&self.under_way));
-        Arc::new(Self { cores, under_way, guest: Some(Arc::new(guest)) })
+        let (cores, limiter) = (self.cores.clone(), Arc::clone(&self.limiter));
+        Arc::new(Self { cores, limiter, guest: Some(Arc::new(guest)) })
     }
 }
 
@@ -149,7 +149,7 @@ impl Drop for SentThreadRequest {
             self.receiver.close();
             // Posting fails if the core has ended or its queue is full. If the queue is full, the core's watchdog
             // detects the cancellation instead.
-            self.cores.post(self.owner, Message::GaveUp(self.number)).ok();
+            self.cores.post(self.owner, Message::Cancel(self.number)).ok();
         }
     }
 }
@@ -157,20 +157,21 @@ impl Drop for SentThreadRequest {
 /// Starts a request that a thread has sent to this core.
 pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
     let ThreadRequest { number, request, payload, sender, share, guest } = request;
-    let visitor = guest.as_ref().map(|guest| Principal::new(guest.protocol, guest.peer));
+    let principal = guest.as_ref().map(|guest| Principal::new(guest.protocol, guest.peer));
     let sender = RefCell::new(Some(sender));
-    let thread = Rc::new(ThreadCaller { sender, gave_up: Event::new(), visitor, _share: share });
+    let thread =
+        Rc::new(ThreadCaller { sender, cancelled: Event::new(), principal, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
     // Allow `WhoAmI` during shutdown. Metrics are served until shutdown completes, and their permission check needs
     // that request.
-    if shard.phase() >= Phase::Quiet && !matches!(request, Request::WhoAmI(_)) {
+    if shard.phase() >= Phase::Quiesced && !matches!(request, Request::WhoAmI(_)) {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
     let entering = async move {
         let greeted = match (&guest, pending.visitor()) {
-            (Some(guest), Some(visitor)) => {
-                access::authenticate_guest(pending.shard(), visitor, guest).await
+            (Some(guest), Some(principal)) => {
+                access::authenticate_guest(pending.shard(), principal, guest).await
             }
             _ => Ok(()),
         };
@@ -186,14 +187,14 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
 pub(crate) fn cancel_thread_request(shard: &Shard, number: u64) {
     // If the request is not in the map, its response has already been sent.
     if let Some(thread) = shard.threads.borrow().get(&number) {
-        thread.gave_up.notify_all();
+        thread.cancelled.notify_all();
     }
 }
 
 /// Wakes the requests that a thread has dropped but for which no cancellation message arrived.
 pub(crate) fn cancel_abandoned_requests(shard: &Shard) {
     for thread in shard.threads.borrow().values().filter(|thread| thread.is_leaving()) {
-        thread.gave_up.notify_all();
+        thread.cancelled.notify_all();
     }
 }
 
@@ -211,7 +212,7 @@ impl Caller for ThreadCaller {
     }
 
     fn visitor(&self) -> Option<&Rc<Principal>> {
-        self.visitor.as_ref()
+        self.principal.as_ref()
     }
 
     fn is_leaving(&self) -> bool {
@@ -219,7 +220,7 @@ impl Caller for ThreadCaller {
     }
 
     fn changed(&self, _shard: &Shard) -> Listener {
-        self.gave_up.listen()
+        self.cancelled.listen()
     }
 }
 

@@ -100,7 +100,7 @@ impl Completions for ShardCompletions {
 impl Shard {
     /// Completes an append: responds to its client, and wakes the tasks that wait for buffer space.
     pub(crate) fn complete_append(&self, key: u64, outcome: Result<Appended, AppendError>) {
-        let flight = self.flights.borrow_mut().remove(key);
+        let flight = self.operations.borrow_mut().remove(key);
         match flight {
             Some(PendingOperation::Append { pending, level, bytes }) => match outcome {
                 Ok(appended) => {
@@ -140,7 +140,7 @@ impl Shard {
 
     /// Completes a forwarded request with the other core's response.
     pub(crate) fn complete_forwarded(&self, replied: ForwardedReply) {
-        let operation = self.flights.borrow_mut().remove(replied.number);
+        let operation = self.operations.borrow_mut().remove(replied.number);
         if let Some(PendingOperation::Forwarded(pending)) = operation {
             pending.relay(replied.outcome);
         }

@@ -38,12 +38,12 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         (Message::Forward(forward), Origin::Shard(from)) => {
             service::handle_forwarded(shard, from, forward);
         }
-        (Message::Replied(replied), _) => shard.complete_forwarded(replied),
-        (Message::Ask { call, question }, Origin::Shard(from)) => {
+        (Message::ForwardReply(replied), _) => shard.complete_forwarded(replied),
+        (Message::Request { call, request: question }, Origin::Shard(from)) => {
             let shard = Rc::clone(shard);
             let mut answering = Box::pin(async move {
-                let answer = Box::new(handle_shard_request(&shard, *question).await);
-                shard.post(from, Message::Answer { call, answer });
+                let response = Box::new(handle_shard_request(&shard, *question).await);
+                shard.post(from, Message::Response { call, response });
             });
             // Poll the handler once before spawning it, so that updates take effect in lane order. For example, an
             // older leader update must not overwrite a newer one.
@@ -51,17 +51,20 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 spawn(answering).detach(); // The task ends when it has sent the response, or when the core ends.
             }
         }
-        (Message::Answer { call, answer }, _) => shard.complete_shard_call(call, *answer),
+        (Message::Response { call, response }, _) => shard.complete_shard_call(call, *response),
         (Message::Snapshot(reply), _) => {
             // An error means that the requester has stopped waiting.
             reply.0.send(shard.snapshot()).ok();
         }
         (Message::Thread(request), _) => threads::handle_thread_request(shard, *request),
-        (Message::GaveUp(number), _) => threads::cancel_thread_request(shard, number),
-        (Message::Used(used), Origin::Shard(from)) => {
+        (Message::Cancel(number), _) => threads::cancel_thread_request(shard, number),
+        (Message::QuotaUsage(used), Origin::Shard(from)) => {
             shard.access.meters.apply_usage_report(from, used);
         }
-        (Message::Forward(_) | Message::Ask { .. } | Message::Used(_), Origin::Outside) => {
+        (
+            Message::Forward(_) | Message::Request { .. } | Message::QuotaUsage(_),
+            Origin::External,
+        ) => {
             debug_assert!(false, "only cores send this message; threads use `Message::Thread`");
         }
     }
@@ -80,17 +83,17 @@ pub(crate) async fn handle_shard_request(
         ShardRequest::Apply(parts) => {
             return ShardResponse::Applied(apply_here(shard, &parts).await.1);
         }
-        ShardRequest::Adopt(catalog, members) => {
+        ShardRequest::ReplaceCatalog(catalog, members) => {
             return ShardResponse::Applied(adopt(shard, catalog, members).await);
         }
-        ShardRequest::Led(led) => shard.apply_leadership_updates(led),
+        ShardRequest::LeadersChanged(led) => shard.apply_leadership_updates(led),
         ShardRequest::Objects(key, agreed) => shard.apply_committed_objects(key, agreed),
         ShardRequest::AgreeOnObjects(key, wanted) => {
             if let Some(cluster) = shard.cluster() {
                 cluster.commit_objects(key, wanted).await;
             }
         }
-        ShardRequest::Meet(nodes) => {
+        ShardRequest::MembersChanged(nodes) => {
             shard.links.iter().for_each(|links| links.set_members(nodes.clone()));
             shard.call_replicas_again();
         }
@@ -101,31 +104,33 @@ pub(crate) async fn handle_shard_request(
         }
         ShardRequest::Report { key, epoch, is_led } => shard.queue_epoch_report(key, epoch, is_led),
         ShardRequest::Issuer(node) => shard.set_issuer(node).await,
-        ShardRequest::Lead { known } => {
-            return ShardResponse::Lead(match shard.cluster() {
+        ShardRequest::GetLease { known } => {
+            return ShardResponse::Lease(match shard.cluster() {
                 Some(cluster) => cluster.lead(known).await,
                 None => Err(superseded()),
             });
         }
-        ShardRequest::Reserved(name) => {
-            return ShardResponse::Reserved(
+        ShardRequest::GetReservation(name) => {
+            return ShardResponse::Reservation(
                 shard.cluster().and_then(|cluster| cluster.reserved(&name)),
             );
         }
         ShardRequest::ChangeCounters(change) => {
-            return ShardResponse::Agreed(match shard.cluster() {
+            return ShardResponse::CountersChanged(match shard.cluster() {
                 Some(cluster) => cluster.change_counters(&change).await,
                 None => Err(superseded()),
             });
         }
         ShardRequest::Progress(log) => return ShardResponse::Progress(shard.progress_of(log)),
         ShardRequest::Replica(key) => return ShardResponse::Replica(shard.describe_replica(key)),
-        ShardRequest::Starved(core, fault) => shard.partitions.space.update_core_fault(core, fault),
+        ShardRequest::AppendsRejected(core, fault) => {
+            shard.partitions.space.update_core_fault(core, fault)
+        }
         ShardRequest::Describe(log) => {
             return ShardResponse::Described(request::describe_local(shard, log));
         }
-        ShardRequest::Measure(logs) => {
-            return ShardResponse::Measured(request::measure_local(shard, &logs).await);
+        ShardRequest::Usage(logs) => {
+            return ShardResponse::Usage(request::measure_local(shard, &logs).await);
         }
         ShardRequest::Stats => return ShardResponse::Stats(request::stats_local(shard)),
         ShardRequest::Snapshot => return ShardResponse::Snapshot(Box::new(shard.snapshot())),

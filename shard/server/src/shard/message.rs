@@ -1,7 +1,7 @@
 //! The messages between cores: a closed set of owned values that travel over the lanes of the runtime's mesh.
 //!
 //! A request that arrives on the wrong core travels as [`Message::Forward`], and its result returns as
-//! [`Message::Replied`]. Every other call consists of a [`ShardRequest`] from one core to another and a
+//! [`Message::ForwardReply`]. Every other call consists of a [`ShardRequest`] from one core to another and a
 //! [`ShardResponse`] with the same call number. A lane preserves order, so the forwarded appends of a connection arrive
 //! in the order in which they were sent.
 
@@ -39,29 +39,29 @@ pub(crate) enum Message {
     /// A request from one of the sender's connections, for the receiver to execute.
     Forward(Forward),
     /// The result of a request that the receiver forwarded.
-    Replied(ForwardedReply),
+    ForwardReply(ForwardedReply),
     /// A query that expects a response with the same call number.
-    Ask {
+    Request {
         /// The call number, which matches a response to its query.
         call: u64,
         /// The query.
-        question: Box<ShardRequest>,
+        request: Box<ShardRequest>,
     },
     /// The response to a query that the receiver sent.
-    Answer {
+    Response {
         /// The call number, which matches a response to its query.
         call: u64,
         /// The response.
-        answer: Box<ShardResponse>,
+        response: Box<ShardResponse>,
     },
     /// The HTTP listener's request for the core's metrics.
     Snapshot(SnapshotReply),
     /// A request from a thread, for the receiver to execute.
     Thread(Box<ThreadRequest>),
     /// A thread's cancellation of its request with this number.
-    GaveUp(u64),
+    Cancel(u64),
     /// The quota usage on the sender's core, for each user that has a quota.
-    Used(Vec<(String, Usage)>),
+    QuotaUsage(Vec<(String, Usage)>),
 }
 
 /// The channel that returns a snapshot to a thread, which waits for it with a timeout.
@@ -95,15 +95,15 @@ pub(crate) struct ForwardedReply {
 #[derive(Debug, Clone)]
 pub(crate) enum ShardRequest {
     /// Tells the core to install this catalog, bind its listeners and open its partitions.
-    Boot(Boot),
+    Boot(BootInfo),
     /// Tells the core to accept connections, because all cores are ready.
     Serve(AdvertisedAddresses),
     /// Applies the next change to logs and members.
     Apply(Vec<ChangePart>),
     /// Replaces the core's catalog and member list with the cluster's current ones.
-    Adopt(Catalog, Members),
+    ReplaceCatalog(Catalog, Members),
     /// Announces new partition leaders.
-    Led(LeadershipUpdates),
+    LeadersChanged(LeadershipUpdates),
     /// Announces the objects in the object store that a partition's replicas have agreed on.
     Objects(PartitionKey, AgreedObjects),
     /// Asks shard 0 to propose objects to the replicas of a partition that the sender leads.
@@ -111,7 +111,7 @@ pub(crate) enum ShardRequest {
     /// Announces the current health of the cluster.
     Health(HealthView),
     /// Announces the cluster's members and their inter-node addresses.
-    Meet(Vec<NodeAddress>),
+    MembersChanged(Vec<NodeAddress>),
     /// Announces the members' client addresses and health.
     Endpoints(Endpoints),
     /// Tells the core's replicas to seal epochs.
@@ -128,18 +128,18 @@ pub(crate) enum ShardRequest {
     /// Announces which node, if any, now issues counter numbers.
     Issuer(Option<NodeId>),
     /// Asks shard 0 whether this node issues counter numbers.
-    Lead {
+    GetLease {
         /// The last Raft term in which this node issued counter numbers. The sender has already loaded the counters for
         /// that term.
         known: u64,
     },
     /// Requests the committed reservation of the named counter from shard 0.
-    Reserved(String),
+    GetReservation(String),
     /// Asks shard 0 to commit a counter change through Raft.
     ChangeCounters(CounterChange),
     /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause. `None` means that
     /// they accept appends again.
-    Starved(usize, Option<StorageFault>),
+    AppendsRejected(usize, Option<StorageFault>),
     /// Requests the state of the receiver's partitions of a log.
     Describe(LogId),
     /// Requests the replication progress of a log's partitions that the receiver leads.
@@ -147,7 +147,7 @@ pub(crate) enum ShardRequest {
     /// Requests a description of the receiver's replica of a partition.
     Replica(PartitionKey),
     /// Requests the usage of the receiver's partitions of these logs.
-    Measure(BTreeSet<LogId>),
+    Usage(BTreeSet<LogId>),
     /// Requests the core's statistics.
     Stats,
     /// Requests a full snapshot of the core's metrics and state.
@@ -165,7 +165,7 @@ pub(crate) enum ShardRequest {
 
 /// The startup information that shard 0 sends to the other shards.
 #[derive(Debug, Clone)]
-pub(crate) struct Boot {
+pub(crate) struct BootInfo {
     /// The catalog of logs.
     pub(crate) catalog: Catalog,
     /// The members of the cluster, if the node belongs to one.
@@ -203,7 +203,7 @@ pub(crate) struct AdvertisedAddresses {
 #[derive(Debug)]
 pub(crate) enum ShardResponse {
     /// The response to [`ShardRequest::Boot`].
-    Booted(Result<Booted, String>),
+    Booted(Result<BootResult, String>),
     /// The response to [`ShardRequest::Apply`], with one sentence for each problem.
     Applied(Vec<String>),
     /// The response to [`ShardRequest::Seal`], in request order.
@@ -214,28 +214,28 @@ pub(crate) enum ShardResponse {
     Progress(Vec<(PartitionId, Vec<ReplicaStatus>)>),
     /// The response to [`ShardRequest::Replica`]. It is `None` from cores that do not own the partition.
     Replica(Option<ReplicaDescription>),
-    /// The response to [`ShardRequest::Measure`].
-    Measured(Vec<PartitionUsage>),
+    /// The response to [`ShardRequest::Usage`].
+    Usage(Vec<PartitionUsage>),
     /// The response to [`ShardRequest::Stats`].
     Stats(ShardStats),
     /// The response to [`ShardRequest::Snapshot`].
     Snapshot(Box<ShardSnapshot>),
     /// The response to [`ShardRequest::Counters`], sorted by name.
     Counters(Result<Vec<CounterInfo>, ErrorReply>),
-    /// The response to `ShardRequest::Lead`: the leader lease, and all counter names if the requesting core has not
+    /// The response to `ShardRequest::GetLease`: the leader lease, and all counter names if the requesting core has not
     /// loaded them for this term.
-    Lead(Result<(LeaderLease, Vec<String>), ErrorReply>),
+    Lease(Result<(LeaderLease, Vec<String>), ErrorReply>),
     /// The response to a request for a counter reservation.
-    Reserved(Option<CounterReservation>),
+    Reservation(Option<CounterReservation>),
     /// The response to [`ShardRequest::ChangeCounters`].
-    Agreed(Result<(), ErrorReply>),
+    CountersChanged(Result<(), ErrorReply>),
     /// The response to all other queries.
     Done,
 }
 
 /// The startup result of a core that is ready to accept connections.
 #[derive(Debug, Default)]
-pub(crate) struct Booted {
+pub(crate) struct BootResult {
     /// The core's own address for clients.
     pub(crate) address: Option<SocketAddr>,
     /// The core's own address for other nodes.

@@ -15,13 +15,13 @@ struct Slot<T> {
 /// A growable set of values, each with a unique key.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    places: Vec<Slot<T>>,
+    slots: Vec<Slot<T>>,
     free: Vec<usize>,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { places: Vec::new(), free: Vec::new() }
+        Self { slots: Vec::new(), free: Vec::new() }
     }
 }
 
@@ -29,10 +29,10 @@ impl<T> Slab<T> {
     /// Inserts a value and returns its key.
     pub(crate) fn insert(&mut self, value: T) -> u64 {
         let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(Slot { uses: 0, value: None });
-            self.places.len() - 1
+            self.slots.push(Slot { uses: 0, value: None });
+            self.slots.len() - 1
         });
-        let found = &mut self.places[place];
+        let found = &mut self.slots[place];
         assert!(found.value.is_none(), "free slot {place} must not hold a value");
         found.uses = found.uses.wrapping_add(1);
         found.value = Some(value);
@@ -42,24 +42,24 @@ impl<T> Slab<T> {
     /// Removes and returns the value for a key, if it is still present.
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
         let place = self.slot_index(key)?;
-        let value = self.places[place].value.take()?;
+        let value = self.slots[place].value.take()?;
         self.free.push(place);
         Some(value)
     }
 
     /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
     /// Iterates over all values in unspecified order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.places.iter().filter_map(|place| place.value.as_ref())
+        self.slots.iter().filter_map(|place| place.value.as_ref())
     }
 
     fn slot_index(&self, key: u64) -> Option<usize> {
         let place = usize::try_from(key & ((1 << SLOT_INDEX_BITS) - 1)).ok()?;
-        let found = self.places.get(place)?;
+        let found = self.slots.get(place)?;
         (u64::from(found.uses) == key >> SLOT_INDEX_BITS).then_some(place)
     }
 }
@@ -95,6 +95,6 @@ mod tests {
             let key = slab.insert(round);
             assert_eq!(slab.remove(key), Some(round));
         }
-        assert_eq!(slab.places.len(), 1);
+        assert_eq!(slab.slots.len(), 1);
     }
 }

@@ -65,7 +65,7 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
 async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
     let shard = pending.shard();
     let mut renewal = time::now() + FIRST_RENEWAL;
-    while !pending.is_leaving() && shard.phase() < Phase::Quiet {
+    while !pending.is_leaving() && shard.phase() < Phase::Quiesced {
         let changed = shard.access.changed.listen();
         let mut until = match access::reauthorize(pending, &asked.into()) {
             Ok(valid) => time::now() + valid,
@@ -75,7 +75,7 @@ async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
             && shard
                 .directory
                 .as_ref()
-                .is_some_and(|it| it.serving_node(asked.log, asked.partition) != ServingNode::Here)
+                .is_some_and(|it| it.serving_node(asked.log, asked.partition) != ServingNode::Local)
         {
             if time::now() >= renewal {
                 renewal = time::now() + WAIT_LEASE / 4;

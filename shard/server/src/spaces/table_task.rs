@@ -28,7 +28,7 @@ const LOAD_BYTES: u32 = 1 << 20;
 /// The backoff before retrying a table that failed to load.
 const LOAD_BACKOFF: Duration = Duration::from_secs(1);
 
-type KeeperResult<T = ()> = Result<T, ErrorReply>;
+type TableTaskResult<T = ()> = Result<T, ErrorReply>;
 
 pub(super) fn superseded() -> ErrorReply {
     let text = "the key-value space was deleted or has a new leader";
@@ -57,7 +57,7 @@ pub(super) async fn run(shard: Rc<Shard>, table: Rc<Table>) {
     }
 }
 
-fn check(shard: &Shard, table: &Table) -> KeeperResult {
+fn check(shard: &Shard, table: &Table) -> TableTaskResult {
     if table.is_current(shard) {
         Ok(())
     } else {
@@ -67,7 +67,7 @@ fn check(shard: &Shard, table: &Table) -> KeeperResult {
 
 /// Appends changes one batch at a time, so that the log never has a batch without the batches before it. Changes made
 /// while a batch is being appended form the next batch.
-async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
+async fn append(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
     loop {
         let news = table.changed.listen();
         check(shard, table)?;
@@ -96,7 +96,7 @@ async fn append_batch(
     shard: &Rc<Shard>,
     table: &Table,
     changes: &Changes,
-) -> KeeperResult<KeeperResult> {
+) -> TableTaskResult<TableTaskResult> {
     let append = Append {
         log: table.owned.log(),
         partition: table.owned.number(),
@@ -115,7 +115,7 @@ async fn append_batch(
 
 /// Waits until every record that was appended by an earlier table of this partition is readable or aborted. Returns the
 /// end offset of those records.
-async fn recover(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Offset> {
+async fn recover(shard: &Rc<Shard>, table: &Table) -> TableTaskResult<Offset> {
     let stored = table.owned.partition()?;
     let end = stored.watermarks().end;
     while stored.watermarks().high < end {
@@ -135,7 +135,7 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Offset> {
     Ok(end)
 }
 
-async fn run_maintenance(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
+async fn run_maintenance(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
     loop {
         check(shard, table)?;
         if shard.phase() >= Phase::Draining && table.held.borrow().is_empty() {
@@ -165,7 +165,7 @@ async fn with_latest_record<R>(
     table: &Table,
     key: &[u8],
     show: impl FnOnce(Option<&RecordView<'_>>) -> R,
-) -> KeeperResult<R> {
+) -> TableTaskResult<R> {
     let fetch = FetchKey {
         log: table.owned.log(),
         partition: table.owned.number(),
@@ -184,7 +184,7 @@ async fn with_latest_record<R>(
 }
 
 /// Removes the records before the last flush record. Returns the offset of that record, if there is one.
-async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Option<Offset>> {
+async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> TableTaskResult<Option<Offset>> {
     let flushed =
         with_latest_record(shard, table, FLUSH_KEY, |record| record.map(|it| it.offset)).await?;
     if let Some(before) = flushed {
@@ -195,7 +195,7 @@ async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Option<O
     Ok(flushed)
 }
 
-async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
+async fn load(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
     if !table.owner.borrow().is_loading() {
         return Ok(());
     }
@@ -234,7 +234,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
         }
         next = fetched.next_offset;
     }
-    while table.step(shard, pyralog_kv::Owner::finish_loading).map_err(load_error)? {
+    while table.step(shard, pyralog_kv::SpacePartition::finish_loading).map_err(load_error)? {
         yield_if_needed().await;
     }
     table.loaded.notify_all();
@@ -246,7 +246,7 @@ pub(super) async fn until_settled(
     shard: &Rc<Shard>,
     table: &Table,
     commands: &[u8],
-) -> KeeperResult<bool> {
+) -> TableTaskResult<bool> {
     let (mut has_looked, mut has_waited) = (false, false);
     loop {
         let loaded = table.loaded.listen();

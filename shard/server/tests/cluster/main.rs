@@ -2,9 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
 mod accounts;
-mod comparing;
 mod conditional;
 mod counters;
+mod divergence;
 mod forwarding;
 mod kafka;
 mod levels;

@@ -18,7 +18,7 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
     let older = NodeLimits { batch_bytes: 1 << 20, partitions: 4 };
     let mut servers = three_with(folder.path(), |node, config| {
         if node == 0 {
-            config.cluster.takes = older;
+            config.cluster.abilities = older;
         }
     });
     let create = |partitions| {

@@ -64,7 +64,7 @@ fn the_catalog_survives_with_its_changes_and_never_deals_an_id_twice() {
 }
 
 #[test]
-fn leftovers_of_a_deletion_go_at_the_next_start_and_strangers_stay() {
+fn startup_removes_leftovers_of_a_deletion_but_keeps_unknown_files() {
     let data = tempfile::tempdir().unwrap();
     let server = start(durable_config(1, data.path()));
     let mut peer = Peer::connect(&server);
@@ -176,13 +176,13 @@ fn another_nodes_or_versions_directory_is_refused_untouched() {
     let mut config = durable_config(1, data.path());
     config.node_id = Some(1);
     let error = Server::start(config).unwrap_err();
-    assert!(matches!(error, StartError::DataDir(DataDirError::OtherNode { .. })), "{error:?}");
+    assert!(matches!(error, StartError::DataDir(DataDirError::WrongNode { .. })), "{error:?}");
     let node = data.path().join("node.toml");
     let text = std::fs::read_to_string(&node).unwrap().replace("format = 1", "format = 9");
     std::fs::write(&node, &text).unwrap();
     let error = Server::start(durable_config(1, data.path())).unwrap_err();
     assert!(
-        matches!(error, StartError::DataDir(DataDirError::OtherFormat { found: 9, .. })),
+        matches!(error, StartError::DataDir(DataDirError::UnsupportedFormat { found: 9, .. })),
         "{error:?}"
     );
     assert_eq!(std::fs::read_to_string(&node).unwrap(), text);

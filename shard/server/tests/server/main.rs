@@ -3,7 +3,6 @@
 
 mod accounts;
 mod admin;
-mod ahead;
 mod bad_input;
 mod clients;
 mod conditional;
@@ -15,6 +14,7 @@ mod node;
 mod permissions;
 mod pressure;
 mod proofs;
+mod read_ahead;
 mod retention;
 mod sequencers;
 mod serving;

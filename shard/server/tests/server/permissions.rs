@@ -292,7 +292,7 @@ fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
 }
 
 #[test]
-fn each_record_for_the_log_of_positions_is_judged_by_its_group() {
+fn each_record_for_the_offsets_log_is_authorized_by_its_group() {
     let server = start(memory_config(1));
     drop(enable_accounts(&server, &["read:group:mine", "manage:group:own", "admin:log:*"]));
     let mut bob = logged_in(&server, "bob");

@@ -106,7 +106,7 @@ fn ids_are_unique_over_shards_records_and_lives_with_other_shards() {
 }
 
 #[test]
-fn a_counter_is_one_for_all_shards_and_goes_on_in_the_next_life() {
+fn a_counter_is_shared_by_all_shards_and_resumes_after_a_restart() {
     let root = tempfile::tempdir().unwrap();
     let server = start(durable_config(3, root.path()));
     let mut peers: Vec<Peer> = (0..3).map(|shard| Peer::connect_to(&server, shard)).collect();
@@ -186,7 +186,7 @@ fn a_counter_in_memory_repeats_nothing_when_others_take_its_place() {
 }
 
 #[test]
-fn a_counter_whose_file_came_back_shorter_deals_nothing_until_it_is_raised() {
+fn a_rolled_back_counter_issues_nothing_until_it_is_raised() {
     let root = tempfile::tempdir().unwrap();
     let server = start(durable_config(1, root.path()));
     let mut peer = Peer::connect(&server);
@@ -248,7 +248,7 @@ fn a_node_does_what_its_role_includes_and_says_so() {
 }
 
 #[test]
-fn the_newest_record_with_a_key_is_found_across_segments_and_lives() {
+fn the_newest_record_with_a_key_is_found_across_segments_and_restarts() {
     let root = tempfile::tempdir().unwrap();
     let server = start(durable_config(2, root.path()));
     let mut peer = Peer::connect(&server);

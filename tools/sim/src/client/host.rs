@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use pyralog_client::host::{Dialling, Host, Job, Listener, Question, Stream as ByteStream};
+use pyralog_client::host::{
+    ConnectFuture, Host, Job, Listener, Stream as ByteStream, SubmittedRequest,
+};
 use pyralog_client::{Security, Timestamp};
 use pyralog_runtime::net::{ReadHalf, Stream, StreamOptions, WriteHalf};
 use pyralog_runtime::time::{self, Monotonic};
@@ -86,7 +88,7 @@ impl Host for CoreHost {
         rng::entropy_u64()
     }
 
-    fn dial(&self, address: &str) -> Dialling {
+    fn dial(&self, address: &str) -> ConnectFuture {
         let address = address.parse();
         let mut dialling = SendWrapper::new(Box::pin(async move {
             let address = address.map_err(io::Error::other)?;
@@ -102,7 +104,7 @@ impl Host for CoreHost {
         Some(&self.security)
     }
 
-    fn asked(&self, question: Question<'_>) -> Option<Listener> {
+    fn asked(&self, question: SubmittedRequest<'_>) -> Option<Listener> {
         let pending = self.journal.record_request(question);
         let told = SendWrapper::new((Rc::clone(&self.journal), pending));
         Some(Box::new(move |ending| {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use pyralog_client::backoff::Backoff;
 use pyralog_client::cursor::{Cursor, Next};
-use pyralog_client::exchange::{Answered, Fate};
-use pyralog_client::host::Question;
+use pyralog_client::exchange::{Fate, ReceivedReply};
+use pyralog_client::host::SubmittedRequest;
 use pyralog_client::reading::Reading;
 use pyralog_client::{LogStorage, OnOutOfRange, StartFrom, Stop};
 use pyralog_log::batch::{Buffer, Decoder, Item, Items, Rows, Session};
@@ -29,9 +29,9 @@ use super::translation::{
     changes, content, ids, level, mode, place, refusal, seen, settings, state,
 };
 use crate::history::{
-    CatalogRequest, CatalogResponse, CheckpointSeen, CounterRequest, CounterResponse, History,
-    IssuedIds, Key, Kind, LogPartition, Mark, Outcome, Read, ReadRefused, RecordId, Refusal,
-    SeenRecord, SessionUse, Truncated, Watermarks,
+    CatalogRequest, CatalogResponse, CheckpointSeen, CounterRequest, CounterResponse,
+    ErrorResponse, History, IssuedIds, Key, Kind, LogPartition, Mark, Outcome, Read, ReadRefused,
+    RecordId, SeenRecord, SessionUse, Truncated, Watermarks,
 };
 
 /// The history recorder of one client.
@@ -103,7 +103,7 @@ impl Journal {
     /// Returns whether silent corruption has been injected into the database's files.
     pub(super) fn has_silent_corruption(&self) -> bool {
         let history = self.history.borrow();
-        history.events().iter().any(|event| matches!(event.kind, Kind::Struck { .. }))
+        history.events().iter().any(|event| matches!(event.kind, Kind::Corrupted { .. }))
     }
 
     /// Records the compaction key of a newly generated record.
@@ -114,18 +114,18 @@ impl Journal {
     }
 
     /// Records a request that is about to be sent.
-    pub(super) fn record_request(&self, question: Question<'_>) -> JournaledRequest {
+    pub(super) fn record_request(&self, question: SubmittedRequest<'_>) -> JournaledRequest {
         let (begun, request) = (self.mark(), question.request.clone());
         let (mut number, mut attempt) = (0, 0);
-        if let Some(ask) = catalog_ask(&request) {
+        if let Some(ask) = catalog_request(&request) {
             number = self.next_request();
-            self.push(Kind::CatalogAsked { request: number, ask });
-        } else if let Some((name, ask)) = counter_ask(&request) {
+            self.push(Kind::CatalogRequested { request: number, ask });
+        } else if let Some((name, ask)) = counter_request(&request) {
             number = self.next_request();
-            self.push(Kind::CounterAsked { request: number, name, ask });
+            self.push(Kind::CounterRequested { request: number, name, ask });
         } else if let Request::TruncateLog(truncate) = &request {
             let (place, before) = (place(truncate.log, truncate.partition), truncate.before.get());
-            self.push(Kind::TruncateAsked { request: self.next_request(), place, before });
+            self.push(Kind::TruncateRequested { request: self.next_request(), place, before });
         } else if let Request::Append(append) = &request {
             (number, attempt) = self.record_append_attempt(append, question.payload);
         }
@@ -175,7 +175,7 @@ impl Journal {
         self.records.borrow_mut().extend(places);
         self.appends.borrow_mut().insert(number, SentAppend { begun, attempts: 0, end: None });
         let level = level.map(self::level);
-        self.push(Kind::AppendBegun { append: number, place, level, idempotent, records });
+        self.push(Kind::AppendStarted { append: number, place, level, idempotent, records });
         if keys.iter().any(Option::is_some) {
             self.push(Kind::Keyed { append: number, keys });
         }
@@ -186,15 +186,15 @@ impl Journal {
     pub(super) fn record_request_outcome(
         &self,
         asked: &JournaledRequest,
-        ending: Result<&Answered, Fate>,
+        ending: Result<&ReceivedReply, Fate>,
     ) {
         let ended = match ending {
-            Ok(Answered { reply: Reply::Done(response), payload }) => {
+            Ok(ReceivedReply { reply: Reply::Done(response), payload }) => {
                 let payload = payload.clone().unwrap_or_default();
                 self.record_response(asked, response, payload);
-                AttemptOutcome::Answered(response)
+                AttemptOutcome::Responded(response)
             }
-            Ok(Answered { reply: Reply::Refused(reply), .. }) => {
+            Ok(ReceivedReply { reply: Reply::Refused(reply), .. }) => {
                 self.record_error_reply(asked, reply);
                 if reply.retry == Retry::UnknownOutcome {
                     AttemptOutcome::Unknown
@@ -205,12 +205,12 @@ impl Journal {
             Err(Fate::Unsent) => AttemptOutcome::Unsent,
             Err(Fate::Lost) => AttemptOutcome::Unknown,
         };
-        if catalog_ask(&asked.request).is_some() {
-            let answer = catalog_answer(&ended);
-            self.push(Kind::CatalogAnswered { request: asked.number, answer });
-        } else if counter_ask(&asked.request).is_some() {
-            let answer = counter_answer(&ended);
-            self.push(Kind::CounterAnswered { request: asked.number, answer });
+        if catalog_request(&asked.request).is_some() {
+            let answer = catalog_response(&ended);
+            self.push(Kind::CatalogResponded { request: asked.number, answer });
+        } else if counter_request(&asked.request).is_some() {
+            let answer = counter_response(&ended);
+            self.push(Kind::CounterResponded { request: asked.number, answer });
         }
     }
 
@@ -273,7 +273,7 @@ impl Journal {
             }
             (Request::DealIds(_), Response::DealIds(dealt)) => {
                 let (slot, first, count) = (dealt.slot, dealt.first_tick, dealt.count.into());
-                self.push(Kind::IdsDealt(IssuedIds { begun, slot, first, count }));
+                self.push(Kind::IdsIssued(IssuedIds { begun, slot, first, count }));
             }
             (Request::ListCounters(_), Response::ListCounters(page)) => {
                 let counters = page.counters.iter();
@@ -445,7 +445,7 @@ impl Journal {
 
 /// The outcome of an attempt.
 enum AttemptOutcome<'a> {
-    Answered(&'a Response),
+    Responded(&'a Response),
     Refused(&'a ErrorReply),
     /// The request was never sent.
     Unsent,
@@ -477,7 +477,7 @@ fn sent_records(payload: &[u8]) -> (Vec<RecordId>, Option<Session>) {
 }
 
 /// Returns the catalog change that a request asks for, if any.
-fn catalog_ask(request: &Request) -> Option<CatalogRequest> {
+fn catalog_request(request: &Request) -> Option<CatalogRequest> {
     Some(match request {
         Request::CreateLog(create) => {
             CatalogRequest::Create { name: create.name.clone(), settings: settings(&create.config) }
@@ -490,22 +490,22 @@ fn catalog_ask(request: &Request) -> Option<CatalogRequest> {
     })
 }
 
-fn catalog_answer(ended: &AttemptOutcome<'_>) -> CatalogResponse {
+fn catalog_response(ended: &AttemptOutcome<'_>) -> CatalogResponse {
     match ended {
-        AttemptOutcome::Answered(Response::CreateLog(log) | Response::AlterLog(log)) => {
+        AttemptOutcome::Responded(Response::CreateLog(log) | Response::AlterLog(log)) => {
             CatalogResponse::Done { log: log.id.get() }
         }
-        AttemptOutcome::Answered(Response::DeleteLog(deleted)) => {
+        AttemptOutcome::Responded(Response::DeleteLog(deleted)) => {
             CatalogResponse::Done { log: deleted.id.get() }
         }
-        AttemptOutcome::Answered(_) | AttemptOutcome::Unknown => CatalogResponse::Unknown,
+        AttemptOutcome::Responded(_) | AttemptOutcome::Unknown => CatalogResponse::Unknown,
         AttemptOutcome::Refused(reply) => CatalogResponse::Refused(refusal(reply)),
-        AttemptOutcome::Unsent => CatalogResponse::Refused(Refusal::default()),
+        AttemptOutcome::Unsent => CatalogResponse::Refused(ErrorResponse::default()),
     }
 }
 
 /// Returns the counter name and the operation, for a counter request.
-fn counter_ask(request: &Request) -> Option<(String, CounterRequest)> {
+fn counter_request(request: &Request) -> Option<(String, CounterRequest)> {
     Some(match request {
         Request::CreateCounter(create) => {
             (create.name.clone(), CounterRequest::Create { mode: mode(&create.config) })
@@ -521,21 +521,21 @@ fn counter_ask(request: &Request) -> Option<(String, CounterRequest)> {
     })
 }
 
-fn counter_answer(ended: &AttemptOutcome<'_>) -> CounterResponse {
+fn counter_response(ended: &AttemptOutcome<'_>) -> CounterResponse {
     match ended {
-        AttemptOutcome::Answered(Response::TakeNumbers(taken)) => {
-            CounterResponse::Taken { first: taken.first, count: taken.count.into() }
+        AttemptOutcome::Responded(Response::TakeNumbers(taken)) => {
+            CounterResponse::Issued { first: taken.first, count: taken.count.into() }
         }
-        AttemptOutcome::Answered(
+        AttemptOutcome::Responded(
             Response::CreateCounter(info)
             | Response::DescribeCounter(info)
             | Response::RaiseCounter(info),
-        ) => state(info).map_or(CounterResponse::Unopened, CounterResponse::State),
-        AttemptOutcome::Answered(_) | AttemptOutcome::Unknown => CounterResponse::Unknown,
+        ) => state(info).map_or(CounterResponse::Unavailable, CounterResponse::State),
+        AttemptOutcome::Responded(_) | AttemptOutcome::Unknown => CounterResponse::Unknown,
         AttemptOutcome::Refused(reply) if reply.is(ErrorCode::CounterBehind) => {
-            CounterResponse::Behind
+            CounterResponse::Regressed
         }
         AttemptOutcome::Refused(reply) => CounterResponse::Refused(refusal(reply)),
-        AttemptOutcome::Unsent => CounterResponse::Refused(Refusal::default()),
+        AttemptOutcome::Unsent => CounterResponse::Refused(ErrorResponse::default()),
     }
 }

@@ -13,7 +13,7 @@ use super::host::Tasks;
 use super::translation::{place, refusal};
 use super::{SimClient, journal::Journal};
 use crate::history::{Mark, Outcome, RecordId};
-use crate::record::{GeneratedRecord, Recipe};
+use crate::record::{GeneratedRecord, RecordSpec};
 
 /// A producer that sends records to one log, exactly once and in order per partition. Records that it has accepted are
 /// still delivered after it is dropped.
@@ -75,7 +75,7 @@ impl Producer {
         &mut self,
         partition: PartitionId,
         count: usize,
-        recipe: Recipe,
+        recipe: RecordSpec,
     ) -> Result<Vec<RecordId>, ClientError> {
         let mut records = Vec::with_capacity(count);
         for _ in 0..count {

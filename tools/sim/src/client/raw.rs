@@ -11,7 +11,7 @@ use std::sync::Arc;
 use fastrand::Rng;
 use pyralog_client::directory::Target;
 use pyralog_client::dispatch::{Answer, Appended, Refusal as Reason};
-use pyralog_client::exchange::{Answered, Fate};
+use pyralog_client::exchange::{Fate, ReceivedReply};
 use pyralog_client::host::ask;
 use pyralog_client::limits::BATCH_BYTES_MAX;
 use pyralog_client::{ErrorCode, LogId, PartitionId, Timestamp};
@@ -23,8 +23,8 @@ use pyralog_wire::message::{Acks, Append, DealIds, Reply, TakeNumbers};
 
 use super::SimClient;
 use super::translation::refusal;
-use crate::history::{Outcome, RecordId, Refusal};
-use crate::record::{GeneratedRecord, Recipe};
+use crate::history::{ErrorResponse, Outcome, RecordId};
+use crate::record::{GeneratedRecord, RecordSpec};
 
 /// The parameters of a raw append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct RawAppend {
     /// The record count of each batch. All batches go in one request, which is accepted or rejected as a whole.
     pub batches: Vec<usize>,
     /// The recipe for generating the records.
-    pub recipe: Recipe,
+    pub recipe: RecordSpec,
     /// The maximum number of times that the same bytes are sent. A retry after an attempt without a response may create
     /// a duplicate.
     pub attempts: u32,
@@ -59,7 +59,7 @@ impl SimClient {
         let (first, payload) = self.payload(&append, &mut rng);
         let payload = Arc::new(payload);
         let RawAppend { log, partition, level, .. } = append;
-        let mut outcome = Outcome::Refused(Refusal::default());
+        let mut outcome = Outcome::Refused(ErrorResponse::default());
         for attempt in 0..append.attempts {
             if attempt > 0 {
                 time::sleep(self.config().backoff_min * attempt).await;
@@ -147,8 +147,8 @@ impl SimClient {
         request: Request,
     ) -> Result<(), Option<ErrorCode>> {
         match ask(self, shard.map_or(Target::Any, Target::Shard), request, None).await {
-            Ok(Answered { reply: Reply::Done(_), .. }) => Ok(()),
-            Ok(Answered { reply: Reply::Refused(reply), .. }) => Err(reply.code()),
+            Ok(ReceivedReply { reply: Reply::Done(_), .. }) => Ok(()),
+            Ok(ReceivedReply { reply: Reply::Refused(reply), .. }) => Err(reply.code()),
             Err(_) => Err(None),
         }
     }

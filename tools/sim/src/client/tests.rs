@@ -10,13 +10,15 @@ use crate::scenario::Scenario;
 fn name(kind: &Kind) -> Option<&'static str> {
     Some(match kind {
         Kind::AppendEnded { outcome: Outcome::Acked { .. }, .. } => "acknowledged",
-        Kind::CatalogAnswered { answer: CatalogResponse::Done { .. }, .. } => "changed the catalog",
+        Kind::CatalogResponded { answer: CatalogResponse::Done { .. }, .. } => {
+            "changed the catalog"
+        }
         Kind::CatalogSeen { present, .. } if !present.is_empty() => "looked at the catalog",
         Kind::CheckpointSeen(_) => "saw a checkpoint",
-        Kind::CounterAnswered { answer: CounterResponse::Taken { .. }, .. } => "took numbers",
+        Kind::CounterResponded { answer: CounterResponse::Issued { .. }, .. } => "took numbers",
         Kind::CountersSeen { counters, .. } if !counters.is_empty() => "looked at counters",
         Kind::FinalRead(read) if !read.records.is_empty() => "read everything",
-        Kind::IdsDealt(_) => "got ids",
+        Kind::IdsIssued(_) => "got ids",
         Kind::Keyed { .. } => "sent keys",
         Kind::MemoryObserved { .. } => "looked at memory",
         Kind::Proven(_) => "proved a record",

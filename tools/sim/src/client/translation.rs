@@ -8,8 +8,8 @@ use pyralog_wire::message::{CounterConfig, CounterInfo, CounterMode};
 use pyralog_wire::{ErrorReply, Integrity, LogChanges, LogConfig};
 
 use crate::history::{
-    self, CounterState, IdRun, Level, LogPartition, LogSettings, RecordId, Refusal, SeenRecord,
-    Storage,
+    self, CounterState, ErrorResponse, IdRun, Level, LogPartition, LogSettings, RecordId,
+    SeenRecord, Storage,
 };
 use crate::record;
 
@@ -38,7 +38,7 @@ pub(super) const fn settings(config: &LogConfig) -> LogSettings {
         },
         memory_bytes_max: config.memory_bytes_max,
         ttl_ms: config.ttl_ms,
-        life: history::Lifecycle {
+        lifecycle: history::Lifecycle {
             retention_ms: config.retention.age_ms,
             retention_bytes: config.retention.bytes,
             is_compacted: config.compaction.is_on,
@@ -56,7 +56,7 @@ pub(super) fn changes(changes: &LogChanges) -> history::LogChanges {
         level: changes.durability.map(level),
         memory_bytes_max: changes.memory_bytes_max,
         ttl_ms: changes.ttl_ms,
-        life: history::LifecycleChanges {
+        lifecycle: history::LifecycleChanges {
             retention_ms: changes.retention_ms,
             retention_bytes: changes.retention_bytes,
             is_compacted: changes.compaction,
@@ -68,9 +68,9 @@ pub(super) fn changes(changes: &LogChanges) -> history::LogChanges {
 }
 
 /// Converts an error reply to the history's type.
-pub(super) const fn refusal(reply: &ErrorReply) -> Refusal {
+pub(super) const fn refusal(reply: &ErrorReply) -> ErrorResponse {
     let (a, b) = reply.detail.numbers();
-    Refusal { code: reply.number, a, b }
+    ErrorResponse { code: reply.number, a, b }
 }
 
 /// Converts the records of a fetched batch to the history's type.

@@ -36,7 +36,7 @@ pub struct LogSettings {
     /// The time in milliseconds after which a record of an in-memory log may expire, or 0 for never.
     pub ttl_ms: u64,
     /// The lifecycle settings of a durable log.
-    pub life: Lifecycle,
+    pub lifecycle: Lifecycle,
 }
 
 /// Changes to a log's settings. A field that is `None` leaves its setting unchanged.
@@ -49,12 +49,12 @@ pub struct LogChanges {
     /// The new time to live in milliseconds.
     pub ttl_ms: Option<u64>,
     /// The changes to the lifecycle settings.
-    pub life: LifecycleChanges,
+    pub lifecycle: LifecycleChanges,
 }
 
 /// An error response from the server, with its code and detail as defined in docs/reference/protocol.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Refusal {
+pub struct ErrorResponse {
     /// The error code, or 0 if the client gave up on a request that the server had not accepted.
     pub code: u16,
     /// The first number of the error detail, or 0.
@@ -106,7 +106,7 @@ pub enum CatalogResponse {
         log: u64,
     },
     /// The request was not executed and never will be.
-    Refused(Refusal),
+    Refused(ErrorResponse),
     /// The request may have been executed, or may still be executed later.
     Unknown,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{History, Kind, Mark, Refusal};
+use super::{ErrorResponse, History, Kind, Mark};
 
 /// The consecutive Scarab ids of records that a reader received from one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub struct CounterState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterResponse {
     /// The counter issued a range of numbers.
-    Taken {
+    Issued {
         /// The first number of the range.
         first: u64,
         /// The count of numbers.
@@ -100,11 +100,11 @@ pub enum CounterResponse {
     /// The counter's state, which is the response to all other requests.
     State(CounterState),
     /// The counter's file was rolled back. The counter issues no numbers until an operator raises the counter.
-    Behind,
+    Regressed,
     /// The counter exists, but cannot issue numbers for some other reason.
-    Unopened,
+    Unavailable,
     /// The request was rejected and consumed no numbers.
-    Refused(Refusal),
+    Refused(ErrorResponse),
     /// The request may have consumed numbers, or may still do so.
     Unknown,
 }
@@ -118,7 +118,7 @@ impl History {
         let mut asked: BTreeMap<u64, u64> = BTreeMap::new();
         for event in self.events() {
             match &event.kind {
-                Kind::CounterAsked { request, name, ask } if name == counter => {
+                Kind::CounterRequested { request, name, ask } if name == counter => {
                     let count = match ask {
                         CounterRequest::Take { count } => *count,
                         CounterRequest::Raise { value } => {
@@ -130,16 +130,16 @@ impl History {
                     doubtful = doubtful.saturating_add(count);
                     asked.insert(*request, count);
                 }
-                Kind::CounterAnswered { request, answer } => {
+                Kind::CounterResponded { request, answer } => {
                     let Some(count) = asked.remove(request) else { continue };
                     match answer {
-                        CounterResponse::Taken { first, count } => {
+                        CounterResponse::Issued { first, count } => {
                             highest = highest.max(first.saturating_add(count - 1));
                         }
                         CounterResponse::State(state) => highest = highest.max(state.last),
                         CounterResponse::Unknown => continue,
-                        CounterResponse::Behind
-                        | CounterResponse::Unopened
+                        CounterResponse::Regressed
+                        | CounterResponse::Unavailable
                         | CounterResponse::Refused(_) => {}
                     }
                     doubtful -= count;
@@ -166,16 +166,16 @@ mod tests {
         let mut tell = |kind| history.push(1, 1, kind);
         let asked = |request, name: &str, ask| {
             let name = name.to_owned();
-            Kind::CounterAsked { request, name, ask }
+            Kind::CounterRequested { request, name, ask }
         };
-        let answered = |request, answer| Kind::CounterAnswered { request, answer };
+        let answered = |request, answer| Kind::CounterResponded { request, answer };
         let state = CounterState { mode: CounterMode::Always, last: 30, durable: 99 };
         tell(asked(1, "a", CounterRequest::Take { count: 5 }));
-        tell(answered(1, CounterResponse::Taken { first: 6, count: 5 }));
+        tell(answered(1, CounterResponse::Issued { first: 6, count: 5 }));
         tell(asked(2, "a", CounterRequest::Take { count: 7 }));
         tell(answered(2, CounterResponse::Unknown));
         tell(asked(3, "a", CounterRequest::Take { count: 11 }));
-        tell(answered(3, CounterResponse::Behind));
+        tell(answered(3, CounterResponse::Regressed));
         tell(asked(4, "b", CounterRequest::Take { count: 1_000 }));
         assert_eq!(history.highest_number("a"), 10 + 7);
         let counters = vec![("a".to_owned(), Some(state)), ("b".to_owned(), None)];

@@ -8,13 +8,13 @@
 //! and the first of another. The visible range starts and ends at append boundaries. The check is exact, except that it
 //! skips offsets next to corruption.
 
-use super::evidence::{Evidence, Sighting};
+use super::evidence::{Evidence, ObservedRecords};
 use super::{Violation, violation};
 use crate::history::{FinalRead, Kind, Read};
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for (event, sightings) in &evidence.sightings {
+    for (event, sightings) in &evidence.observed {
         for sighting in sightings.iter().filter(|sighting| sighting.base().is_none()) {
             let what = format!(
                 "record {} of {} is at offset {}: there is no room before it for the earlier \
@@ -40,7 +40,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 fn edges(
     evidence: &Evidence<'_>,
     event: usize,
-    sightings: &[Sighting],
+    sightings: &[ObservedRecords],
     violations: &mut Vec<Violation>,
 ) {
     let (low, high, damaged) = match &evidence.events()[event].kind {
@@ -77,7 +77,7 @@ fn is_truncated(evidence: &Evidence<'_>, event: usize) -> bool {
 fn begins(
     evidence: &Evidence<'_>,
     event: usize,
-    sighting: &Sighting,
+    sighting: &ObservedRecords,
     violations: &mut Vec<Violation>,
 ) {
     if sighting.first != 0 {
@@ -94,7 +94,7 @@ fn begins(
 fn ends(
     evidence: &Evidence<'_>,
     event: usize,
-    sighting: &Sighting,
+    sighting: &ObservedRecords,
     violations: &mut Vec<Violation>,
 ) {
     let (next, len) = (sighting.first + sighting.len, evidence.appends[sighting.append].len());
@@ -112,7 +112,7 @@ fn ends(
 #[cfg(test)]
 mod tests {
     use crate::history::{FinalRead, Kind};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn a_read_may_begin_in_the_middle() {

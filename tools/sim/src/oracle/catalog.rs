@@ -59,41 +59,41 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 struct Log<'h> {
     name: &'h str,
     /// The first event that proves that the log existed.
-    born: usize,
+    first_seen: usize,
     /// The event that acknowledged the log's deletion.
     deleted: Option<usize>,
 }
 
 struct CatalogChecker<'a, 'h> {
     evidence: &'a Evidence<'h>,
-    life: usize,
+    lifetime: usize,
     logs: BTreeMap<u64, Log<'h>>,
     ids: BTreeMap<&'h str, BTreeSet<u64>>,
     /// The requests of this disk lifetime that were not rejected, by log name.
-    asks: BTreeMap<&'h str, Vec<&'a CatalogCall<'h>>>,
+    requests: BTreeMap<&'h str, Vec<&'a CatalogCall<'h>>>,
     /// The first event that corrupted the catalog's files, or `usize::MAX` if none did.
-    struck: usize,
+    corrupted_at: usize,
     violations: Vec<Violation>,
 }
 
 impl<'a, 'h> CatalogChecker<'a, 'h> {
-    fn of(evidence: &'a Evidence<'h>, life: usize) -> Self {
-        let struck = evidence
-            .of_life(life)
-            .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Catalog, .. }));
+    fn of(evidence: &'a Evidence<'h>, lifetime: usize) -> Self {
+        let struck = evidence.of_life(lifetime).find(|(_, entry)| {
+            matches!(entry.kind, Kind::Corrupted { target: Target::Catalog, .. })
+        });
         let struck = struck.map(|(event, _)| event);
         let mut judge = Self {
             evidence,
-            life,
+            lifetime,
             logs: BTreeMap::new(),
             ids: BTreeMap::new(),
-            asks: BTreeMap::new(),
-            struck: struck.unwrap_or(usize::MAX),
+            requests: BTreeMap::new(),
+            corrupted_at: struck.unwrap_or(usize::MAX),
             violations: Vec::new(),
         };
-        for ask in evidence.logs.asks.iter().filter(|ask| !ask.is_refused()) {
-            if evidence.lives_of(ask.window(evidence)).contains(&life) {
-                judge.asks.entry(ask.what.name()).or_default().push(ask);
+        for ask in evidence.logs.requests.iter().filter(|ask| !ask.is_refused()) {
+            if evidence.lives_of(ask.window(evidence)).contains(&lifetime) {
+                judge.requests.entry(ask.what.name()).or_default().push(ask);
             }
         }
         judge.collect_logs();
@@ -103,21 +103,21 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
     /// Collects every log that is known to have existed. Ignores the responses that follow a corruption of the catalog,
     /// because they may refer to other logs with the same ids.
     fn collect_logs(&mut self) {
-        let struck = self.struck;
-        let told = self.evidence.of_life(self.life).take_while(|(event, _)| *event < struck);
+        let struck = self.corrupted_at;
+        let told = self.evidence.of_life(self.lifetime).take_while(|(event, _)| *event < struck);
         for (event, entry) in told {
             match &entry.kind {
                 Kind::CatalogSeen { begun, present, .. } => {
                     let window = Window { since: begun.0, until: event };
-                    if self.evidence.life_of(window) == Some(self.life) {
+                    if self.evidence.life_of(window) == Some(self.lifetime) {
                         for (name, id) in present {
                             self.exists(*id, name, event);
                         }
                     }
                 }
-                Kind::CatalogAnswered { request, answer: CatalogResponse::Done { log } } => {
+                Kind::CatalogResponded { request, answer: CatalogResponse::Done { log } } => {
                     if let Some(ask) = self.evidence.logs.catalog_call(*request)
-                        && self.evidence.life_of(ask.window(self.evidence)) == Some(self.life)
+                        && self.evidence.life_of(ask.window(self.evidence)) == Some(self.lifetime)
                     {
                         self.exists(*log, ask.what.name(), event);
                         if let (CatalogRequest::Delete { .. }, Some(log)) =
@@ -133,8 +133,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
     }
 
     fn exists(&mut self, id: u64, name: &'h str, event: usize) {
-        let log = self.logs.entry(id).or_insert(Log { name, born: event, deleted: None });
-        let (other, born) = (log.name, log.born);
+        let log = self.logs.entry(id).or_insert(Log { name, first_seen: event, deleted: None });
+        let (other, born) = (log.name, log.first_seen);
         self.ids.entry(name).or_default().insert(id);
         if other != name {
             let what = format!("log {id} is called {name}, and was called {other}");
@@ -148,11 +148,11 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
 
     /// Checks that log ids are allocated in ascending order, and only once.
     fn ids(&mut self) {
-        let creations = self.evidence.logs.asks.iter().filter_map(|ask| {
-            let certain = self.evidence.life_of(ask.window(self.evidence)) == Some(self.life);
+        let creations = self.evidence.logs.requests.iter().filter_map(|ask| {
+            let certain = self.evidence.life_of(ask.window(self.evidence)) == Some(self.lifetime);
             let created = matches!(ask.what, CatalogRequest::Create { .. }) && certain;
             let (event, id) = ask.done().filter(|_| created)?;
-            Some((ask.asked, event, id))
+            Some((ask.requested_at, event, id))
         });
         // Visit the creations in request order. Compare each one with the creations that were acknowledged before it
         // was requested.
@@ -166,7 +166,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
             while let Some((_, event, id)) = answered.next_if(|(_, event, _)| *event < asked) {
                 highest = highest.max(Some((id, event)));
             }
-            if event > self.struck {
+            if event > self.corrupted_at {
                 continue;
             }
             if let Some((before, answer)) = highest.filter(|(before, _)| *before > id) {
@@ -183,8 +183,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
 
     /// Checks the responses to catalog requests and reads.
     fn observations(&mut self) {
-        for (event, entry) in self.evidence.of_life(self.life) {
-            if event > self.struck {
+        for (event, entry) in self.evidence.of_life(self.lifetime) {
+            if event > self.corrupted_at {
                 break;
             }
             match &entry.kind {
@@ -192,7 +192,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
                     let window = self.evidence.answered(*begun, event);
                     self.seen(window, names.as_deref(), present);
                 }
-                Kind::CatalogAnswered { request, answer } => {
+                Kind::CatalogResponded { request, answer } => {
                     if let Some(ask) = self.evidence.logs.catalog_call(*request) {
                         self.answered(ask, event, *answer);
                     }
@@ -214,7 +214,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         for append in ended {
             let last = append.sent.last().map_or(append.begun, |sent| sent.event);
             match append.end {
-                Some((event, _)) if event > self.struck => {}
+                Some((event, _)) if event > self.corrupted_at => {}
                 Some((event, Outcome::Acked { attempt, .. })) => {
                     let sent = append.window(attempt, event).since;
                     self.served(self.evidence.answered(Mark(sent), event), append.place);
@@ -229,7 +229,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
     }
 
     fn is_ours(&self, window: Window) -> bool {
-        self.evidence.life_of(window) == Some(self.life)
+        self.evidence.life_of(window) == Some(self.lifetime)
     }
 
     fn seen(&mut self, window: Window, names: Option<&[String]>, present: &'h [(String, u64)]) {
@@ -272,22 +272,22 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         let may_go = |ask: &&CatalogCall<'h>| {
             let deletes = matches!(ask.what, CatalogRequest::Delete { .. });
             let it = ask.done().is_none_or(|(_, done)| done == id);
-            deletes && it && ask.asked < window.until
+            deletes && it && ask.requested_at < window.until
         };
-        let mut asks = self.asks.get(log.name).into_iter().flatten().copied();
-        (log.born < window.since && !asks.any(|ask| may_go(&ask))).then_some(log.born)
+        let mut asks = self.requests.get(log.name).into_iter().flatten().copied();
+        (log.first_seen < window.since && !asks.any(|ask| may_go(&ask))).then_some(log.first_seen)
     }
 
     /// Returns whether every core has the log throughout `window`. Cores learn of a new log one at a time. All of them
     /// have it once its creation is acknowledged, or once a restarted process has loaded it from the catalog.
     fn is_known_to_all(&self, window: Window, id: u64) -> bool {
         let Some(log) = self.logs.get(&id) else { return false };
-        let mut creations = self.asks.get(log.name).into_iter().flatten();
+        let mut creations = self.requests.get(log.name).into_iter().flatten();
         let acknowledged = creations.any(|ask| {
             let creates = matches!(ask.what, CatalogRequest::Create { .. });
             creates && ask.done().is_some_and(|(at, done)| done == id && at < window.since)
         });
-        let ended = |(at, _): &(usize, ProcessExit)| (log.born..window.since).contains(at);
+        let ended = |(at, _): &(usize, ProcessExit)| (log.first_seen..window.since).contains(at);
         acknowledged || self.evidence.ends().iter().any(ended)
     }
 
@@ -301,9 +301,9 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         let created = |ask: &&CatalogCall<'h>| {
             let creates = matches!(ask.what, CatalogRequest::Create { .. });
             let it = ask.done().is_none_or(|(_, done)| done == id);
-            creates && it && ask.asked < window.until
+            creates && it && ask.requested_at < window.until
         };
-        let mut asks = self.asks.get(name).into_iter().flatten().copied();
+        let mut asks = self.requests.get(name).into_iter().flatten().copied();
         if !asks.any(|ask| created(&ask)) && !is_internal(name) {
             let what = format!("log {name} (id {id}) exists, but no client requested its creation");
             self.add_violation([window.until], what);
@@ -316,7 +316,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
     }
 
     fn answered(&mut self, ask: &CatalogCall<'h>, event: usize, answer: CatalogResponse) {
-        let window = Window { since: ask.asked + 1, until: event };
+        let window = Window { since: ask.requested_at + 1, until: event };
         if !self.is_ours(window) {
             return;
         }
@@ -326,7 +326,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
             {
                 let what =
                     format!("the name {name} was refused as taken, but no such log can exist");
-                self.add_violation([ask.asked, event], what);
+                self.add_violation([ask.requested_at, event], what);
             }
             (
                 CatalogResponse::Refused(refusal),
@@ -351,11 +351,11 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
 
     /// Returns whether a log with this name may exist at some moment of `window`.
     fn may_exist(&self, window: Window, name: &str) -> bool {
-        let mut asks = self.asks.get(name).into_iter().flatten();
+        let mut asks = self.requests.get(name).into_iter().flatten();
         asks.any(|ask| {
             let creates = matches!(ask.what, CatalogRequest::Create { .. });
             let gone = ask.done().is_some_and(|(_, id)| self.is_deleted(window, id).is_some());
-            creates && !gone && ask.asked < window.until
+            creates && !gone && ask.requested_at < window.until
         })
     }
 
@@ -385,7 +385,7 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
                 format!("log {} was reported as unknown, but must exist", place.log),
             );
         }
-        let settings = self.evidence.logs.settings((self.life, place.log));
+        let settings = self.evidence.logs.settings((self.lifetime, place.log));
         if code == UNKNOWN_PARTITION
             && let Some(settings) = settings.filter(|known| place.partition < known.partitions)
         {

@@ -23,9 +23,9 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut trees: BTreeMap<(u64, LogPartition), Tree> = BTreeMap::new();
     let is_hurt = |place: LogPartition| {
         let struck = Target::Partition(place);
-        evidence
-            .numbered()
-            .any(|(_, entry)| matches!(entry.kind, Kind::Struck { target, .. } if target == struck))
+        evidence.numbered().any(
+            |(_, entry)| matches!(entry.kind, Kind::Corrupted { target, .. } if target == struck),
+        )
     };
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
@@ -35,7 +35,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
                     violations.push(violation("checkpoints", evidence, [other, event], what));
                 }
             }
-            Kind::Distrusted { place, problem, .. } if !is_hurt(*place) => {
+            Kind::VerifyFailed { place, problem, .. } if !is_hurt(*place) => {
                 let what = format!("a client failed to verify a checkpoint of {place}: {problem}");
                 violations.push(violation("checkpoints", evidence, [event], what));
             }
@@ -128,7 +128,7 @@ fn uncovered(
 #[cfg(test)]
 mod tests {
     use crate::history::{CheckpointSeen, Kind};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     fn seen(story: &mut HistoryBuilder, tree_size: u64, end: u64, mark: u8) {
         let (begun, place) = (story.mark(), story.place());
@@ -187,7 +187,7 @@ mod tests {
         let mut story = HistoryBuilder::new();
         let (begun, place) = (story.mark(), story.place());
         let mut hurt = story.clone();
-        let distrusted = Kind::Distrusted { begun, place, problem: "it was rolled back".into() };
+        let distrusted = Kind::VerifyFailed { begun, place, problem: "it was rolled back".into() };
         story.push(distrusted.clone());
         story.assert_violation("checkpoints", "rolled back");
         hurt.strike("lost write");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_after_everything_is_gone_is_of_the_life_before() {
+    fn a_response_after_a_wipe_belongs_to_the_previous_lifetime() {
         let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         let (begun, place) = (story.mark(), story.place());

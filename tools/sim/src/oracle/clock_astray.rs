@@ -18,7 +18,7 @@ const CLOCK_ASTRAY: u16 = 503;
 /// The smallest clock movement in microseconds that justifies a `ClockAstray` error. It is the five-second limit minus
 /// two seconds, minus a margin for clock drift. The two seconds are subtracted because the id high-water mark from
 /// another core or another run of the process may be that far ahead of the clock.
-const LEAST_US: i64 = 2_500_000;
+const JUMP_US_MIN: i64 = 2_500_000;
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
                 (least, most) = (least.min(off), most.max(off));
             }
             Kind::IdsRefused { refusal, .. }
-                if refusal.code == CLOCK_ASTRAY && most - least < LEAST_US =>
+                if refusal.code == CLOCK_ASTRAY && most - least < JUMP_US_MIN =>
             {
                 let moved = (most - least) / 1_000;
                 let what = format!(
@@ -47,12 +47,12 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{Kind, Refusal};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::history::{ErrorResponse, Kind};
+    use crate::oracle::history_builder::HistoryBuilder;
 
     fn refused(story: &mut HistoryBuilder, code: u16) {
         let begun = story.mark();
-        let refusal = Refusal { code, ..Refusal::default() };
+        let refusal = ErrorResponse { code, ..ErrorResponse::default() };
         story.push(Kind::IdsRefused { begun, refusal });
     }
 

@@ -25,7 +25,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::evidence::{Evidence, Fact, LifecycleBounds, Partition, Window, covers, merged};
+use super::evidence::{Evidence, LifecycleBounds, Partition, StoredFact, Window, covers, merged};
 use super::{Violation, violation};
 use crate::history::{FinalRead, Key, Kind, LogPartition, Read, SeenRecord, Storage};
 
@@ -82,7 +82,7 @@ struct ObservedRead<'h> {
 /// A record that was known to exist but is missing from a read.
 #[derive(Clone, Copy, Debug)]
 struct MissingRecord {
-    fact: Fact,
+    fact: StoredFact,
     offset: u64,
     key: Option<Key>,
 }
@@ -93,10 +93,10 @@ struct CompactionChecker<'a, 'h> {
     /// The records of each key: first those with an unknown offset, then the rest by descending offset.
     keys: BTreeMap<u16, Vec<Candidate>>,
     /// The facts about appends, by base offset and durability level.
-    known: BTreeMap<u64, [Option<Fact>; 3]>,
+    known: BTreeMap<u64, [Option<StoredFact>; 3]>,
     /// The removed records, keyed by offset and append. The value is the event that revealed the removal. An offset
     /// alone does not identify a record, because the offset of a record that is lost in a restart is reused.
-    gone: BTreeMap<(u64, usize), usize>,
+    removed: BTreeMap<(u64, usize), usize>,
     /// The offset ranges that were reported as corrupt.
     reported: Vec<Range<u64>>,
 }
@@ -123,8 +123,8 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
             candidates.sort_by_key(|candidate| u64::MAX - candidate.offset.unwrap_or(u64::MAX));
         }
         let reported = merged(partition.reports.iter().map(|(_, range)| range.clone()));
-        let (known, gone) = (BTreeMap::new(), BTreeMap::new());
-        Self { evidence, partition, keys, known, gone, reported }
+        let (known, removed) = (BTreeMap::new(), BTreeMap::new());
+        Self { evidence, partition, keys, known, removed, reported }
     }
 
     fn find_violations(mut self, violations: &mut Vec<Violation>) {
@@ -139,7 +139,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
             for missing in self.missing(reading) {
                 let (offset, until) = (missing.offset, reading.window.until);
                 let record = (offset, missing.fact.append);
-                self.gone.entry(record).and_modify(|at| *at = until.min(*at)).or_insert(until);
+                self.removed.entry(record).and_modify(|at| *at = until.min(*at)).or_insert(until);
                 // A removal that was valid once stays valid, because the reasons for removal only accumulate.
                 if !reading.is_whole && lawful.contains(&offset) {
                     continue;
@@ -156,8 +156,8 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
     }
 
     fn readings(&self) -> impl Iterator<Item = ObservedRead<'h>> + use<'h> {
-        let (place, span) = (self.partition.place, self.evidence.span_of(self.partition.life));
-        self.evidence.of_life(self.partition.life).filter_map(move |(event, entry)| {
+        let (place, span) = (self.partition.place, self.evidence.span_of(self.partition.lifetime));
+        self.evidence.of_life(self.partition.lifetime).filter_map(move |(event, entry)| {
             let reading = match &entry.kind {
                 Kind::Read(Read { begun, place: of, from, records, next, .. }) if *of == place => {
                     let window = Window { since: begun.0, until: event };
@@ -177,7 +177,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
         })
     }
 
-    fn learn(&mut self, fact: &Fact) {
+    fn learn(&mut self, fact: &StoredFact) {
         let last = &mut self.known.entry(fact.base).or_default()[fact.level as usize];
         if last.is_none_or(|last| last.window.since < fact.window.since) {
             *last = Some(*fact);
@@ -213,7 +213,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
     }
 
     fn bounds(&self, since: usize, until: usize) -> LifecycleBounds {
-        let log = (self.partition.life, self.partition.place.log);
+        let log = (self.partition.lifetime, self.partition.place.log);
         self.evidence.logs.lifecycle_bounds(log, Window { since, until }).unwrap_or_default()
     }
 
@@ -267,7 +267,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
     /// were removed and none of them can still exist.
     fn resurrected(&self, reading: &ObservedRead<'_>, violations: &mut Vec<Violation>) {
         let Window { since, until } = reading.window;
-        let is_gone = |record| self.gone.get(&record).filter(|at| **at < since);
+        let is_gone = |record| self.removed.get(&record).filter(|at| **at < since);
         for seen in reading.records {
             let Some(Key { number, is_tombstone: false }) = self.key_of(seen) else { continue };
             let candidates = self.keys.get(&number).into_iter().flatten();

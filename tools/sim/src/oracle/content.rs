@@ -11,7 +11,7 @@ use super::evidence::Evidence;
 use super::{Violation, violation};
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let strange = evidence.strange.iter();
+    let strange = evidence.invalid.iter();
     strange
         .map(|strange| {
             let events = strange.begun.into_iter().chain([strange.event]);
@@ -23,7 +23,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, LogPartition, ProvenRecord, RecordId, SeenRecord};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn changed_bytes_are_a_violation() {

@@ -24,7 +24,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let struck = evidence
         .numbered()
-        .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
+        .find(|(_, entry)| matches!(entry.kind, Kind::Corrupted { target: Target::Counters, .. }));
     // Modes are checked only up to the first corruption of a counter file. If a counter's sidecar is corrupt, raising
     // the counter cannot restore its original mode.
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
@@ -37,7 +37,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         let told = observed_numbers(&counter);
         for (window, state) in &counter.states {
             let name = counter.name;
-            let mut asked_for = counter.asked_for.iter();
+            let mut asked_for = counter.creations.iter();
             let is_wanted =
                 asked_for.any(|(asked, mode)| *asked < window.until && *mode == state.mode);
             if !is_wanted && window.until < struck {
@@ -90,8 +90,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 /// Returns a violation if the counter returned `CounterBehind` although no counter file was corrupted.
 fn check_behind_errors(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
     let strikes = evidence
-        .of_life(counter.life)
-        .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
+        .of_life(counter.lifetime)
+        .find(|(_, entry)| matches!(entry.kind, Kind::Corrupted { target: Target::Counters, .. }));
     let struck = strikes.map_or(usize::MAX, |(event, _)| event);
     let event = counter.behind.iter().find(|event| **event < struck)?;
     let what =
@@ -119,8 +119,8 @@ fn observed_numbers(counter: &Counter<'_>) -> Vec<(Window, u64)> {
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{Always, Memory, Reserve};
-    use crate::history::{CounterRequest, CounterResponse, ProcessExit, Refusal};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::history::{CounterRequest, CounterResponse, ErrorResponse, ProcessExit};
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn what_is_true_is_clean() {
@@ -191,11 +191,11 @@ mod tests {
         let mut story = HistoryBuilder::new();
         story.counter(Always);
         let mut struck = story.clone();
-        story.counter_asked(CounterRequest::Describe, CounterResponse::Behind);
+        story.counter_asked(CounterRequest::Describe, CounterResponse::Regressed);
         story.assert_violation("counter_states", "returned `CounterBehind`");
         story.assert_no_other_violations("counter_states");
-        struck.strike_counters();
-        struck.counter_asked(CounterRequest::Describe, CounterResponse::Behind);
+        struck.corrupt_counters();
+        struck.counter_asked(CounterRequest::Describe, CounterResponse::Regressed);
         struck.assert_clean();
     }
 
@@ -215,7 +215,8 @@ mod tests {
 
     #[test]
     fn a_counter_that_is_gone_is_a_violation() {
-        let unknown = CounterResponse::Refused(Refusal { code: 310, ..Refusal::default() });
+        let unknown =
+            CounterResponse::Refused(ErrorResponse { code: 310, ..ErrorResponse::default() });
         let mut story = HistoryBuilder::new();
         story.counter_asked(CounterRequest::Describe, unknown);
         story.counter(Always);

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
 use crate::history::{
-    CounterMode, CounterRequest, CounterResponse, CounterState, Kind, ProcessExit, Refusal, Target,
+    CounterMode, CounterRequest, CounterResponse, CounterState, ErrorResponse, Kind, ProcessExit,
+    Target,
 };
 
 /// The error code for a counter that does not exist.
@@ -43,19 +44,19 @@ impl IssuedRange {
 /// The observations of one counter within one disk lifetime.
 #[derive(Debug, Default)]
 pub(super) struct Counter<'h> {
-    pub(super) life: usize,
+    pub(super) lifetime: usize,
     pub(super) name: &'h str,
     pub(super) mode: Option<CounterMode>,
     /// The issued ranges, in the order of their responses.
     pub(super) taken: Vec<IssuedRange>,
     /// The requests that may have consumed numbers without returning them: the request event and the count.
-    pub(super) doubtful: Vec<(usize, u64)>,
+    pub(super) uncertain: Vec<(usize, u64)>,
     /// The requests that were rejected for lack of disk space: the request event and the count.
-    pub(super) cramped: Vec<(usize, u64)>,
+    pub(super) no_space: Vec<(usize, u64)>,
     /// The requests to raise the counter: the request event and the value.
     pub(super) raises: Vec<(usize, u64)>,
     /// The requests to create the counter: the request event and the mode.
-    pub(super) asked_for: Vec<(usize, CounterMode)>,
+    pub(super) creations: Vec<(usize, CounterMode)>,
     /// The windows of the responses that reported the counter as unknown.
     pub(super) unknown: Vec<Window>,
     /// The events of the `CounterBehind` responses.
@@ -63,22 +64,22 @@ pub(super) struct Counter<'h> {
     /// The reported states, in the order of their responses.
     pub(super) states: Vec<(Window, CounterState)>,
     /// The events (process exits and failed file operations) after which the counter may have forgotten issued numbers.
-    pub(super) lapses: Vec<usize>,
+    pub(super) interruptions: Vec<usize>,
 }
 
 impl Counter<'_> {
     /// Returns whether the counter may have lost state between the two windows.
     pub(super) fn may_forget(&self, one: Window, other: Window) -> bool {
         let between = one.since.min(other.since)..one.until.max(other.until);
-        self.lapses.iter().any(|lapse| between.contains(lapse))
+        self.interruptions.iter().any(|lapse| between.contains(lapse))
     }
 }
 
 /// A counter request that has no response yet.
 struct PendingCounterRequest<'h> {
-    asked: usize,
+    requested_at: usize,
     name: &'h str,
-    ask: CounterRequest,
+    request: CounterRequest,
 }
 
 /// Returns all counters, ordered by disk lifetime and name.
@@ -88,20 +89,23 @@ pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
     let last = evidence.events().len();
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
-            Kind::CounterAsked { request, name, ask } => {
-                open.insert(*request, PendingCounterRequest { asked: event, name, ask: *ask });
+            Kind::CounterRequested { request, name, ask } => {
+                open.insert(
+                    *request,
+                    PendingCounterRequest { requested_at: event, name, request: *ask },
+                );
                 // The request may be executed at any time before its response. This loop has not reached the response
                 // yet, so add the request to every remaining disk lifetime.
                 for life in evidence.lives_of(Window { since: event, until: last }) {
                     let counter = entry_of(&mut counters, life, name);
                     match ask {
                         CounterRequest::Raise { value } => counter.raises.push((event, *value)),
-                        CounterRequest::Create { mode } => counter.asked_for.push((event, *mode)),
+                        CounterRequest::Create { mode } => counter.creations.push((event, *mode)),
                         CounterRequest::Take { .. } | CounterRequest::Describe => {}
                     }
                 }
             }
-            Kind::CounterAnswered { request, answer } => {
+            Kind::CounterResponded { request, answer } => {
                 let Some(question) = open.remove(request) else { continue };
                 note(evidence, &mut counters, &question, Some((event, *answer)));
             }
@@ -128,10 +132,14 @@ pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
 
 fn entry_of<'a, 'h>(
     counters: &'a mut BTreeMap<(usize, &'h str), Counter<'h>>,
-    life: usize,
+    lifetime: usize,
     name: &'h str,
 ) -> &'a mut Counter<'h> {
-    counters.entry((life, name)).or_insert_with(|| Counter { life, name, ..Counter::default() })
+    counters.entry((lifetime, name)).or_insert_with(|| Counter {
+        lifetime,
+        name,
+        ..Counter::default()
+    })
 }
 
 /// Records the outcome of a request. `answer` is `None` if the request has no response.
@@ -141,35 +149,35 @@ fn note<'h>(
     question: &PendingCounterRequest<'h>,
     answer: Option<(usize, CounterResponse)>,
 ) {
-    let PendingCounterRequest { asked, name, ask } = *question;
+    let PendingCounterRequest { requested_at, name, request } = *question;
     let until = answer.map_or(evidence.events().len(), |(event, _)| event);
-    let window = Window { since: asked, until };
-    let count = if let CounterRequest::Take { count } = ask { count } else { 0 };
+    let window = Window { since: requested_at, until };
+    let count = if let CounterRequest::Take { count } = request { count } else { 0 };
     let skips = match answer.map(|(_, answer)| answer) {
-        Some(CounterResponse::Refused(Refusal { code, .. })) => code == SHUTTING_DOWN,
+        Some(CounterResponse::Refused(ErrorResponse { code, .. })) => code == SHUTTING_DOWN,
         Some(CounterResponse::Unknown) | None => true,
-        Some(CounterResponse::Taken { .. }) => evidence.life_of(window).is_none(),
+        Some(CounterResponse::Issued { .. }) => evidence.life_of(window).is_none(),
         Some(_) => false,
     };
-    if let Some((_, CounterResponse::Refused(Refusal { code: NO_SPACE, .. }))) = answer {
+    if let Some((_, CounterResponse::Refused(ErrorResponse { code: NO_SPACE, .. }))) = answer {
         for life in evidence.lives_of(window) {
-            entry_of(counters, life, name).cramped.push((asked, count));
+            entry_of(counters, life, name).no_space.push((requested_at, count));
         }
     }
     if skips && count > 0 {
         for life in evidence.lives_of(window) {
-            entry_of(counters, life, name).doubtful.push((asked, count));
+            entry_of(counters, life, name).uncertain.push((requested_at, count));
         }
     }
     let Some(life) = evidence.life_of(window) else { return };
     let counter = entry_of(counters, life, name);
     match answer {
-        Some((_, CounterResponse::Taken { first, count })) => {
+        Some((_, CounterResponse::Issued { first, count })) => {
             counter.taken.push(IssuedRange { first, count, window });
         }
         Some((_, CounterResponse::State(state))) => counter.states.push((window, state)),
-        Some((event, CounterResponse::Behind)) => counter.behind.push(event),
-        Some((_, CounterResponse::Refused(Refusal { code: UNKNOWN_COUNTER, .. }))) => {
+        Some((event, CounterResponse::Regressed)) => counter.behind.push(event),
+        Some((_, CounterResponse::Refused(ErrorResponse { code: UNKNOWN_COUNTER, .. }))) => {
             counter.unknown.push(window);
         }
         _ => {}
@@ -182,7 +190,7 @@ fn settle(evidence: &Evidence<'_>, life: usize, counter: &mut Counter<'_>) {
     counter.states.sort_by_key(|(window, _)| window.until);
     counter.mode = counter.states.first().map(|(_, state)| state.mode);
     let mode = counter.mode;
-    counter.lapses = evidence
+    counter.interruptions = evidence
         .of_life(life)
         .filter(|(_, entry)| match (&entry.kind, mode) {
             (_, Some(mode)) if mode.is_strict() => false,

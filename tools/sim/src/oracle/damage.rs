@@ -49,15 +49,15 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{Kind, ProcessExit, Refusal};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::history::{ErrorResponse, Kind, ProcessExit};
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn damage_that_was_done_may_be_reported() {
         let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.strike("bit rot");
-        story.read_refused(Some(2), Refusal { code: 602, a: 1, b: 4 });
+        story.read_refused(Some(2), ErrorResponse { code: 602, a: 1, b: 4 });
         story.assert_clean();
     }
 
@@ -67,7 +67,7 @@ mod tests {
         story.append(4);
         story.end(ProcessExit::Power);
         let place = story.place();
-        story.push(Kind::DamageReported { place, range: 0..4 });
+        story.push(Kind::CorruptionReported { place, range: 0..4 });
         story.assert_violation("damage", "no silent damage was done");
     }
 
@@ -75,7 +75,7 @@ mod tests {
     fn a_read_that_is_refused_without_damage_is_a_violation() {
         let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
-        story.read_refused(Some(2), Refusal { code: 602, a: 1, b: 4 });
+        story.read_refused(Some(2), ErrorResponse { code: 602, a: 1, b: 4 });
         story.assert_violation("damage", "no silent damage was done");
     }
 
@@ -84,7 +84,7 @@ mod tests {
         let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.strike("bit rot");
-        story.read_refused(Some(3), Refusal { code: 602, a: 1, b: 3 });
+        story.read_refused(Some(3), ErrorResponse { code: 602, a: 1, b: 3 });
         story.assert_violation("damage", "refused for damage at 1..3");
     }
 
@@ -92,7 +92,7 @@ mod tests {
     fn damage_to_marks_alone_hides_no_records() {
         let mut story = HistoryBuilder::new();
         let place = story.place();
-        story.push(Kind::DamageReported { place, range: 3..3 });
+        story.push(Kind::CorruptionReported { place, range: 3..3 });
         story.assert_clean();
     }
 }

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{Evidence, Fact, Partition, Sighting, covers, merged};
+use super::evidence::{Evidence, ObservedRecords, Partition, StoredFact, covers, merged};
 use super::{Violation, violation};
 use crate::history::Kind;
 
@@ -33,16 +33,16 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns the appends that were seen at more than one base offset, each with its observations (`Fact`s) in event
+/// Returns the appends that were seen at more than one base offset, each with its observations (`StoredFact`s) in event
 /// order.
-fn appends_at_several_offsets(partition: &Partition) -> BTreeMap<usize, Vec<Fact>> {
+fn appends_at_several_offsets(partition: &Partition) -> BTreeMap<usize, Vec<StoredFact>> {
     let mut first: BTreeMap<usize, u64> = BTreeMap::new();
     let facts = partition.facts.iter();
     let moved: BTreeSet<usize> = facts
         .filter(|fact| *first.entry(fact.append).or_insert(fact.base) != fact.base)
         .map(|fact| fact.append)
         .collect();
-    let mut found: BTreeMap<usize, Vec<Fact>> = BTreeMap::new();
+    let mut found: BTreeMap<usize, Vec<StoredFact>> = BTreeMap::new();
     for fact in partition.facts.iter().filter(|fact| moved.contains(&fact.append)) {
         found.entry(fact.append).or_default().push(*fact);
     }
@@ -52,7 +52,7 @@ fn appends_at_several_offsets(partition: &Partition) -> BTreeMap<usize, Vec<Fact
 fn too_many_copies(
     evidence: &Evidence<'_>,
     append: usize,
-    facts: &[Fact],
+    facts: &[StoredFact],
     violations: &mut Vec<Violation>,
 ) {
     let places: BTreeSet<u64> = facts.iter().map(|fact| fact.base).collect();
@@ -63,7 +63,7 @@ fn too_many_copies(
             evidence.name(append),
             places.len()
         );
-        let events = facts.iter().map(Fact::event);
+        let events = facts.iter().map(StoredFact::event);
         violations.push(violation("duplicates", evidence, events, what));
     }
 }
@@ -71,7 +71,7 @@ fn too_many_copies(
 fn copies(
     evidence: &Evidence<'_>,
     partition: &Partition,
-    facts: &[Fact],
+    facts: &[StoredFact],
     violations: &mut Vec<Violation>,
 ) {
     for (one, next) in facts.iter().zip(facts.iter().skip(1)) {
@@ -91,19 +91,19 @@ fn copies(
 }
 
 /// Returns whether the offsets of `fact` were reported as corrupt.
-fn is_hidden(partition: &Partition, fact: &Fact) -> bool {
+fn is_hidden(partition: &Partition, fact: &StoredFact) -> bool {
     let reports = partition.reports.iter().map(|(_, range)| range.clone());
     covers(&merged(reports), &(fact.base..fact.end))
 }
 
 fn check_single_reads(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
-    for (event, sightings) in &evidence.sightings {
+    for (event, sightings) in &evidence.observed {
         if !matches!(evidence.events()[*event].kind, Kind::Read(_)) {
             continue; // A final read consists of many responses, so it is not a snapshot.
         }
         let mut seen: BTreeMap<usize, Option<u64>> = BTreeMap::new();
         for sighting in sightings {
-            let (append, base) = (sighting.append, Sighting::base(sighting));
+            let (append, base) = (sighting.append, ObservedRecords::base(sighting));
             let first = *seen.entry(append).or_insert(base);
             if first != base && evidence.appends[append].idempotent {
                 let what = format!("{} appears twice in one read response", evidence.name(append));
@@ -116,7 +116,7 @@ fn check_single_reads(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) 
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, Level, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn a_retry_that_left_a_second_copy_is_a_violation() {
@@ -172,7 +172,7 @@ mod tests {
         story.strike("bit rot");
         story.end(ProcessExit::Process);
         let place = story.place();
-        story.push(Kind::DamageReported { place, range: 0..2 });
+        story.push(Kind::CorruptionReported { place, range: 0..2 });
         story.sent(append);
         story.acked(append, 2);
         story.final_read_without(&[(append, 2)], &[(0, 2)]);

@@ -29,7 +29,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{AppendAtOffset, Evidence, Fact, Partition, Window, covers, merged};
+use super::evidence::{AppendAtOffset, Evidence, Partition, StoredFact, Window, covers, merged};
 use super::{Violation, compaction, violation};
 use crate::history::{Kind, LogPartition};
 
@@ -52,7 +52,7 @@ fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec
         // but the records at those offsets may still exist and be truncated later.
         let by_recovery = |at: usize| {
             (before.event()..=after.event()).contains(&at)
-                && matches!(evidence.events()[at].kind, Kind::DamageReported { .. })
+                && matches!(evidence.events()[at].kind, Kind::CorruptionReported { .. })
         };
         let reports = partition.reports.iter().filter(|(at, _)| by_recovery(*at));
         let reported = merged(reports.map(|(_, range)| range.clone()));
@@ -76,7 +76,7 @@ fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec
 
 /// Reports guaranteed appends that are missing from a final read.
 fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
-    for event in &partition.finals {
+    for event in &partition.final_reads {
         let Kind::FinalRead(read) = &evidence.events()[*event].kind else { continue };
         let window = Window { since: read.begun.0, until: *event };
         let present = present(evidence, *event);
@@ -104,7 +104,7 @@ fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
 
 /// Returns the appends that a final read contains, with their base offsets.
 fn present(evidence: &Evidence<'_>, event: usize) -> BTreeSet<AppendAtOffset> {
-    let sightings = evidence.sightings.get(&event).into_iter().flatten();
+    let sightings = evidence.observed.get(&event).into_iter().flatten();
     sightings.filter_map(|sighting| Some((sighting.append, sighting.base()?))).collect()
 }
 
@@ -113,8 +113,8 @@ fn present(evidence: &Evidence<'_>, event: usize) -> BTreeSet<AppendAtOffset> {
 fn facts_before(
     partition: &Partition,
     window: Window,
-) -> BTreeMap<AppendAtOffset, [Option<Fact>; 3]> {
-    let mut told: BTreeMap<AppendAtOffset, [Option<Fact>; 3]> = BTreeMap::new();
+) -> BTreeMap<AppendAtOffset, [Option<StoredFact>; 3]> {
+    let mut told: BTreeMap<AppendAtOffset, [Option<StoredFact>; 3]> = BTreeMap::new();
     for fact in partition.facts.iter().filter(|fact| fact.event() < window.since) {
         let last = &mut told.entry(fact.pair()).or_default()[fact.level as usize];
         if last.is_none_or(|last| last.window.since < fact.window.since) {
@@ -126,8 +126,8 @@ fn facts_before(
 
 impl Evidence<'_> {
     /// Describes a fact for a violation message.
-    fn describe(&self, place: LogPartition, fact: &Fact) -> String {
-        let Fact { base, end, level, .. } = fact;
+    fn describe(&self, place: LogPartition, fact: &StoredFact) -> String {
+        let StoredFact { base, end, level, .. } = fact;
         let level = format!("{level:?}").to_lowercase();
         format!("{}, {level} at {base}..{end} of {place},", self.name(fact.append))
     }

@@ -19,7 +19,7 @@ mod partition;
 
 pub(super) use logs::{CatalogCall, LifecycleBounds, Logs};
 use partition::Recovery;
-pub(super) use partition::{AppendAtOffset, Bound, Fact, Partition, Range};
+pub(super) use partition::{AppendAtOffset, Bound, Partition, Range, StoredFact};
 
 /// A range of offsets in a partition.
 pub(super) type Offsets = std::ops::Range<u64>;
@@ -103,7 +103,7 @@ impl Append<'_> {
 
 /// Consecutive records of one append that a read returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sighting {
+pub(super) struct ObservedRecords {
     pub(super) append: usize,
     /// The index of the first record within the append.
     pub(super) first: u64,
@@ -112,7 +112,7 @@ pub(super) struct Sighting {
     pub(super) len: u64,
 }
 
-impl Sighting {
+impl ObservedRecords {
     /// Returns the append's base offset, or `None` if it would be negative.
     pub(super) const fn base(&self) -> Option<u64> {
         self.offset.checked_sub(self.first)
@@ -147,15 +147,15 @@ struct Run {
 #[derive(Debug)]
 pub(crate) struct Evidence<'h> {
     history: &'h History,
-    lives: Vec<DiskLifetime>,
+    lifetimes: Vec<DiskLifetime>,
     runs: BTreeMap<RecordId, Run>,
     pub(super) appends: Vec<Append<'h>>,
     pub(super) logs: Logs<'h>,
     /// The partitions, by disk lifetime and partition id.
     pub(super) partitions: BTreeMap<(usize, LogPartition), Partition>,
     /// The records that each read and final read returned, by event.
-    pub(super) sightings: BTreeMap<usize, Vec<Sighting>>,
-    pub(super) strange: Vec<InvalidRecord>,
+    pub(super) observed: BTreeMap<usize, Vec<ObservedRecords>>,
+    pub(super) invalid: Vec<InvalidRecord>,
     /// The maximum staleness of an unconfirmed response, in nanoseconds.
     lag: u64,
     /// The first event at which the database's wall clock jumped.
@@ -169,13 +169,13 @@ impl<'h> Evidence<'h> {
     pub(crate) fn of(history: &'h History) -> Self {
         let mut evidence = Self {
             history,
-            lives: lives(history),
+            lifetimes: lives(history),
             runs: BTreeMap::new(),
             appends: Vec::new(),
             logs: Logs::default(),
             partitions: BTreeMap::new(),
-            sightings: BTreeMap::new(),
-            strange: Vec::new(),
+            observed: BTreeMap::new(),
+            invalid: Vec::new(),
             lag: 0,
             jumped: None,
             malformed: Vec::new(),
@@ -191,7 +191,7 @@ impl<'h> Evidence<'h> {
         evidence.collect_faults();
         let ends = evidence.recoveries();
         for ((life, _), partition) in &mut evidence.partitions {
-            let DiskLifetime { start, end } = evidence.lives[*life];
+            let DiskLifetime { start, end } = evidence.lifetimes[*life];
             // Exclude the process exit that wipes the disk. It ends the disk lifetime, so no record has to survive it.
             let ends =
                 ends.iter().filter(|recovery| start <= recovery.event && recovery.event < end);
@@ -261,13 +261,13 @@ impl<'h> Evidence<'h> {
 
     /// Returns the number of disk lifetimes.
     pub(super) fn lives(&self) -> usize {
-        self.lives.len()
+        self.lifetimes.len()
     }
 
     /// Returns the disk lifetime that contains the whole window, if any.
     pub(super) fn life_of(&self, window: Window) -> Option<usize> {
-        let life = self.lives.partition_point(|life| life.end < window.until);
-        self.lives.get(life).filter(|life| life.start <= window.since).map(|_| life)
+        let life = self.lifetimes.partition_point(|life| life.end < window.until);
+        self.lifetimes.get(life).filter(|life| life.start <= window.since).map(|_| life)
     }
 
     /// Returns the disk lifetime that contains `event`.
@@ -280,20 +280,20 @@ impl<'h> Evidence<'h> {
         &self,
         life: usize,
     ) -> impl Iterator<Item = (usize, &'h Event)> + use<'h> {
-        let DiskLifetime { start, end } = self.lives[life];
+        let DiskLifetime { start, end } = self.lifetimes[life];
         self.numbered().take(end + 1).skip(start)
     }
 
     /// Returns the disk lifetimes that overlap `window`.
     pub(super) fn lives_of(&self, window: Window) -> std::ops::RangeInclusive<usize> {
-        let last = self.lives.len() - 1;
-        let of = |event| self.lives.partition_point(|life| life.end < event).min(last);
+        let last = self.lifetimes.len() - 1;
+        let of = |event| self.lifetimes.partition_point(|life| life.end < event).min(last);
         of(window.since)..=of(window.until)
     }
 
     /// Returns the window that spans a whole disk lifetime.
     pub(super) fn span_of(&self, life: usize) -> Window {
-        let DiskLifetime { start, end } = self.lives[life];
+        let DiskLifetime { start, end } = self.lifetimes[life];
         Window { since: start, until: end }
     }
 
@@ -313,7 +313,7 @@ impl<'h> Evidence<'h> {
         let mut numbers = BTreeMap::new();
         for (event, Event { kind, .. }) in self.numbered() {
             match kind {
-                Kind::AppendBegun { append, place, level, idempotent, records } => {
+                Kind::AppendStarted { append, place, level, idempotent, records } => {
                     let at = self.appends.len();
                     if numbers.insert(*append, at).is_some() {
                         self.malformed(event, format!("append {append} begins twice"));
@@ -409,10 +409,10 @@ impl<'h> Evidence<'h> {
                 Kind::Read(Read { begun, place, records, low, high, .. })
                 | Kind::FinalRead(FinalRead { begun, place, records, low, high, .. }) => {
                     let window = Window { since: begun.0, until: event };
-                    self.note_sightings(window, *place, records);
+                    self.record_observations(window, *place, records);
                     self.note_range(self.answered(*begun, event), *place, *low, *high);
                     if let (Some(life), Kind::FinalRead(_)) = (self.life_of(window), kind) {
-                        self.partition(life, *place).finals.push(event);
+                        self.partition(life, *place).final_reads.push(event);
                     }
                 }
                 Kind::Watermarks(found) => {
@@ -452,24 +452,24 @@ impl<'h> Evidence<'h> {
         let (weakest, strongest) = self.logs.levels((life, place.log), window);
         let level = asked.unwrap_or(weakest);
         let visible = level >= strongest;
-        let fact = Fact { append: at, base: base_offset, end, window, level, visible };
+        let fact = StoredFact { append: at, base: base_offset, end, window, level, visible };
         self.partition(life, place).facts.push(fact);
     }
 
     /// Records which appends a read returned.
-    fn note_sightings(&mut self, window: Window, place: LogPartition, records: &[SeenRecord]) {
+    fn record_observations(&mut self, window: Window, place: LogPartition, records: &[SeenRecord]) {
         let sightings = self.sight(window, place, records);
         if let Some(life) = self.life_of(window) {
             let (level, _) = self.logs.levels((life, place.log), window);
             let facts = sightings.iter().filter_map(|sighting| {
                 let (append, base) = (sighting.append, sighting.base()?);
                 let end = base + self.appends[append].len();
-                Some(Fact { append, base, end, window, level, visible: true })
+                Some(StoredFact { append, base, end, window, level, visible: true })
             });
             let facts: Vec<_> = facts.collect();
             self.partition(life, place).facts.extend(facts);
         }
-        self.sightings.insert(window.until, sightings);
+        self.observed.insert(window.until, sightings);
     }
 
     /// Notes that a client received an inclusion proof for a record. The proof implies that the record's append is on
@@ -481,11 +481,11 @@ impl<'h> Evidence<'h> {
         let Some(base) = sighting.base() else {
             let what = format!("the proven record at {} of {place} is too near zero", seen.offset);
             let begun = Some(self.appends[append].begun);
-            self.strange.push(InvalidRecord { event: window.until, what, begun });
+            self.invalid.push(InvalidRecord { event: window.until, what, begun });
             return;
         };
         let end = base + self.appends[append].len();
-        let fact = Fact { append, base, end, window, level: Level::Synced, visible: true };
+        let fact = StoredFact { append, base, end, window, level: Level::Synced, visible: true };
         self.partition(life, place).facts.push(fact);
     }
 
@@ -494,15 +494,15 @@ impl<'h> Evidence<'h> {
         window: Window,
         place: LogPartition,
         records: &[SeenRecord],
-    ) -> Vec<Sighting> {
-        let mut sightings: Vec<Sighting> = Vec::new();
+    ) -> Vec<ObservedRecords> {
+        let mut sightings: Vec<ObservedRecords> = Vec::new();
         for seen in records {
             let id = match &seen.content {
                 Ok(id) => *id,
                 Err(wrong) => {
                     let what =
                         format!("the record at {} of {place} is invalid: {wrong}", seen.offset);
-                    self.strange.push(InvalidRecord { event: window.until, what, begun: None });
+                    self.invalid.push(InvalidRecord { event: window.until, what, begun: None });
                     continue;
                 }
             };
@@ -516,11 +516,11 @@ impl<'h> Evidence<'h> {
             }
             match self.place_of(id, window, place) {
                 Ok((append, first)) => {
-                    sightings.push(Sighting { append, first, offset: seen.offset, len: 1 });
+                    sightings.push(ObservedRecords { append, first, offset: seen.offset, len: 1 });
                 }
                 Err((why, begun)) => {
                     let what = format!("{id}, read at offset {} of {place}, {why}", seen.offset);
-                    self.strange.push(InvalidRecord { event: window.until, what, begun });
+                    self.invalid.push(InvalidRecord { event: window.until, what, begun });
                 }
             }
         }
@@ -544,7 +544,7 @@ impl<'h> Evidence<'h> {
             return Err(("had not been sent yet", Some(append.begun)));
         }
         // An append that completed before the disk was replaced exists only on the old disk, if at all.
-        let born = self.lives[*self.lives_of(window).start()].start;
+        let born = self.lifetimes[*self.lives_of(window).start()].start;
         let answered = append.end.filter(|(_, outcome)| *outcome != Outcome::Unknown);
         if answered.is_some_and(|(end, _)| end < born) {
             return Err(("completed before the disk was replaced", Some(append.begun)));

@@ -29,7 +29,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 fn too_low(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
     for range in &partition.ranges {
-        let least = partition.visible.least(range.window, &partition.cuts);
+        let least = partition.visible.least(range.window, &partition.exits);
         if range.high < least {
             let what = format!(
                 "the high watermark of {} is {}, although everything below {least} was visible",
@@ -50,7 +50,7 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
         let window = evidence.answered(*begun, event);
         let Some(life) = evidence.life_of(window) else { continue };
         let Some(partition) = evidence.partitions.get(&(life, *place)) else { continue };
-        let least = partition.certain.least(window, &partition.cuts).max(*high);
+        let least = partition.known_end.least(window, &partition.exits).max(*high);
         if *end < least {
             let what = format!(
                 "the end offset of {place} is {end}, although everything below {least} was \
@@ -64,7 +64,7 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, Level, ProcessExit, Watermarks};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn a_high_watermark_below_an_acknowledgement_is_a_violation() {

@@ -17,22 +17,22 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{Level, Outcome, Refusal};
+use crate::history::{ErrorResponse, Level, Outcome};
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let ends: Vec<usize> = evidence.ends().iter().map(|(event, _)| *event).collect();
     let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
-    for (event, sightings) in &evidence.sightings {
+    for (event, sightings) in &evidence.observed {
         for sighting in sightings {
-            if !may_have_gone(evidence, sighting.append, *event, &ends) {
+            if !may_be_removed(evidence, sighting.append, *event, &ends) {
                 seen.entry(sighting.append).or_insert(*event);
             }
         }
     }
     for (at, append) in evidence.appends.iter().enumerate() {
         match append.end {
-            Some((event, Outcome::Refused(Refusal { code, .. }))) => {
+            Some((event, Outcome::Refused(ErrorResponse { code, .. }))) => {
                 if let Some(read) = seen.get(&at) {
                     let what = format!(
                         "{} was refused (code {code}), but was read from partition {}",
@@ -57,7 +57,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 /// Returns whether the append that was read at event `seen` may have been held only in memory. Such an append is lost
 /// when the process that accepted it exits.
-fn may_have_gone(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[usize]) -> bool {
+fn may_be_removed(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[usize]) -> bool {
     let append = &evidence.appends[append];
     let sent = append.first_sent();
     let Some(end) = ends.iter().find(|end| **end > sent) else { return false };
@@ -72,7 +72,7 @@ fn may_have_gone(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[us
 #[cfg(test)]
 mod tests {
     use crate::history::{Level, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn what_was_seen_in_memory_may_be_refused_when_it_goes_with_the_process() {

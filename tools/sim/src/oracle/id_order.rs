@@ -23,7 +23,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let runs = runs(evidence);
     let mut violations = Vec::new();
     within_reads(evidence, &runs, &mut violations);
-    between_answers(evidence, &runs, &mut violations);
+    between_responses(evidence, &runs, &mut violations);
     violations
 }
 
@@ -45,7 +45,7 @@ fn within_reads(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Viol
 }
 
 /// Compares each id request, in request order, with the ids that were reported before the request was sent.
-fn between_answers(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Violation>) {
+fn between_responses(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Violation>) {
     let asked = runs.iter().filter(|run| run.owner == Owner::Client);
     let mut asked: Vec<&Run> = asked.collect();
     asked.sort_by_key(|run| run.window.since);
@@ -67,7 +67,7 @@ fn between_answers(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<V
 #[cfg(test)]
 mod tests {
     use crate::history::{IssuedIds, Kind, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn ids_that_rise_are_clean_and_slots_have_nothing_to_do_with_each_other() {
@@ -96,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_at_once_may_be_dealt_in_any_order() {
+    fn concurrent_requests_may_be_served_in_any_order() {
         let mut story = HistoryBuilder::new();
         let begun = story.mark();
         story.issued_ids(0, 200, 10);
-        story.push(Kind::IdsDealt(IssuedIds { begun, slot: 0, first: 100, count: 1 }));
+        story.push(Kind::IdsIssued(IssuedIds { begun, slot: 0, first: 100, count: 1 }));
         story.assert_clean();
     }
 

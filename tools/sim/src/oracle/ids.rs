@@ -70,7 +70,7 @@ pub(super) fn runs(evidence: &Evidence<'_>) -> Vec<Run> {
     let mut runs = Vec::new();
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
-            Kind::IdsDealt(IssuedIds { begun, slot, first, count }) => {
+            Kind::IdsIssued(IssuedIds { begun, slot, first, count }) => {
                 let window = Window { since: begun.0, until: event };
                 let lives = evidence.lives_of(window);
                 let era = eras[*lives.start()];

@@ -69,7 +69,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 fn backwards(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
-    let (mut known, mut cuts) = (Bound::default(), partition.cuts.iter().peekable());
+    let (mut known, mut cuts) = (Bound::default(), partition.exits.iter().peekable());
     let durable = partition.storage == Some(Storage::Durable);
     let mut truncated = partition.truncated.iter().peekable();
     for range in &partition.ranges {
@@ -150,8 +150,8 @@ fn may_have_expired(
     let until = range.window.until;
     let went = partition.facts.iter().filter(|fact| fact.base < range.low && fact.event() < until);
     let newest = went.map(|fact| evidence.appends[fact.append].first_sent()).max();
-    let since = newest.unwrap_or(evidence.span_of(partition.life).since);
-    let log = (partition.life, partition.place.log);
+    let since = newest.unwrap_or(evidence.span_of(partition.lifetime).since);
+    let log = (partition.lifetime, partition.place.log);
     // The leader may learn of a change to the log's settings with a delay.
     let window = evidence.answered(Mark(since), until);
     let Some(bounds) = evidence.logs.lifecycle_bounds(log, window) else { return true };
@@ -172,7 +172,7 @@ fn evicted(
     violations: &mut Vec<Violation>,
 ) {
     let mut facts = partition.facts.iter().peekable();
-    let mut cuts = partition.cuts.iter().peekable();
+    let mut cuts = partition.exits.iter().peekable();
     // The appends of the current run of the process, by base offset.
     let mut known = BTreeMap::new();
     let mut low = 0;
@@ -223,7 +223,7 @@ impl EvictionCheck<'_, '_> {
     fn missing(&self, append: usize, range: &Range) -> Option<String> {
         let Self { evidence, partition, traffic } = self;
         let append = &evidence.appends[append];
-        let log = (partition.life, partition.place.log);
+        let log = (partition.lifetime, partition.place.log);
         let window = Window { since: append.first_sent(), until: range.window.until };
         let (budget, _) = evidence.logs.budgets(log, window)?;
         let before = partition.cuts_in(Window { since: 0, until: range.window.since });
@@ -252,7 +252,7 @@ struct Traffic {
     /// The cumulative bytes sent up to each event.
     sent: Vec<(usize, u64)>,
     /// For each event that began an append: the first event of the oldest append that was still in flight at that time.
-    on_their_way: Vec<(usize, usize)>,
+    oldest_in_flight: Vec<(usize, usize)>,
     /// One entry for each time at which an append was abandoned. The entry has that time, and the total bytes of the
     /// appends with an unknown outcome that were abandoned at that time or later.
     unknown: Vec<(u64, u64)>,
@@ -261,7 +261,7 @@ struct Traffic {
 impl Traffic {
     fn of(evidence: &Evidence<'_>, partition: &Partition, appends: &[&Append<'_>]) -> Self {
         // An append from an earlier disk lifetime can arrive late only if its outcome is unknown.
-        let life = evidence.span_of(partition.life);
+        let life = evidence.span_of(partition.lifetime);
         let born = evidence.at(life.since).saturating_sub(LATE_MAX);
         let appends = appends.iter().copied().filter(|append| {
             let over = append.end.is_some_and(|(end, outcome)| match outcome {
@@ -297,7 +297,7 @@ impl Traffic {
         let mut ends: Vec<_> = appends.iter().filter_map(|a| Some((a.acked()?, a.begun))).collect();
         ends.sort_unstable();
         let mut ends = ends.into_iter().peekable();
-        let on_their_way = appends.iter().map(|append| {
+        let oldest_in_flight = appends.iter().map(|append| {
             if append.acked().is_some() {
                 open.insert(append.begun);
             }
@@ -306,8 +306,8 @@ impl Traffic {
             }
             (append.begun, open.first().copied().unwrap_or(append.begun).min(append.begun))
         });
-        let on_their_way = on_their_way.collect();
-        Self { sent, on_their_way, unknown }
+        let oldest_in_flight = oldest_in_flight.collect();
+        Self { sent, oldest_in_flight, unknown }
     }
 
     /// Returns an upper bound on the bytes stored by event `until`. Counts the append that began at event `begun` and
@@ -315,8 +315,8 @@ impl Traffic {
     fn since(&self, begun: usize, until: usize, born: u64) -> u64 {
         let unknown = self.unknown.partition_point(|(end, _)| *end < born);
         let unknown = self.unknown.get(unknown).map_or(0, |(_, bytes)| *bytes);
-        let at = self.on_their_way.partition_point(|(event, _)| *event < begun);
-        let from = self.on_their_way.get(at).map_or(begun, |(_, first)| *first);
+        let at = self.oldest_in_flight.partition_point(|(event, _)| *event < begun);
+        let from = self.oldest_in_flight.get(at).map_or(begun, |(_, first)| *first);
         let bytes = |event| {
             let after = self.sent.partition_point(|(sent, _)| *sent < event);
             after.checked_sub(1).map_or(0, |at| self.sent[at].1)
@@ -330,7 +330,7 @@ mod tests {
     use crate::history::{
         Kind, Level, Lifecycle, LogChanges, LogSettings, ProcessExit, Storage, Truncated,
     };
-    use crate::oracle::story::{HistoryBuilder, durable, in_memory};
+    use crate::oracle::history_builder::{HistoryBuilder, durable, in_memory};
 
     const BUDGET: u64 = 1 << 20;
 
@@ -376,8 +376,8 @@ mod tests {
         story.assert_violation("low_watermark", "begins at 2, not at 0");
     }
 
-    fn with_life(life: Lifecycle) -> HistoryBuilder {
-        HistoryBuilder::with(LogSettings { life, ..durable(Level::Synced) })
+    fn with_life(lifecycle: Lifecycle) -> HistoryBuilder {
+        HistoryBuilder::with(LogSettings { lifecycle, ..durable(Level::Synced) })
     }
 
     #[test]
@@ -463,7 +463,7 @@ mod tests {
         story.wrote(4, 0);
         story.strike("bit rot");
         let place = story.place();
-        story.push(Kind::DamageReported { place, range: 0..2 });
+        story.push(Kind::CorruptionReported { place, range: 0..2 });
         story.watermarks(2, 4);
         story.assert_clean();
     }

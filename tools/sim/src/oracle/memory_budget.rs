@@ -67,7 +67,7 @@ fn last_before(appends: &[(usize, usize)], event: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, LogChanges};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     const BUDGET: u64 = 1 << 20;
 

@@ -16,13 +16,13 @@ use super::{Violation, violation};
 use crate::history::{CounterMode, Kind, Target};
 
 /// The smallest stride. Every counter file starts at a multiple of this number.
-const STRIDE_LEAST: u64 = 1 << 32;
+const STRIDE_MIN: u64 = 1 << 32;
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let struck = evidence
         .numbered()
-        .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
+        .find(|(_, entry)| matches!(entry.kind, Kind::Corrupted { target: Target::Counters, .. }));
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
     // Skip this check for a cluster. Its clients cannot observe a failover, so the blocks that `reserve` skips cannot
     // be counted.
@@ -67,11 +67,11 @@ fn gaps(
         let from = raised.map(|(_, value)| value + 1).max().unwrap_or(reached).max(reached);
         let gap = taken.first.saturating_sub(from);
         skipped += gap;
-        let doubtful = counter.doubtful.iter().filter(|(asked, _)| *asked < known);
+        let doubtful = counter.uncertain.iter().filter(|(asked, _)| *asked < known);
         let doubtful: u64 = doubtful.map(|(_, count)| count).sum::<u64>() + late;
         let lives = ends.partition_point(|end| *end < known) as u64;
-        if taken.first > 1 && (taken.first - 1).is_multiple_of(STRIDE_LEAST) {
-            let cramped = counter.cramped.iter().filter(|(asked, _)| *asked < known);
+        if taken.first > 1 && (taken.first - 1).is_multiple_of(STRIDE_MIN) {
+            let cramped = counter.no_space.iter().filter(|(asked, _)| *asked < known);
             begun = cramped.map(|(_, count)| count).sum();
         }
         let doubtful = doubtful + begun;
@@ -94,8 +94,8 @@ fn gaps(
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{Always, Group, Reserve};
-    use crate::history::{CounterRequest, CounterResponse, Kind, ProcessExit, Refusal};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::history::{CounterRequest, CounterResponse, ErrorResponse, Kind, ProcessExit};
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn a_dense_counter_that_skips_is_a_violation() {
@@ -124,7 +124,7 @@ mod tests {
     fn an_answer_that_was_lost_explains_its_numbers_and_no_more() {
         for answer in [
             CounterResponse::Unknown,
-            CounterResponse::Refused(Refusal { code: 501, ..Refusal::default() }),
+            CounterResponse::Refused(ErrorResponse { code: 501, ..ErrorResponse::default() }),
         ] {
             let mut story = HistoryBuilder::new();
             story.counter(Always);
@@ -136,7 +136,8 @@ mod tests {
         }
         let mut story = HistoryBuilder::new();
         story.counter(Always);
-        let refused = CounterResponse::Refused(Refusal { code: 500, ..Refusal::default() });
+        let refused =
+            CounterResponse::Refused(ErrorResponse { code: 500, ..ErrorResponse::default() });
         story.counter_asked(CounterRequest::Take { count: 4 }, refused);
         story.took(5, 1);
         story.assert_violation("number_gaps", "has skipped 4");
@@ -195,7 +196,8 @@ mod tests {
         story.counter(Always);
         story.counter_asked(CounterRequest::Raise { value: end - 10 }, CounterResponse::Unknown);
         story.took(end - 9, 1);
-        let refused = CounterResponse::Refused(Refusal { code: 600, ..Refusal::default() });
+        let refused =
+            CounterResponse::Refused(ErrorResponse { code: 600, ..ErrorResponse::default() });
         story.counter_asked(CounterRequest::Take { count: 20 }, refused);
         let mut elsewhere = story.clone();
         story.took(end + 1, 1);
@@ -210,11 +212,15 @@ mod tests {
         let mut story = HistoryBuilder::new();
         story.counter(Always);
         let (request, name) = (100, "counter".to_owned());
-        story.push(Kind::CounterAsked { request, name, ask: CounterRequest::Take { count: 3 } });
+        story.push(Kind::CounterRequested {
+            request,
+            name,
+            ask: CounterRequest::Take { count: 3 },
+        });
         story.took(4, 1);
-        story.strike_counters();
-        let answer = CounterResponse::Taken { first: 1, count: 3 };
-        story.push(Kind::CounterAnswered { request, answer });
+        story.corrupt_counters();
+        let answer = CounterResponse::Issued { first: 1, count: 3 };
+        story.push(Kind::CounterResponded { request, answer });
         story.assert_clean();
     }
 
@@ -222,7 +228,7 @@ mod tests {
     fn nothing_is_asked_once_files_were_damaged() {
         let mut story = HistoryBuilder::new();
         story.counter(Always);
-        story.strike_counters();
+        story.corrupt_counters();
         story.took(50, 1);
         story.assert_clean();
     }

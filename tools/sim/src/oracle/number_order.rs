@@ -27,7 +27,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
             }
             if highest.is_some_and(|(_, window)| counter.may_forget(window, taken.window)) {
                 // Only the ranges issued after the possible state loss count. They are few, so a scan is cheap.
-                let since = counter.lapses.iter().rfind(|lapse| **lapse < taken.window.until);
+                let since =
+                    counter.interruptions.iter().rfind(|lapse| **lapse < taken.window.until);
                 let since = since.copied().unwrap_or(0);
                 let still = counter
                     .taken
@@ -54,7 +55,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 mod tests {
     use crate::history::CounterMode::{Always, Memory, Reserve, UnsafeInterval};
     use crate::history::{CounterRequest, CounterResponse, Kind, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn numbers_that_rise_are_clean() {
@@ -92,11 +93,11 @@ mod tests {
         story.counter(Always);
         let ask = CounterRequest::Take { count: 1 };
         let name = || "counter".to_owned();
-        story.push(Kind::CounterAsked { request: 100, name: name(), ask });
-        story.push(Kind::CounterAsked { request: 101, name: name(), ask });
-        let answer = |first| CounterResponse::Taken { first, count: 1 };
-        story.push(Kind::CounterAnswered { request: 101, answer: answer(2) });
-        story.push(Kind::CounterAnswered { request: 100, answer: answer(1) });
+        story.push(Kind::CounterRequested { request: 100, name: name(), ask });
+        story.push(Kind::CounterRequested { request: 101, name: name(), ask });
+        let answer = |first| CounterResponse::Issued { first, count: 1 };
+        story.push(Kind::CounterResponded { request: 101, answer: answer(2) });
+        story.push(Kind::CounterResponded { request: 100, answer: answer(1) });
         story.assert_clean();
     }
 

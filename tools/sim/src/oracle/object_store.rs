@@ -35,8 +35,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 fn may_be_unopenable(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     evidence.of_life(life).any(|(_, entry)| match entry.kind {
-        Kind::Struck { target: Target::Partition(place), .. } => place == orphan.place,
-        Kind::Struck { target, .. } => target == Target::Catalog,
+        Kind::Corrupted { target: Target::Partition(place), .. } => place == orphan.place,
+        Kind::Corrupted { target, .. } => target == Target::Catalog,
         _ => false,
     })
 }
@@ -44,7 +44,7 @@ fn may_be_unopenable(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> 
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, LogPartition, Orphan, Target};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     fn compared(story: &mut HistoryBuilder, missing: &[&str], orphans: &[&str]) {
         let missing = missing.iter().map(|key| (*key).to_owned()).collect();
@@ -86,11 +86,11 @@ mod tests {
         let place = story.place();
         let other = LogPartition { partition: place.partition + 1, ..place };
         story.at(other, |story| story.strike("bit rot"));
-        story.push(Kind::Struck { target: Target::Counters, fault: "bit rot" });
+        story.push(Kind::Corrupted { target: Target::Counters, fault: "bit rot" });
         let mut catalog = story.clone();
         compared(&mut story, &[], &["b.seg"]);
         story.assert_violation("object_store", "no manifest names b.seg");
-        catalog.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
+        catalog.push(Kind::Corrupted { target: Target::Catalog, fault: "bit rot" });
         compared(&mut catalog, &[], &["b.seg"]);
         catalog.assert_clean();
     }

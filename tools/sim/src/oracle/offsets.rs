@@ -60,7 +60,7 @@ fn check_real_time_order(
     for fact in &partition.facts {
         let sent = evidence.appends[fact.append].first_sent();
         let window = Window { since: sent, until: fact.event() };
-        let taken = partition.certain.least(window, &partition.cuts);
+        let taken = partition.known_end.least(window, &partition.exits);
         if fact.base < taken {
             let what = format!(
                 "{} is at offset {} of {}, but when it was first sent everything below {taken} \
@@ -124,7 +124,7 @@ fn out_of_sequence(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use crate::history::{Level, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn two_acknowledgements_of_one_offset_are_a_violation() {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_recovery_cut_is_dealt_again() {
+    fn offsets_that_recovery_truncated_may_be_reused() {
         let mut story = HistoryBuilder::of(Level::Memory);
         let one = story.wrote(2, 0);
         story.wrote(2, 2);

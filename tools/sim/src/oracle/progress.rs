@@ -77,7 +77,7 @@ fn needs_an_operator(evidence: &Evidence<'_>, event: usize) -> bool {
     let span = life.map_or(Window { since: 0, until: event }, |life| evidence.span_of(life));
     evidence.numbered().take(event).any(|(at, entry)| {
         let needed =
-            matches!(entry.kind, Kind::Struck { target: Target::Catalog | Target::Other, .. });
+            matches!(entry.kind, Kind::Corrupted { target: Target::Catalog | Target::Other, .. });
         needed && span.contains(at)
     })
 }
@@ -85,7 +85,7 @@ fn needs_an_operator(evidence: &Evidence<'_>, event: usize) -> bool {
 /// Returns whether the catalog was silently corrupted during a disk lifetime.
 fn is_catalog_corrupted(evidence: &Evidence<'_>, life: usize) -> bool {
     let mut events = evidence.of_life(life);
-    events.any(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Catalog, .. }))
+    events.any(|(_, entry)| matches!(entry.kind, Kind::Corrupted { target: Target::Catalog, .. }))
 }
 
 /// Reports appends that were not acknowledged although no fault explains their failure.
@@ -137,10 +137,10 @@ fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Viol
 fn may_be_deleted(evidence: &Evidence<'_>, log: u64, event: usize) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     let Some(name) = evidence.logs.name((life, log)) else { return true };
-    evidence.logs.asks.iter().any(|ask| {
+    evidence.logs.requests.iter().any(|ask| {
         let deletes = matches!(ask.what, CatalogRequest::Delete { .. }) && !ask.is_refused();
         let it = ask.done().is_none_or(|(_, done)| done == log);
-        deletes && it && ask.asked < event && ask.what.name() == name
+        deletes && it && ask.requested_at < event && ask.what.name() == name
     })
 }
 
@@ -155,7 +155,7 @@ fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violatio
         .partitions
         .iter()
         .filter(|((of, _), partition)| {
-            *of == life && partition.finals.iter().any(|at| *at > stopped)
+            *of == life && partition.final_reads.iter().any(|at| *at > stopped)
         })
         .map(|((_, place), _)| *place)
         .collect();
@@ -176,7 +176,7 @@ fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violatio
 #[cfg(test)]
 mod tests {
     use crate::history::{CatalogRequest, CatalogResponse, Kind, ProcessExit, Target};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     /// Returns a test history in which fault injection has stopped and everything works.
     fn calm() -> HistoryBuilder {
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn a_server_may_refuse_to_start_with_a_damaged_catalog() {
         let mut story = HistoryBuilder::new();
-        story.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
+        story.push(Kind::Corrupted { target: Target::Catalog, fault: "bit rot" });
         story.push(Kind::FaultsStopped);
         story.push(Kind::BootFailed { reason: "the catalog is damaged".to_owned() });
         story.probe(Err("it does not start".to_owned()));
@@ -261,7 +261,7 @@ mod tests {
         story.refused(gone, 300);
         story.assert_clean();
         let mut story = calm();
-        story.push(Kind::Struck { target: Target::Catalog, fault: "lost write" });
+        story.push(Kind::Corrupted { target: Target::Catalog, fault: "lost write" });
         let of_a_lost_log = story.append(1);
         story.refused(of_a_lost_log, 0);
         story.assert_clean();
@@ -283,7 +283,7 @@ mod tests {
         story.assert_violation("progress", "partition 7/0 of log was not read");
         // A log does not have to be read if its disk was wiped or if the corrupt catalog may have lost it.
         let mut damaged = story.clone();
-        damaged.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
+        damaged.push(Kind::Corrupted { target: Target::Catalog, fault: "bit rot" });
         damaged.assert_clean();
         story.wipe();
         story.create();

@@ -104,8 +104,8 @@ fn check_final_read(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{FinalRead, Kind, Read, Refusal};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::history::{ErrorResponse, FinalRead, Kind, Read};
+    use crate::oracle::history_builder::HistoryBuilder;
 
     /// Returns a test history with six records, and a valid read of the last four.
     fn read() -> (HistoryBuilder, Read) {
@@ -166,9 +166,9 @@ mod tests {
     #[test]
     fn a_refusal_names_a_range_that_the_offset_is_outside_of() {
         let mut story = HistoryBuilder::new();
-        story.read_refused(Some(7), Refusal { code: 304, a: 0, b: 6 });
+        story.read_refused(Some(7), ErrorResponse { code: 304, a: 0, b: 6 });
         story.assert_clean();
-        story.read_refused(Some(6), Refusal { code: 304, a: 0, b: 6 });
+        story.read_refused(Some(6), ErrorResponse { code: 304, a: 0, b: 6 });
         story.assert_violation("reads", "refused as outside 0..6");
     }
 

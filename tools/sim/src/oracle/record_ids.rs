@@ -87,7 +87,7 @@ fn may_be_reappended(ends: &[usize], acked: Option<usize>, one: &Run, other: &Ru
 #[cfg(test)]
 mod tests {
     use crate::history::ProcessExit;
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn a_record_keeps_its_id_through_every_end() {

@@ -44,8 +44,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         let last: Vec<_> = looks.into_iter().filter(|look| look.event > settled).collect();
         let window = Window { since: 0, until: evidence.events().len() };
         let is_struck = |kind: &Kind| match kind {
-            Kind::Struck { target: Target::Partition(struck), .. }
-            | Kind::ReplicaStruck { place: struck } => *struck == place,
+            Kind::Corrupted { target: Target::Partition(struck), .. }
+            | Kind::ReplicaCorrupted { place: struck } => *struck == place,
             _ => false,
         };
         let may_lack = has_store || evidence.events().iter().any(|entry| is_struck(&entry.kind));
@@ -133,7 +133,7 @@ fn check_convergence(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     /// Returns a batch of two records that `node` has written.
     fn batch(epoch: u64, base: u64, node: u16) -> StoredBatch {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_may_lag_and_cut_what_was_never_final() {
+    fn replicas_may_lag_and_truncate_uncommitted_records() {
         let mut story = HistoryBuilder::new();
         stored(&mut story, &[batch(1, 0, 0), batch(1, 2, 0), batch(1, 4, 0)]);
         stored(&mut story, &[batch(1, 0, 0), batch(2, 2, 1)]);

@@ -71,7 +71,7 @@ fn name(evidence: &Evidence<'_>, run: &Run) -> String {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, ProcessExit};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     #[test]
     fn ids_that_are_dealt_once_are_clean_however_often_they_are_read() {

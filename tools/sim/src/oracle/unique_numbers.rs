@@ -55,7 +55,7 @@ fn was_durable(counter: &Counter<'_>, one: &IssuedRange, other: &IssuedRange) ->
 mod tests {
     use crate::history::CounterMode::{self, Always, Group, Memory, Reserve, UnsafeInterval};
     use crate::history::{Kind, ProcessExit, Target};
-    use crate::oracle::story::HistoryBuilder;
+    use crate::oracle::history_builder::HistoryBuilder;
 
     /// Builds a history in which a number is issued twice, and calls `between` to add events between the two responses.
     /// Returns whether the oracle reports a violation.
@@ -86,7 +86,7 @@ mod tests {
             }
             assert!(repeats(mode, |_| ()));
             let target = Target::Counters;
-            assert!(repeats(mode, |story| story.push(Kind::Struck { target, fault: "bit rot" })));
+            assert!(repeats(mode, |story| story.push(Kind::Corrupted { target, fault: "bit rot" })));
         }
     }
 

@@ -24,9 +24,9 @@ pub(crate) const ROOT: &str = "root";
 /// The password of every user.
 pub(crate) const PASSWORD: &str = "a simulated password";
 /// A user who may write to all logs, and is never removed.
-pub(super) const COLLEAGUE: &str = "colleague";
+pub(super) const PERMANENT_USER: &str = "colleague";
 /// The users who are removed during a run.
-const LEAVERS: [&str; 2] = ["leaver-1", "leaver-2"];
+const REMOVED_USERS: [&str; 2] = ["leaver-1", "leaver-2"];
 
 /// The client number under which the administrator that removes users appears in the history of the native protocol.
 const REMOVER: u32 = 3_000;
@@ -41,11 +41,11 @@ pub(super) async fn create_root(clients: &Clients) {
 
 /// Creates the other users. Resolves when every node has their accounts.
 pub(super) async fn create(clients: &Clients, admin: &SimClient) {
-    for name in LEAVERS.into_iter().chain([COLLEAGUE]) {
+    for name in REMOVED_USERS.into_iter().chain([PERMANENT_USER]) {
         add_user(admin, name, "write:log:*".parse().expect("a valid grant")).await;
     }
     for node in &clients.shared.addresses {
-        while log_in_by_redis(node.ip(), COLLEAGUE).await != Some(true) {
+        while log_in_by_redis(node.ip(), PERMANENT_USER).await != Some(true) {
             time::sleep(BACKOFF).await;
         }
     }
@@ -59,10 +59,10 @@ async fn add_user(admin: &SimClient, name: &str, grant: Grant) {
     admin.change_account(change).await.expect("fault injection has not started yet");
 }
 
-/// Removes the users in `LEAVERS` at random times.
+/// Removes the users in `REMOVED_USERS` at random times.
 pub(super) async fn remove_users(clients: Rc<Clients>, mut rng: Rng) {
     let admin = clients.shared.client(REMOVER).await.expect("the client retries until it connects");
-    for user in LEAVERS {
+    for user in REMOVED_USERS {
         if !clients.pace(&mut rng, 2_000).await {
             return;
         }
@@ -72,7 +72,7 @@ pub(super) async fn remove_users(clients: Rc<Clients>, mut rng: Rng) {
     }
 }
 
-/// Tries to log in as the users in `LEAVERS`, and to send commands without a login, until the run finishes.
+/// Tries to log in as the users in `REMOVED_USERS`, and to send commands without a login, until the run finishes.
 pub(super) async fn try_logins(clients: Rc<Clients>, mut rng: Rng) {
     while clients.pace(&mut rng, 150).await {
         let node = clients.any_node(&mut rng);
@@ -80,7 +80,7 @@ pub(super) async fn try_logins(clients: Rc<Clients>, mut rng: Rng) {
             let what = format!("{node} serves a client that has not logged in");
             clients.history.borrow_mut().wrong_response("logins", what);
         }
-        let (user, began) = (LEAVERS[below(&mut rng, LEAVERS.len())], now());
+        let (user, began) = (REMOVED_USERS[below(&mut rng, REMOVED_USERS.len())], now());
         let result = match rng.below(2) {
             0 => log_in_by_kafka(node, user).await,
             _ => log_in_by_redis(node, user).await,

@@ -56,7 +56,7 @@ struct KafkaClient {
     user: &'static str,
     timeout: Duration,
     /// Whether the client sometimes ignores metadata, to imitate a client whose metadata is stale.
-    strays: bool,
+    ignores_metadata: bool,
     connections: BTreeMap<Route, Connection>,
 }
 
@@ -133,7 +133,7 @@ impl KafkaClient {
             clients: Rc::clone(clients),
             user: ROOT,
             timeout: draw_timeout(&mut rng),
-            strays: rng.below(2) == 0,
+            ignores_metadata: rng.below(2) == 0,
             rng,
             connections: BTreeMap::new(),
         }
@@ -186,7 +186,7 @@ impl KafkaClient {
         let bootstrap = SocketAddr::new(self.clients.any_node(&mut self.rng), KAFKA_PORT);
         let mut connection = self.open(bootstrap).await?;
         let (host, port) = match route {
-            _ if self.strays && self.rng.below(2) == 0 => return Some(connection),
+            _ if self.ignores_metadata && self.rng.below(2) == 0 => return Some(connection),
             Route::AnyBroker => return Some(connection),
             Route::Leader(partition) => find_leader(&mut connection, partition).await?,
             Route::GroupCoordinator(key) => find_coordinator(&mut connection, key, 0).await?,

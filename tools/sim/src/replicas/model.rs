@@ -11,23 +11,23 @@ use crate::oracle::Violation;
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) violations: Vec<Violation>,
-    /// The number of epochs that had a leader. `served` counts the leaders that began to serve, and `cuts` counts
+    /// The number of epochs that had a leader. `served` counts the leaders that began to serve, and `truncations` counts
     /// truncations.
     pub(super) epochs: u64,
     pub(super) served: u64,
-    pub(super) cuts: u64,
+    pub(super) truncations: u64,
     /// The sealed batches that have ever been seen as committed, by offset.
-    finals: BTreeMap<Offset, Vec<u8>>,
+    committed: BTreeMap<Offset, Vec<u8>>,
     /// The values of acknowledged records, by offset.
     pub(super) acked: BTreeMap<Offset, Vec<u8>>,
     /// The values that were submitted to a leader and have no response yet.
     pub(super) pending: BTreeMap<u64, Vec<u8>>,
     /// The batches that each replica has truncated and has not received again.
-    pub(super) cut: [BTreeSet<Vec<u8>>; REPLICAS],
+    pub(super) truncated: [BTreeSet<Vec<u8>>; REPLICAS],
     /// The last epoch that each replica has sealed.
     pub(super) sealed: [Epoch; REPLICAS],
     /// The highest commit point that the leader of each epoch has exposed to clients.
-    shown: BTreeMap<Epoch, Offset>,
+    exposed_commit: BTreeMap<Epoch, Offset>,
 }
 
 impl Model {
@@ -38,7 +38,7 @@ impl Model {
     /// Records committed batches that a reader received, and checks them against earlier reads.
     pub(super) fn read(&mut self, replica: usize, batches: BTreeMap<Offset, Vec<u8>>) {
         for (offset, batch) in batches {
-            if *self.finals.entry(offset).or_insert_with(|| batch.clone()) != batch {
+            if *self.committed.entry(offset).or_insert_with(|| batch.clone()) != batch {
                 self.record_violation(format!(
                     "replica {replica} has a different committed batch at {offset}"
                 ));
@@ -48,11 +48,11 @@ impl Model {
 
     /// Records the commit point that a serving leader exposes, and checks that no earlier epoch exposed a higher one.
     pub(super) fn observe_commit_point(&mut self, epoch: Epoch, high: Offset) {
-        let before = self.shown.range(..epoch).map(|(_, high)| *high).max();
+        let before = self.exposed_commit.range(..epoch).map(|(_, high)| *high).max();
         if before.is_some_and(|before| high < before) {
             self.record_violation(format!("the commit point fell to {high} in epoch {epoch}"));
         }
-        let shown = self.shown.entry(epoch).or_default();
+        let shown = self.exposed_commit.entry(epoch).or_default();
         *shown = high.max(*shown);
     }
 
@@ -65,7 +65,7 @@ impl Model {
         batches: Vec<(Offset, Vec<u8>)>,
     ) {
         for (_, batch) in batches {
-            self.cut[replica].remove(&batch);
+            self.truncated[replica].remove(&batch);
         }
         if epoch <= self.sealed[replica] {
             self.record_violation(format!(
@@ -80,7 +80,7 @@ impl Model {
         replica: usize,
         log: &BTreeMap<Offset, Vec<u8>>,
     ) {
-        let again = log.iter().find(|(_, batch)| self.cut[replica].contains(*batch));
+        let again = log.iter().find(|(_, batch)| self.truncated[replica].contains(*batch));
         if let Some((offset, _)) = again {
             self.record_violation(format!(
                 "a truncated batch reappeared on replica {replica} at {offset}"
@@ -91,7 +91,7 @@ impl Model {
     /// Checks that a replica's log at the end of the run contains all committed and acknowledged records.
     pub(super) fn check_final_log(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
         let is_there = |(offset, batch): (&Offset, &Vec<u8>)| log.get(offset) == Some(batch);
-        if let Some((offset, _)) = self.finals.iter().find(|entry| !is_there(*entry)) {
+        if let Some((offset, _)) = self.committed.iter().find(|entry| !is_there(*entry)) {
             let what = format!("replica {replica} has lost the committed batch at {offset}");
             self.record_violation(what);
         }

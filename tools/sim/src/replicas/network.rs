@@ -30,10 +30,10 @@ pub(super) struct RemoteFollower {
 }
 
 impl RemoteFollower {
-    fn call<T, F>(&self, call: impl FnOnce(&Rc<Process>) -> F + 'static) -> Boxed<Answer<T>>
+    fn call<T, F>(&self, call: impl FnOnce(&Rc<Process>) -> F + 'static) -> Boxed<FollowResult<T>>
     where
         T: 'static,
-        F: Future<Output = Answer<T>> + 'static,
+        F: Future<Output = FollowResult<T>> + 'static,
     {
         let (cluster, from, at) = (Rc::clone(&self.cluster), self.from, self.at);
         Box::pin(async move {
@@ -46,10 +46,10 @@ impl RemoteFollower {
     }
 }
 
-type Answer<T> = Result<T, FollowError>;
+type FollowResult<T> = Result<T, FollowError>;
 
 impl Follower for RemoteFollower {
-    fn follow(&self, epoch: Epoch, leader: History) -> Boxed<Answer<Position>> {
+    fn follow(&self, epoch: Epoch, leader: History) -> Boxed<FollowResult<Position>> {
         let (cluster, at) = (Rc::clone(&self.cluster), self.at);
         self.call(move |process| {
             let process = Rc::clone(process);
@@ -63,7 +63,7 @@ impl Follower for RemoteFollower {
         committed: Offset,
         level: Durability,
         batches: Vec<Slice>,
-    ) -> Boxed<Answer<Position>> {
+    ) -> Boxed<FollowResult<Position>> {
         let mut bytes: Vec<u8> = batches.iter().flat_map(|slice| slice.to_vec()).collect();
         let mut is_last = false;
         if self.cluster.mesh.below(4) == 0
@@ -98,13 +98,13 @@ impl Follower for RemoteFollower {
         Box::pin(async move {
             let taken = taken.await;
             if is_last {
-                cluster.cut_off.set(Some(from));
+                cluster.isolated.set(Some(from));
             }
             taken
         })
     }
 
-    fn commit(&self, epoch: Epoch, committed: Offset, low: Offset) -> Boxed<Answer<()>> {
+    fn commit(&self, epoch: Epoch, committed: Offset, low: Offset) -> Boxed<FollowResult<()>> {
         self.call(move |process| {
             let partition = process.partition();
             async move { follower::commit(&partition, epoch, committed, low).await }

@@ -53,7 +53,7 @@ impl Cluster {
         self.agree(Leadership {
             epoch: Epoch::new(1),
             leader,
-            life: 0,
+            incarnation: 0,
             quorums,
             low: Offset::ZERO,
         });
@@ -154,7 +154,7 @@ impl Cluster {
             "{leader} was chosen to lead epoch {epoch} with {newest:?}; sealed replicas: \
              {sealed:?}"
         ));
-        Some(Leadership { epoch, leader, life: 0, quorums: vec![newest], low: Offset::ZERO })
+        Some(Leadership { epoch, leader, incarnation: 0, quorums: vec![newest], low: Offset::ZERO })
     }
 
     /// Makes a node start leading an epoch.
@@ -171,7 +171,7 @@ impl Cluster {
             let others = members(&quorums).into_iter().filter(|member| *member != node);
             let followers = others.map(follower).collect();
             let leadership =
-                leader::Leadership { epoch, node, quorums, low, silence: FOLLOWER_TIMEOUT };
+                leader::Leadership { epoch, node, quorums, low, failure_timeout: FOLLOWER_TIMEOUT };
             let leading = lead(process.partition(), leadership, followers);
             process.leading.replace(Some((epoch, leading)));
             async {}
@@ -187,9 +187,9 @@ impl Cluster {
         // starts either in the middle of the epoch or at its very start. If it starts at the very start, no other
         // replica learns of the epoch. The previous leader may stay partitioned.
         if self.mesh.below(4) == 0 {
-            self.cut_off.set(Some(leader));
-        } else if self.cut_off.get() == Some(leader) || self.mesh.below(2) == 0 {
-            self.cut_off.set(None);
+            self.isolated.set(Some(leader));
+        } else if self.isolated.get() == Some(leader) || self.mesh.below(2) == 0 {
+            self.isolated.set(None);
         }
         if self.begin(leadership).await.is_none() {
             return false;
@@ -200,7 +200,7 @@ impl Cluster {
         while rounds > 0 || self.mesh.is_fault_free() {
             rounds = rounds.saturating_sub(1);
             if rounds == cut_off_at {
-                self.cut_off.set(Some(leader));
+                self.isolated.set(Some(leader));
             }
             if !self.mesh.is_fault_free() {
                 let at = if self.mesh.below(10) == 0 {
@@ -221,8 +221,8 @@ impl Cluster {
                 async move { state }
             });
             match state.await {
-                None | Some(Some(EpochState::Beginning)) => {}
-                Some(None | Some(EpochState::Over)) => return false,
+                None | Some(Some(EpochState::Starting)) => {}
+                Some(None | Some(EpochState::Ended)) => return false,
                 Some(Some(state)) => {
                     self.model.borrow_mut().served += u64::from(!has_served);
                     has_served = true;
@@ -322,9 +322,9 @@ impl Cluster {
         if let (Some(earlier), Some(now)) = (earlier, self.log(at, &partition).await) {
             let model = &mut *self.model.borrow_mut();
             let gone = earlier.into_iter().filter(|(offset, batch)| now.get(offset) != Some(batch));
-            let known = model.cut[at].len();
-            model.cut[at].extend(gone.map(|(_, batch)| batch));
-            model.cuts += u64::from(model.cut[at].len() > known);
+            let known = model.truncated[at].len();
+            model.truncated[at].extend(gone.map(|(_, batch)| batch));
+            model.truncations += u64::from(model.truncated[at].len() > known);
         }
         Ok(position)
     }

@@ -14,14 +14,14 @@ use tracing::{Event, Level, Metadata, Subscriber};
 /// Notes are part of the trace, but do not affect its hash.
 pub(crate) fn notes_from_tracing() {
     // An error means that the subscriber is already installed.
-    set_global_default(Notes).ok();
+    set_global_default(NoteSubscriber).ok();
 }
 
 /// A subscriber that turns log events into notes. It ignores spans, because spans identify only the node and the
 /// core, which a note already shows.
-struct Notes;
+struct NoteSubscriber;
 
-impl Subscriber for Notes {
+impl Subscriber for NoteSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.is_event() && *metadata.level() <= Level::INFO
     }
@@ -90,19 +90,19 @@ mod tests {
     use super::*;
 
     thread_local! {
-        static HEARD: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+        static CAPTURED: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// A subscriber that captures the lines that [`Notes`] would record, because this test has no simulation.
+    /// A subscriber that captures the lines that [`NoteSubscriber`] would record, because this test has no simulation.
     struct CapturingSubscriber;
 
     impl Subscriber for CapturingSubscriber {
         fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-            Notes.enabled(metadata)
+            NoteSubscriber.enabled(metadata)
         }
 
         fn new_span(&self, span: &Attributes<'_>) -> Id {
-            Notes.new_span(span)
+            NoteSubscriber.new_span(span)
         }
 
         fn record(&self, _: &Id, _: &Record<'_>) {}
@@ -110,7 +110,7 @@ mod tests {
         fn record_follows_from(&self, _: &Id, _: &Id) {}
 
         fn event(&self, event: &Event<'_>) {
-            HEARD.with_borrow_mut(|heard| heard.push(line(event)));
+            CAPTURED.with_borrow_mut(|heard| heard.push(line(event)));
         }
 
         fn enter(&self, _: &Id) {}
@@ -131,6 +131,6 @@ mod tests {
             format!("WARN {here}: not written path=/data/a taken=3 name=x"),
             "ERROR log::a: poisoned".to_owned(),
         ];
-        assert_eq!(HEARD.take(), expected);
+        assert_eq!(CAPTURED.take(), expected);
     }
 }

@@ -24,8 +24,8 @@ type InFlightMessages = BTreeMap<(u64, NodeId, NodeId), VecDeque<(u64, usize)>>;
 /// Writes a run as a trace file.
 pub(super) fn write(out: &mut impl Write, outcome: &Outcome) -> io::Result<()> {
     out.write_all(b"{\"displayTimeUnit\":\"ns\",\"traceEvents\":[\n")?;
-    let (threads, under_way) = (BTreeSet::new(), InFlightMessages::new());
-    let mut file = TraceFile { out, threads, numbers: 0, under_way };
+    let (threads, in_flight) = (BTreeSet::new(), InFlightMessages::new());
+    let mut file = TraceFile { out, threads, numbers: 0, in_flight };
     for event in &outcome.trace {
         file.traced(event)?;
     }
@@ -64,7 +64,7 @@ struct TraceFile<'a, W> {
     threads: BTreeSet<usize>,
     /// The count of ids assigned to slices and messages so far.
     numbers: u64,
-    under_way: InFlightMessages,
+    in_flight: InFlightMessages,
 }
 
 impl<W: Write> TraceFile<'_, W> {
@@ -114,7 +114,7 @@ impl<W: Write> TraceFile<'_, W> {
             TraceKind::Crash { .. } | TraceKind::Ended => self.put(thread, *at, life("e")),
             TraceKind::Send { connection, to, bytes, .. } => {
                 let id = self.number();
-                self.under_way.entry((*connection, here, *to)).or_default().push_back((id, *bytes));
+                self.in_flight.entry((*connection, here, *to)).or_default().push_back((id, *bytes));
                 self.put(thread, *at, json!({"ph": "s", "cat": "net", "name": "message", "id": id}))
             }
             TraceKind::Receive { connection, from, bytes } => {
@@ -132,14 +132,14 @@ impl<W: Write> TraceFile<'_, W> {
         way: (u64, NodeId, NodeId),
         mut bytes: usize,
     ) -> io::Result<()> {
-        while let Some((id, left)) = self.under_way.get_mut(&way).and_then(VecDeque::front_mut) {
+        while let Some((id, left)) = self.in_flight.get_mut(&way).and_then(VecDeque::front_mut) {
             if *left > bytes {
                 *left -= bytes;
                 break;
             }
             bytes -= *left;
             let end = json!({"ph": "f", "bp": "e", "cat": "net", "name": "message", "id": *id});
-            self.under_way.get_mut(&way).and_then(VecDeque::pop_front);
+            self.in_flight.get_mut(&way).and_then(VecDeque::pop_front);
             self.put(thread, at, end)?;
         }
         Ok(())
@@ -149,12 +149,12 @@ impl<W: Write> TraceFile<'_, W> {
         let what = format_event(&event.kind);
         let args = json!({variant(&what): what});
         let (ph, name, id) = match &event.kind {
-            Kind::AppendBegun { append, .. } => ("b", "append", append),
+            Kind::AppendStarted { append, .. } => ("b", "append", append),
             Kind::AppendEnded { append, .. } => ("e", "append", append),
-            Kind::CatalogAsked { request, .. } => ("b", "catalog", request),
-            Kind::CatalogAnswered { request, .. } => ("e", "catalog", request),
-            Kind::CounterAsked { request, .. } => ("b", "counter", request),
-            Kind::CounterAnswered { request, .. } => ("e", "counter", request),
+            Kind::CatalogRequested { request, .. } => ("b", "catalog", request),
+            Kind::CatalogResponded { request, .. } => ("e", "catalog", request),
+            Kind::CounterRequested { request, .. } => ("b", "counter", request),
+            Kind::CounterResponded { request, .. } => ("e", "counter", request),
             _ => {
                 let point = json!({"ph": "X", "dur": 0, "name": variant(&what), "args": args});
                 return self.put(thread, event.at, point);

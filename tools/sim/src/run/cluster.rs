@@ -30,10 +30,10 @@ use crate::workload::Shared;
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// `EQUAL_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the virtual time
+/// `CONVERGENCE_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the virtual time
 /// after which corrupt replicas count as permanently corrupt. `REPAIR_WAIT` is longer, because a node requests its
 /// corrupt ranges from another node only once a minute.
-const EQUAL_WAIT: Duration = Duration::from_secs(30);
+const CONVERGENCE_WAIT: Duration = Duration::from_secs(30);
 const REPAIR_WAIT: Duration = Duration::from_mins(2);
 /// The administrator's client number in the history.
 const ADMINISTRATOR: u32 = 2_000;
@@ -66,7 +66,7 @@ impl Run {
             run.protocols.as_ref().is_none_or(|it| it.has_administrator())
         });
         assert!(is_ready, "the first account must be created before fault injection starts");
-        let lag = PAUSE_MAX + 3 * self.scenario.silence;
+        let lag = PAUSE_MAX + 3 * self.scenario.failure_timeout;
         let ns = u64::try_from(lag.as_nanos()).expect("a lag of a few seconds fits in a u64");
         record(&self.shared[0].history, Kind::MayLag { ns });
         let logs = self.scenario.logs.clone();
@@ -254,7 +254,8 @@ impl Run {
     /// Checks that all replicas have the same records.
     fn compare(&mut self) {
         let history = Rc::clone(&self.shared[0].history);
-        let patience = if self.scenario.has(Fault::BitRot) { REPAIR_WAIT } else { EQUAL_WAIT };
+        let patience =
+            if self.scenario.has(Fault::BitRot) { REPAIR_WAIT } else { CONVERGENCE_WAIT };
         self.administer(move |client| async move {
             let logs = loop {
                 match client.list_logs("").await {

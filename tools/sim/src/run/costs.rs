@@ -69,7 +69,7 @@ fn append(at_once: usize) -> Costs {
         counters: Vec::new(),
         faults: BTreeSet::new(),
         // Make heartbeats too rare to affect the counts.
-        silence: Duration::from_mins(1),
+        failure_timeout: Duration::from_mins(1),
         housekeeping: Duration::from_mins(10),
         ..Scenario::of_servers(1, 3)
     };

@@ -13,7 +13,7 @@ use pyralog_wire::{LogConfig, Retention};
 
 use super::{CounterPlan, Fault, LogPlan, Scenario, Topology, below, draw_counter};
 use crate::protocols::{ProtocolPlan, Workload};
-use crate::record::{Lengths, Recipe};
+use crate::record::{Lengths, RecordSpec};
 
 /// The faults that may be injected into a cluster, in addition to [`Fault::BitRot`] on one node. Data that is synced on
 /// more than one disk survives all of these faults, so no guaranteed record may be lost.
@@ -88,7 +88,7 @@ impl Scenario {
             // Forming the cluster and running the final checks take about as long as this phase.
             safety: Duration::from_millis(2_000 + rng.below(8_000)),
             // A short timeout causes more elections.
-            silence: if rng.below(2) == 0 { SILENCE } else { SILENCE / 4 },
+            failure_timeout: if rng.below(2) == 0 { SILENCE } else { SILENCE / 4 },
             ..Self::of_servers(seed, servers)
         }
     }
@@ -167,5 +167,5 @@ fn draw_log(rng: &mut Rng, number: u64, least: Durability, has_store: bool) -> L
         ..LogConfig::default()
     };
     let lengths = if rng.below(5) == 0 { Lengths::Large } else { Lengths::Mixed };
-    LogPlan { name: format!("log-{number}"), config, recipe: Recipe { lengths, keys: 0 } }
+    LogPlan { name: format!("log-{number}"), config, recipe: RecordSpec { lengths, keys: 0 } }
 }

@@ -46,11 +46,11 @@ impl Server {
             checkpoint_interval: self.checkpoints,
             cluster: ClusterConfig {
                 listen: SocketAddr::new(
-                    self.of_cluster.as_ref().map_or(LOOPBACK, |_| self.address().ip()),
+                    self.cluster_history.as_ref().map_or(LOOPBACK, |_| self.address().ip()),
                     NODES_PORT,
                 ),
-                beat: self.silence / 10,
-                silence: self.silence,
+                beat: self.failure_timeout / 10,
+                silence: self.failure_timeout,
                 ..ClusterConfig::default()
             },
             tier: self.store.is_some().then(|| TierConfig::new("memory:///")),

@@ -11,11 +11,11 @@ use pyralog_wire::{ErrorCode, Integrity};
 use super::{Shared, sequences};
 use crate::client::{RawAppend, SimClient, TrustedCheckpoints};
 use crate::history::{Kind, Outcome};
-use crate::record::Recipe;
+use crate::record::RecordSpec;
 use crate::server::record;
 
 /// The number of attempts, one second apart, before an operation counts as failed.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// Requests ids and counter numbers, reads every partition of every log, and then appends to each partition.
 pub(super) async fn check(shared: &Shared, client: SimClient) {
@@ -60,7 +60,7 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
                 shard: None,
                 level: None,
                 batches: vec![2, 1],
-                recipe: Recipe::default(),
+                recipe: RecordSpec::default(),
                 attempts: 3,
             };
             let result = match client.append_raw(append).await {
@@ -106,12 +106,12 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
     }
 }
 
-/// Retries an operation up to `TRIES` times, and returns the last error if all attempts fail.
+/// Retries an operation up to `ATTEMPTS_MAX` times, and returns the last error if all attempts fail.
 async fn with_retries<T, E: Display, F: Future<Output = Result<T, E>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, String> {
     let mut last = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         match attempt().await {
             Ok(value) => return Ok(value),
             Err(error) => last = error.to_string(),

@@ -12,7 +12,7 @@ use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage};
 
 use super::Shared;
 use crate::client::{RawAppend, SimClient};
-use crate::record::Recipe;
+use crate::record::RecordSpec;
 use crate::scenario::{LogPlan, below, draw_lifecycle, draw_tiered_lifecycle};
 
 /// Inspects and changes logs until the run finishes.
@@ -121,7 +121,7 @@ async fn use_temporary_log(shared: &Shared, client: &SimClient, name: &str, rng:
                 shard: None,
                 level: None,
                 batches: vec![1 + below(rng, 20)],
-                recipe: Recipe::default(),
+                recipe: RecordSpec::default(),
                 attempts: 1,
             };
             client.append_raw(append).await;

@@ -91,7 +91,7 @@ async fn raise(
     rng: &mut Rng,
 ) -> Result<(), ClientError> {
     let highest = shared.history.borrow().highest_number(&plan.name);
-    let below = if shared.damaged_counters { 0 } else { 1_000 };
+    let below = if shared.corrupts_counters { 0 } else { 1_000 };
     let value = (highest + rng.below(3_000)).saturating_sub(below);
     client.raise_counter(&plan.name, value).await.map(drop)
 }

@@ -16,7 +16,7 @@ use pyralog_runtime::sim::{Crash, DiskFaults};
 use pyralog_runtime::time;
 use pyralog_sim::client::SimClient;
 use pyralog_sim::history::RecordId;
-use pyralog_sim::record::{self, GeneratedRecord, Lengths, Recipe};
+use pyralog_sim::record::{self, GeneratedRecord, Lengths, RecordSpec};
 
 use cluster::{Cluster, TIMEOUT};
 
@@ -153,7 +153,7 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
             let mut failures = 0;
             while failures < 5 {
                 let id = RecordId { client: 0, sequence: sequences.next().unwrap() };
-                let filler = GeneratedRecord::draw(id, Recipe { lengths, keys: 1 }, &mut rng);
+                let filler = GeneratedRecord::draw(id, RecordSpec { lengths, keys: 1 }, &mut rng);
                 if let (Some(key), Some(value)) = (filler.name(), filler.value()) {
                     let record = Record { key: Some(key), ..Record::new(value) };
                     failures += u32::from(producer.send(record).await?.await.is_err());

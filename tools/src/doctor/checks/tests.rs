@@ -31,7 +31,7 @@ fn good() -> SystemFacts {
         memlock_needed: 192 << 20,
         file_size: UNLIMITED,
         open_files: limit(65_536),
-        processors: 4,
+        cpus: 4,
         shards: 4,
         memory_bytes: Some(8 << 30),
         huge_pages: Some("always [madvise] never".to_owned()),
@@ -116,7 +116,7 @@ fn a_wrong_or_slow_clock_is_noticed() {
 }
 
 #[test]
-fn the_place_of_the_data_is_judged() {
+fn the_data_directory_is_checked() {
     let on = |kind: &str| trouble(|facts| storage(facts).file_system = Ok(kind.to_owned()));
     assert_eq!(on("tmpfs"), "fail file system");
     assert_eq!(on("nfs4"), "warn file system");

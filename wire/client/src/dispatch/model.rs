@@ -35,9 +35,9 @@ struct Frame {
 
 /// A connection, with the requests that the server has not read and the responses that the client has not read.
 #[derive(Debug, Default)]
-struct Wire {
-    there: VecDeque<Frame>,
-    back: VecDeque<(Frame, Answer)>,
+struct ModelConnection {
+    requests: VecDeque<Frame>,
+    responses: VecDeque<(Frame, Answer)>,
 }
 
 /// A batch stored in the model's log.
@@ -56,7 +56,7 @@ struct Partition {
     owner: u16,
     log: Vec<Stored>,
     /// The number of acknowledged batches, which survive a crash.
-    promised: usize,
+    acknowledged: usize,
     forgotten: BTreeSet<u64>,
 }
 
@@ -109,13 +109,13 @@ struct DispatchSimulation {
     rng: Rng,
     now: Duration,
     machine: Dispatcher,
-    wires: BTreeMap<u16, Wire>,
+    connections: BTreeMap<u16, ModelConnection>,
     /// Frames from broken connections that may still reach the server.
     zombies: Vec<Frame>,
     partitions: Vec<Partition>,
-    made: Vec<Vec<ProducedBatch>>,
+    produced: Vec<Vec<ProducedBatch>>,
     /// Sealed batches that have not yet reached the dispatcher.
-    handed: Vec<(u32, Sealed)>,
+    in_transit: Vec<(u32, Sealed)>,
     refreshing: bool,
     faults: bool,
 }
@@ -129,11 +129,11 @@ impl DispatchSimulation {
             rng,
             now: Duration::ZERO,
             machine,
-            wires: BTreeMap::new(),
+            connections: BTreeMap::new(),
             zombies: Vec::new(),
             partitions: (0..SHARDS).map(partition).collect(),
-            made: (0..PARTITIONS).map(|_| Vec::new()).collect(),
-            handed: Vec::new(),
+            produced: (0..PARTITIONS).map(|_| Vec::new()).collect(),
+            in_transit: Vec::new(),
             refreshing: false,
             faults: true,
         }
@@ -156,7 +156,8 @@ impl DispatchSimulation {
             // The model seals its batches without a `Collect` command.
             Command::Collect { .. } => {}
             Command::Send { partition, ordinal, attempt, shard, stamp } => {
-                let made = &mut self.made[index(partition)][usize::try_from(ordinal.0).unwrap()];
+                let made =
+                    &mut self.produced[index(partition)][usize::try_from(ordinal.0).unwrap()];
                 assert_eq!(made.outcome, None, "a batch was sent after it was resolved");
                 if stamp.is_some() {
                     made.stamp = stamp;
@@ -165,10 +166,11 @@ impl DispatchSimulation {
                 let records = made.sealed.records;
                 let (partition, ordinal) = (partition.get(), ordinal.0);
                 let frame = Frame { partition, ordinal, attempt: attempt.0, stamp, records };
-                self.wires.entry(shard).or_default().there.push_back(frame);
+                self.connections.entry(shard).or_default().requests.push_back(frame);
             }
             Command::Resolve { partition, ordinal, outcome } => {
-                let made = &mut self.made[index(partition)][usize::try_from(ordinal.0).unwrap()];
+                let made =
+                    &mut self.produced[index(partition)][usize::try_from(ordinal.0).unwrap()];
                 let deadline = made.sealed.opened + DELIVERY;
                 assert!(
                     self.now <= deadline,
@@ -187,18 +189,18 @@ impl DispatchSimulation {
 
     fn make(&mut self) {
         let partition = self.rng.u32(..PARTITIONS);
-        let made = &mut self.made[partition as usize];
+        let made = &mut self.produced[partition as usize];
         let ordinal = Ordinal(made.len() as u64);
         let sealed = Sealed { ordinal, records: self.rng.u32(1..5), opened: self.now };
         made.push(ProducedBatch { sealed, stamp: None, outcome: None });
-        self.handed.push((partition, sealed));
+        self.in_transit.push((partition, sealed));
     }
 
     /// Delivers a randomly chosen sealed batch to the dispatcher.
     fn hand_over(&mut self) {
-        if !self.handed.is_empty() {
-            let pick = self.rng.usize(..self.handed.len());
-            let (partition, batch) = self.handed.remove(pick);
+        if !self.in_transit.is_empty() {
+            let pick = self.rng.usize(..self.in_transit.len());
+            let (partition, batch) = self.in_transit.remove(pick);
             self.feed(Event::Sealed { partition: PartitionId::new(partition), batch });
         }
     }
@@ -206,7 +208,9 @@ impl DispatchSimulation {
     /// Lets the server process the next frame of a random connection.
     fn serve(&mut self) {
         let shard = self.rng.u16(..SHARDS);
-        let Some(frame) = self.wires.get_mut(&shard).and_then(|wire| wire.there.pop_front()) else {
+        let Some(frame) =
+            self.connections.get_mut(&shard).and_then(|wire| wire.requests.pop_front())
+        else {
             return;
         };
         let partition = &mut self.partitions[frame.partition as usize];
@@ -224,22 +228,25 @@ impl DispatchSimulation {
             }
             _ => partition.append(&frame),
         };
-        let wire = self.wires.get_mut(&shard).expect("the frame was read from this connection");
+        let wire =
+            self.connections.get_mut(&shard).expect("the frame was read from this connection");
         // Responses may arrive out of order.
-        let place = wire.back.len() - self.rng.usize(..=wire.back.len().min(2));
-        wire.back.insert(place, (frame, answer));
+        let place = wire.responses.len() - self.rng.usize(..=wire.responses.len().min(2));
+        wire.responses.insert(place, (frame, answer));
     }
 
     /// Delivers the next response of a random connection to the client.
     fn answer(&mut self) {
         let shard = self.rng.u16(..SHARDS);
-        let wire = self.wires.get_mut(&shard);
-        let Some((frame, answer)) = wire.and_then(|wire| wire.back.pop_front()) else { return };
+        let wire = self.connections.get_mut(&shard);
+        let Some((frame, answer)) = wire.and_then(|wire| wire.responses.pop_front()) else {
+            return;
+        };
         if let Answer::Appended(appended) = answer {
             let partition = &mut self.partitions[frame.partition as usize];
             let base = appended.base_offset.get();
             let place = partition.log.iter().position(|stored| stored.base == base).unwrap();
-            partition.promised = partition.promised.max(place + 1);
+            partition.acknowledged = partition.acknowledged.max(place + 1);
         }
         self.report_result(frame, answer);
     }
@@ -252,11 +259,11 @@ impl DispatchSimulation {
 
     /// Breaks a connection. The last frames may be unsent, and the others may still reach the server.
     fn break_wire(&mut self, shard: u16) {
-        let Some(wire) = self.wires.remove(&shard) else { return };
-        let unsent = self.rng.usize(..=wire.there.len());
-        let left = wire.there.len() - unsent;
-        let mut lost: Vec<Frame> = wire.back.into_iter().map(|(frame, _)| frame).collect();
-        for (place, frame) in wire.there.into_iter().enumerate() {
+        let Some(wire) = self.connections.remove(&shard) else { return };
+        let unsent = self.rng.usize(..=wire.requests.len());
+        let left = wire.requests.len() - unsent;
+        let mut lost: Vec<Frame> = wire.responses.into_iter().map(|(frame, _)| frame).collect();
+        for (place, frame) in wire.requests.into_iter().enumerate() {
             if place >= left {
                 self.report_result(frame, Answer::Unsent);
                 continue;
@@ -283,7 +290,7 @@ impl DispatchSimulation {
     /// Crashes the server. Unacknowledged batches may be lost, and all connections break.
     fn crash(&mut self) {
         for partition in &mut self.partitions {
-            let kept = self.rng.usize(partition.promised..=partition.log.len());
+            let kept = self.rng.usize(partition.acknowledged..=partition.log.len());
             partition.log.truncate(kept);
         }
         (0..SHARDS).for_each(|shard| self.break_wire(shard));
@@ -299,7 +306,7 @@ impl DispatchSimulation {
 
     /// Delivers all sealed batches, then advances time, at most to the dispatcher's next timer.
     fn advance_time(&mut self) {
-        while !self.handed.is_empty() {
+        while !self.in_transit.is_empty() {
             self.hand_over();
         }
         let step = Duration::from_millis(self.rng.u64(1..300));
@@ -342,7 +349,7 @@ impl DispatchSimulation {
     /// Checks the safety properties. No record is stored twice, regardless of its outcome. Acknowledged batches are
     /// stored in order at their acknowledged offsets. Batches reported as not appended are absent.
     fn check(&self) {
-        for (made, partition) in self.made.iter().zip(&self.partitions) {
+        for (made, partition) in self.produced.iter().zip(&self.partitions) {
             let mut places: BTreeMap<u64, &Stored> = BTreeMap::new();
             for stored in &partition.log {
                 let again = places.insert(stored.ordinal, stored);
@@ -410,7 +417,7 @@ fn run(seed: u64, steps: usize) -> DispatchSimulation {
     // Liveness: once faults stop, every batch is resolved before its deadline.
     world.faults = false;
     for _ in 0..200 * steps {
-        if world.handed.is_empty() && world.machine.is_idle() {
+        if world.in_transit.is_empty() && world.machine.is_idle() {
             break;
         }
         world.step();
@@ -419,7 +426,7 @@ fn run(seed: u64, steps: usize) -> DispatchSimulation {
         world.deliver_delayed_frame();
     }
     world.check();
-    let open = world.made.iter().flatten().filter(|made| made.outcome.is_none()).count();
+    let open = world.produced.iter().flatten().filter(|made| made.outcome.is_none()).count();
     assert_eq!(open, 0, "some batches were never resolved");
     world
 }
@@ -428,7 +435,7 @@ fn run(seed: u64, steps: usize) -> DispatchSimulation {
 fn every_batch_has_one_outcome_and_every_record_is_there_at_most_once() {
     let mut ends = BTreeMap::new();
     for seed in 0..600 {
-        for made in run(seed, 300).made.iter().flatten() {
+        for made in run(seed, 300).produced.iter().flatten() {
             let end = match made.outcome.as_ref().unwrap() {
                 Outcome::Appended(Appended { duplicate: false, .. }) => "appended",
                 Outcome::Appended(Appended { duplicate: true, .. }) => "duplicate",

@@ -275,7 +275,7 @@ fn a_lost_session_fails_what_may_be_appended_and_renumbers_the_rest() {
 }
 
 #[test]
-fn a_final_refusal_fails_its_batch_and_those_behind_go_on() {
+fn a_permanent_error_fails_its_batch_and_later_batches_continue() {
     let mut bench = Bench::new(&[5]);
     bench.seal(P0, 0);
     bench.seal(P0, 1);

@@ -134,7 +134,7 @@ fn answers_find_those_who_asked_in_any_order() {
     pair.serve();
     for (index, reply_to) in [(1, 1), (1, 2), (0, 0)] {
         let got = pair.pong(index);
-        let [Got::Reply(Some(to), Answered { reply: Reply::Done(Response::Ping(pong)), .. })] =
+        let [Got::Reply(Some(to), ReceivedReply { reply: Reply::Done(Response::Ping(pong)), .. })] =
             &got[..]
         else {
             panic!("{got:?}")

@@ -12,7 +12,7 @@ const MS: Duration = Duration::from_millis(1);
 /// The behavior of a model node toward requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NodeBehavior {
-    Well,
+    Healthy,
     /// The node leaves requests unprocessed.
     Hung,
     Refusing(ErrorCode),
@@ -25,11 +25,11 @@ struct Server {
     /// The next tick of each slot. It survives crashes and may jump ahead.
     slots: Vec<(u16, u64)>,
     up: bool,
-    mood: NodeBehavior,
-    /// The open connection. `there` and `back` hold its queued requests and responses.
+    behavior: NodeBehavior,
+    /// The open connection. `requests` and `responses` hold its queued requests and responses.
     connection: Option<u64>,
-    there: VecDeque<(Attempt, u32)>,
-    back: VecDeque<(Attempt, Answer)>,
+    requests: VecDeque<(Attempt, u32)>,
+    responses: VecDeque<(Attempt, Answer)>,
 }
 
 struct FleetSimulation {
@@ -37,15 +37,15 @@ struct FleetSimulation {
     now: Duration,
     fleet: Fleet,
     servers: Vec<Server>,
-    dialling: Vec<(Member, u64)>,
+    connecting: Vec<(Member, u64)>,
     /// Events for finished requests and closed connections that the state machine has not yet received.
     ends: Vec<Event>,
     stock: VecDeque<Block>,
     wanted: u64,
     /// Every id that the state machine has returned, as tick ranges per slot.
-    handed: BTreeMap<u16, BTreeMap<u64, u64>>,
+    returned: BTreeMap<u16, BTreeMap<u64, u64>>,
     /// Every block that a node has issued.
-    dealt: BTreeSet<(u16, u64, u32)>,
+    issued: BTreeSet<(u16, u64, u32)>,
     waiting: BTreeMap<Ticket, Duration>,
     tickets: u64,
     conflict: bool,
@@ -67,15 +67,15 @@ impl FleetSimulation {
             let node = 100 + if shards { place / 2 } else { place };
             let own = u16::try_from(index).unwrap() * 2;
             let slots = if theft { vec![(own, 0), (1, 0)] } else { vec![(own, 0), (own + 1, 0)] };
-            let (there, back) = (VecDeque::new(), VecDeque::new());
+            let (requests, responses) = (VecDeque::new(), VecDeque::new());
             Server {
                 node,
                 slots,
                 up: true,
-                mood: NodeBehavior::Well,
+                behavior: NodeBehavior::Healthy,
                 connection: None,
-                there,
-                back,
+                requests,
+                responses,
             }
         };
         let policy = Policy {
@@ -90,12 +90,12 @@ impl FleetSimulation {
             rng,
             now: Duration::ZERO,
             servers: (0..members).map(server).collect(),
-            dialling: Vec::new(),
+            connecting: Vec::new(),
             ends: Vec::new(),
             stock: VecDeque::new(),
             wanted: 0,
-            handed: BTreeMap::new(),
-            dealt: BTreeSet::new(),
+            returned: BTreeMap::new(),
+            issued: BTreeSet::new(),
             waiting: BTreeMap::new(),
             tickets: 0,
             conflict: false,
@@ -120,7 +120,7 @@ impl FleetSimulation {
             self.fleet.due().is_none_or(|due| due > self.now),
             "a timer that is already due would cause a busy loop"
         );
-        let stocking = |lease: &&Lease| lease.purpose == Purpose::Stock;
+        let stocking = |lease: &&Lease| lease.purpose == LeasePurpose::Refill;
         assert!(self.fleet.leases.iter().filter(stocking).count() <= 1);
         assert_eq!(
             self.fleet.fresh(),
@@ -135,12 +135,12 @@ impl FleetSimulation {
     fn execute_command(&mut self, command: Command) {
         assert!(!self.conflict, "command after a conflict: {command:?}");
         match command {
-            Command::Connect { member, connection } => self.dialling.push((member, connection)),
+            Command::Connect { member, connection } => self.connecting.push((member, connection)),
             Command::Send { member, connection, attempt, count } => {
                 let server = &mut self.servers[member.0];
                 if server.connection == Some(connection) {
-                    server.there.push_back((attempt, count));
-                    if server.there.len() + server.back.len() > 1 {
+                    server.requests.push_back((attempt, count));
+                    if server.requests.len() + server.responses.len() > 1 {
                         self.note("several at one node");
                     }
                 } else {
@@ -178,8 +178,8 @@ impl FleetSimulation {
     fn check_returned_block(&mut self, block: &Block) {
         let (slot, from) = (block.slot().get(), block.first().get());
         let to = from + u64::from(block.count());
-        assert!(self.dealt.contains(&(slot, from, block.count())), "no node issued {block:?}");
-        let handed = self.handed.entry(slot).or_default();
+        assert!(self.issued.contains(&(slot, from, block.count())), "no node issued {block:?}");
+        let handed = self.returned.entry(slot).or_default();
         let before = handed.range(..to).next_back();
         assert!(
             before.is_none_or(|(_, end)| *end <= from),
@@ -191,11 +191,11 @@ impl FleetSimulation {
 
     /// Completes a random connection attempt, successfully or not.
     fn dial(&mut self) {
-        if self.dialling.is_empty() {
+        if self.connecting.is_empty() {
             return;
         }
-        let pick = self.rng.usize(..self.dialling.len());
-        let (member, connection) = self.dialling.remove(pick);
+        let pick = self.rng.usize(..self.connecting.len());
+        let (member, connection) = self.connecting.remove(pick);
         let server = &mut self.servers[member.0];
         if server.up && !(self.faults && self.rng.u32(..8) == 0) {
             server.connection = Some(connection);
@@ -210,29 +210,29 @@ impl FleetSimulation {
     fn serve(&mut self) {
         let index = self.rng.usize(..self.servers.len());
         let server = &mut self.servers[index];
-        if server.mood == NodeBehavior::Hung {
+        if server.behavior == NodeBehavior::Hung {
             return;
         }
-        let Some((attempt, count)) = server.there.pop_front() else { return };
-        let answer = if let NodeBehavior::Refusing(code) = &server.mood {
+        let Some((attempt, count)) = server.requests.pop_front() else { return };
+        let answer = if let NodeBehavior::Refusing(code) = &server.behavior {
             Answer::Refused(ErrorReply::from(*code))
         } else {
             let pick = self.rng.usize(..server.slots.len());
             let (slot, tick) = &mut server.slots[pick];
             let first = *tick + self.rng.u64(..3);
             *tick = first + u64::from(count);
-            self.dealt.insert((*slot, first, count));
+            self.issued.insert((*slot, first, count));
             Answer::Dealt(IdsDealt { slot: *slot, first_tick: first, count })
         };
         // Responses may arrive out of order.
-        let place = server.back.len() - self.rng.usize(..=server.back.len().min(2));
-        server.back.insert(place, (attempt, answer));
+        let place = server.responses.len() - self.rng.usize(..=server.responses.len().min(2));
+        server.responses.insert(place, (attempt, answer));
     }
 
     /// Delivers the next response of a random connection to the client.
     fn answer(&mut self) {
         let index = self.rng.usize(..self.servers.len());
-        if let Some((attempt, answer)) = self.servers[index].back.pop_front() {
+        if let Some((attempt, answer)) = self.servers[index].responses.pop_front() {
             if !self.fleet.leases.iter().any(|lease| lease.out.contains(&attempt)) {
                 self.note("late answers");
             }
@@ -244,12 +244,12 @@ impl FleetSimulation {
     fn break_line(&mut self, index: usize) {
         let server = &mut self.servers[index];
         let Some(connection) = server.connection.take() else { return };
-        while let Some((_, count)) = server.there.pop_front() {
+        while let Some((_, count)) = server.requests.pop_front() {
             if self.rng.bool() {
                 server.slots[0].1 += u64::from(count);
             }
         }
-        for (attempt, answer) in server.back.drain(..) {
+        for (attempt, answer) in server.responses.drain(..) {
             // Some responses are received before the connection closes but reported afterwards.
             let answer = if self.rng.bool() { answer } else { Answer::Lost };
             self.ends.push(Event::Answered { attempt, answer });
@@ -315,11 +315,11 @@ impl FleetSimulation {
                 // A restart skips the ticks that were reserved but not issued.
                 server.slots.iter_mut().for_each(|(_, tick)| *tick += 1000);
             }
-            2 => self.servers[index].mood = NodeBehavior::Hung,
+            2 => self.servers[index].behavior = NodeBehavior::Hung,
             3 => {
                 let codes = [ErrorCode::Busy, ErrorCode::ClockAstray, ErrorCode::WrongRole];
                 let code = codes[self.rng.usize(..codes.len())];
-                self.servers[index].mood = NodeBehavior::Refusing(code);
+                self.servers[index].behavior = NodeBehavior::Refusing(code);
             }
             4 if self.rng.u32(..4) == 0 => {
                 (0..self.servers.len()).for_each(|index| self.break_line(index));
@@ -327,7 +327,7 @@ impl FleetSimulation {
             }
             _ => {
                 let server = &mut self.servers[index];
-                (server.up, server.mood) = (true, NodeBehavior::Well);
+                (server.up, server.behavior) = (true, NodeBehavior::Healthy);
             }
         }
     }
@@ -353,7 +353,7 @@ impl FleetSimulation {
         self.faults = false;
         self.servers
             .iter_mut()
-            .for_each(|server| (server.up, server.mood) = (true, NodeBehavior::Well));
+            .for_each(|server| (server.up, server.behavior) = (true, NodeBehavior::Healthy));
         let already = self.ready();
         self.take(already + 5000);
         // Wait for the longest delay: a node that rejected a request because of its role is avoided for `MISFIT_REST`.

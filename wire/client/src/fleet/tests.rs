@@ -325,7 +325,7 @@ fn who_waits_for_fresh_ids_is_told_when_time_is_up() {
 }
 
 #[test]
-fn two_nodes_that_deal_from_one_slot_end_it_with_both_names() {
+fn a_slot_conflict_fails_with_the_names_of_both_nodes() {
     let mut bench = Bench::ready(2);
     bench.stock(0, 0);
     // The first lease came from slot 0 of one of the nodes.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::{Dialling, Host, Job, Stream, staggered};
+use super::{ConnectFuture, Host, Job, Stream, staggered};
 use crate::limits::{ADDRESS_ALONE, RECEIVE_BYTES};
 use crate::security::Security;
 
@@ -60,7 +60,7 @@ impl Host for Tokio {
 
     /// Connects to `address`. If the name resolves to several IP addresses and one is unresponsive, the next is tried
     /// after only [`ADDRESS_ALONE`].
-    fn dial(&self, address: &str) -> Dialling {
+    fn dial(&self, address: &str) -> ConnectFuture {
         let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
             let found = tokio::net::lookup_host(&address).await?;

@@ -43,8 +43,8 @@ struct NodeConnection {
 
 /// The channels from the handles to the task.
 pub(super) struct HandleChannels {
-    pub(super) nudges: mpsc::Receiver<()>,
-    pub(super) asked: mpsc::Receiver<FreshIdsRequest>,
+    pub(super) wakeups: mpsc::Receiver<()>,
+    pub(super) requests: mpsc::Receiver<FreshIdsRequest>,
 }
 
 /// Starts the task. It exits when the last handle is dropped, or after a conflict.
@@ -52,11 +52,11 @@ pub(super) fn start(
     addresses: Vec<String>,
     config: IdConfig,
     shared: Arc<Shared>,
-    trouble: watch::Sender<IdSourceErrors>,
-    wishes: HandleChannels,
+    errors: watch::Sender<IdSourceErrors>,
+    handles: HandleChannels,
 ) {
-    let (dialling, dialled) = mpsc::channel(ADDRESSES_MAX);
-    let (answer, answers) = mpsc::unbounded_channel();
+    let (connecting, connected) = mpsc::channel(ADDRESSES_MAX);
+    let (answer, responses) = mpsc::unbounded_channel();
     let host = Arc::clone(&shared.host);
     // The random number generator supplies jitter and breaks ties. Seed it with entropy, so that programs that start
     // together do not make the same choices.
@@ -67,36 +67,36 @@ pub(super) fn start(
         config,
         fleet,
         shared,
-        trouble,
+        errors,
         began: host.now(),
         waiting: BTreeMap::new(),
         tickets: 0,
-        dialling,
+        connecting,
         answer,
         commands: Vec::new(),
     };
-    host.spawn(Box::pin(keeper.run(Inbox { wishes, dialled, answers, alarm: None })));
+    host.spawn(Box::pin(keeper.run(Inbox { handles, connected, responses, alarm: None })));
 }
 
 /// The channels and the timer that the task waits on. Closed connections are polled separately.
 struct Inbox {
-    wishes: HandleChannels,
-    dialled: mpsc::Receiver<ConnectResult>,
+    handles: HandleChannels,
+    connected: mpsc::Receiver<ConnectResult>,
     /// The channel is unbounded, but the state machine limits the requests of each connection.
-    answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
+    responses: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
     alarm: Option<(Duration, Job)>,
 }
 
-enum Wake {
-    Answer(AttemptToken, RequestResult),
-    Dialled(ConnectResult),
-    Ended(Member, u64),
-    Ask(FreshIdsRequest),
+enum LeaseEvent {
+    Response(AttemptToken, RequestResult),
+    Connected(ConnectResult),
+    Disconnected(Member, u64),
+    FreshRequest(FreshIdsRequest),
     /// A handle has taken blocks or is waiting for them.
-    Nudge,
+    Demand,
     /// All handles were dropped.
-    Unwanted,
-    Alarm,
+    HandlesDropped,
+    Timer,
 }
 
 impl Inbox {
@@ -107,24 +107,24 @@ impl Inbox {
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>, asking: bool) -> Poll<Wake> {
-        if let Poll::Ready(Some((token, ending))) = self.answers.poll_recv(cx) {
-            return Poll::Ready(Wake::Answer(token, ending));
+    fn poll(&mut self, cx: &mut Context<'_>, asking: bool) -> Poll<LeaseEvent> {
+        if let Poll::Ready(Some((token, ending))) = self.responses.poll_recv(cx) {
+            return Poll::Ready(LeaseEvent::Response(token, ending));
         }
-        if let Poll::Ready(Some(dialled)) = self.dialled.poll_recv(cx) {
-            return Poll::Ready(Wake::Dialled(dialled));
+        if let Poll::Ready(Some(dialled)) = self.connected.poll_recv(cx) {
+            return Poll::Ready(LeaseEvent::Connected(dialled));
         }
-        if let Poll::Ready(nudge) = self.wishes.nudges.poll_recv(cx) {
-            return Poll::Ready(nudge.map_or(Wake::Unwanted, |()| Wake::Nudge));
+        if let Poll::Ready(nudge) = self.handles.wakeups.poll_recv(cx) {
+            return Poll::Ready(nudge.map_or(LeaseEvent::HandlesDropped, |()| LeaseEvent::Demand));
         }
-        if asking && let Poll::Ready(Some(ask)) = self.wishes.asked.poll_recv(cx) {
-            return Poll::Ready(Wake::Ask(ask));
+        if asking && let Poll::Ready(Some(ask)) = self.handles.requests.poll_recv(cx) {
+            return Poll::Ready(LeaseEvent::FreshRequest(ask));
         }
         if let Some((_, sleep)) = &mut self.alarm
             && sleep.as_mut().poll(cx).is_ready()
         {
             self.alarm = None;
-            return Poll::Ready(Wake::Alarm);
+            return Poll::Ready(LeaseEvent::Timer);
         }
         Poll::Pending
     }
@@ -137,12 +137,12 @@ struct IdLeaseTask {
     fleet: Fleet,
     lines: Vec<Option<NodeConnection>>,
     shared: Arc<Shared>,
-    trouble: watch::Sender<IdSourceErrors>,
+    errors: watch::Sender<IdSourceErrors>,
     /// The start time of the task, by the host's clock.
     began: Duration,
     waiting: BTreeMap<Ticket, Waiting>,
     tickets: u64,
-    dialling: mpsc::Sender<ConnectResult>,
+    connecting: mpsc::Sender<ConnectResult>,
     answer: mpsc::UnboundedSender<(AttemptToken, RequestResult)>,
     commands: Vec<Command>,
 }
@@ -156,23 +156,23 @@ impl IdLeaseTask {
             // Account for the ids that handles have taken in the meantime.
             self.count();
             match wake {
-                Wake::Answer((_, attempt, _), ending) => {
+                LeaseEvent::Response((_, attempt, _), ending) => {
                     let (attempt, answer) = (Attempt(attempt), self.answer_of(ending));
                     self.handle(Event::Answered { attempt, answer });
                 }
-                Wake::Dialled(dialled) => self.dialled(dialled),
-                Wake::Ended(member, connection) => {
+                LeaseEvent::Connected(dialled) => self.dialled(dialled),
+                LeaseEvent::Disconnected(member, connection) => {
                     self.handle(Event::Disconnected { member, connection });
                 }
-                Wake::Ask(ask) => self.handle_fresh_request(ask),
-                Wake::Nudge => {}
-                Wake::Alarm => self.handle(Event::Tick),
-                Wake::Unwanted => return,
+                LeaseEvent::FreshRequest(ask) => self.handle_fresh_request(ask),
+                LeaseEvent::Demand => {}
+                LeaseEvent::Timer => self.handle(Event::Tick),
+                LeaseEvent::HandlesDropped => return,
             }
         }
     }
 
-    async fn next(&mut self, inbox: &mut Inbox) -> Wake {
+    async fn next(&mut self, inbox: &mut Inbox) -> LeaseEvent {
         let asking = self.fleet.fresh() < FRESH_LEASES_MAX;
         std::future::poll_fn(|cx| {
             for (place, slot) in self.lines.iter_mut().enumerate() {
@@ -181,7 +181,7 @@ impl IdLeaseTask {
                 {
                     let connection = line.connection;
                     *slot = None;
-                    return Poll::Ready(Wake::Ended(Member(place), connection));
+                    return Poll::Ready(LeaseEvent::Disconnected(Member(place), connection));
                 }
             }
             inbox.poll(cx, asking)
@@ -192,7 +192,7 @@ impl IdLeaseTask {
     /// Reports the numbers of available and wanted ids to the state machine.
     fn count(&mut self) {
         let ids = self.shared.ready.load(Ordering::Relaxed);
-        let wanted = self.shared.wanted.load(Ordering::Relaxed);
+        let wanted = self.shared.demand.load(Ordering::Relaxed);
         self.handle(Event::Stock { ids, wanted });
     }
 
@@ -241,7 +241,7 @@ impl IdLeaseTask {
                 }
             }
             Command::Expire(ticket) => {
-                let last = self.trouble.borrow().last.clone().map(Box::new);
+                let last = self.errors.borrow().last.clone().map(Box::new);
                 let error = ClientError::NoIds { after: self.config.wait, last };
                 if let Some(waiting) = self.waiting.remove(&ticket) {
                     // The caller may have stopped waiting.
@@ -255,7 +255,7 @@ impl IdLeaseTask {
     fn dial(&self, member: Member, connection: u64) {
         let address = self.addresses[member.0].clone();
         let (name, limit) = (self.config.name.clone(), self.config.connect_timeout);
-        let dialling = self.dialling.clone();
+        let dialling = self.connecting.clone();
         let host = Arc::clone(&self.shared.host);
         self.shared.host.spawn(Box::pin(async move {
             let dialled = host.within(limit, link::connect(&host, &address, &name)).await;
@@ -316,14 +316,14 @@ impl IdLeaseTask {
 
     /// Stores the most recent error, to report to callers that time out.
     fn note(&self, error: ClientError) {
-        self.trouble.send_modify(|trouble| trouble.last = Some(error));
+        self.errors.send_modify(|trouble| trouble.last = Some(error));
     }
 
     /// Stops the source permanently and reports the conflict to all waiting callers.
     fn fail(&mut self, conflict: Conflict) {
         let error = self.conflict(conflict);
         tracing::error!(%error, "the id source has stopped issuing ids");
-        self.trouble.send_modify(|trouble| trouble.conflict = Some(error.clone()));
+        self.errors.send_modify(|trouble| trouble.conflict = Some(error.clone()));
         self.shared.failed.store(true, Ordering::Relaxed);
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             // The caller may have stopped waiting.
@@ -349,7 +349,7 @@ impl IdLeaseTask {
 impl Drop for Inbox {
     /// Runs when the runtime shuts down, after a conflict, or when all handles are dropped.
     fn drop(&mut self) {
-        self.wishes.nudges.close();
+        self.handles.wakeups.close();
     }
 }
 

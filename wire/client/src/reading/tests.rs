@@ -59,7 +59,7 @@ fn offsets(batches: &[FetchedBatch]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn sound_batches_are_handed_out_and_reading_goes_on_behind_them() {
+fn valid_batches_are_returned_and_reading_continues_after_them() {
     let mut reading = reading(StartFrom::Earliest);
     let rng = &mut Rng::with_seed(1);
     let (batches, next) = reading.answered(answer(&[batch(0), batch(2)]), rng);
@@ -115,7 +115,7 @@ fn after_damage_a_single_batch_is_fetched() {
 }
 
 #[test]
-fn what_arrives_damaged_is_fetched_again_from_where_it_was_sound() {
+fn corrupt_data_is_fetched_again_from_the_last_valid_batch() {
     let mut reading = reading(StartFrom::Earliest);
     let rng = &mut Rng::with_seed(1);
     let (batches, next) = reading.answered(answer(&[batch(0), damaged(2)]), rng);
@@ -138,7 +138,7 @@ fn what_arrives_damaged_twice_is_told_with_its_range() {
 }
 
 #[test]
-fn a_sound_answer_in_between_forgives_the_damage() {
+fn a_valid_response_resets_the_corruption_count() {
     let mut reading = reading(StartFrom::Earliest);
     let rng = &mut Rng::with_seed(1);
     reading.answered(answer(&[damaged(0)]), rng);

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use pyralog_formats::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
-use pyralog_formats::merkle::{Descent, Frontier, Hash, Node, bag, consistency_ranges, cover};
+use pyralog_formats::merkle::{Frontier, Hash, LeafSearch, Node, bag, consistency_ranges, cover};
 use pyralog_formats::proof::{Checkpoint, CheckpointError, NodeKey, PublicKey, Subject};
 use quickcheck::{TestResult, quickcheck};
 
@@ -118,7 +118,7 @@ impl Server {
     }
 
     fn prove(&self, offset: Offset, size: u64) -> Option<Told> {
-        let mut descent = Descent::new(size, offset).ok()?;
+        let mut descent = LeafSearch::new(size, offset).ok()?;
         while !descent.wanted().is_empty() {
             let ids = descent.wanted().to_vec();
             let nodes: Option<Vec<Node>> = ids.into_iter().map(|id| self.node(id)).collect();

@@ -185,7 +185,7 @@ fn a_batch_that_is_damaged_twice_is_an_error_and_can_be_skipped() {
 }
 
 #[test]
-fn one_unsound_batch_costs_that_batch_and_not_its_neighbours() {
+fn one_corrupt_batch_does_not_affect_its_neighbours() {
     run(async {
         let (fake, client) = filled(FakeConfig::default()).await;
         fake.spoil(30).await;

@@ -1,8 +1,8 @@
 //! A fake server that runs in the test's own runtime. It implements the wire protocol, in-memory logs and producer
 //! sessions, and injects faults on request.
 
-mod brain;
 mod sequences;
+mod state;
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use tokio::net::TcpListener;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use brain::FakeServerState;
-pub(crate) use brain::scarab;
+use state::FakeServerState;
+pub(crate) use state::scarab;
 
 /// The behavior of the server in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

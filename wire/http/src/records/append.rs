@@ -30,10 +30,10 @@ use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 
 use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
 use crate::access::check_content;
+use crate::api_error::{ApiError, answer, json_line};
 use crate::json_line::{self, JsonRecord, KeyPath};
 use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, REFUSED_BODY_MAX};
 use crate::lines::Lines;
-use crate::refusal::{Refusal, answer, json_line};
 
 /// Handles an append request. The response summarizes the appended records, or explains why some records were not
 /// appended.
@@ -98,7 +98,7 @@ struct Upload<'r> {
     expected_end: Option<Offset>,
     batches: BTreeMap<u32, RowsBuilder>,
     /// The partition of each line buffered since the last append. `None` marks a blank line.
-    gathered: Vec<Option<u32>>,
+    buffered: Vec<Option<u32>>,
     /// The deadline for appending the buffered lines.
     due: Instant,
     bytes: usize,
@@ -118,7 +118,7 @@ impl<'r> Upload<'r> {
         records: &'r RecordsContext,
         name: &str,
         request: &Parts,
-    ) -> Result<(Self, SemaphorePermit<'r>), Refusal> {
+    ) -> Result<(Self, SemaphorePermit<'r>), ApiError> {
         let permit = records.admit()?;
         check_content(&request.headers)?;
         let (mut key_field, mut partition, mut expected_end) = (None, None, None);
@@ -127,7 +127,7 @@ impl<'r> Upload<'r> {
                 "key" => {
                     let path = value
                         .parse()
-                        .map_err(|error| Refusal::invalid(format!("key={value}: {error}")))?;
+                        .map_err(|error| ApiError::invalid(format!("key={value}: {error}")))?;
                     key_field = Some(path);
                 }
                 "partition" => partition = Some(number(&name, &value)?),
@@ -143,7 +143,7 @@ impl<'r> Upload<'r> {
         if expected_end.is_some() && partition.is_none() && partitions > 1 {
             let text =
                 format!("log {name} has {partitions} partitions, so if_end requires partition=N");
-            return Err(Refusal::invalid(text));
+            return Err(ApiError::invalid(text));
         }
         // An in-memory partition accepts at most a quarter of its memory budget in one append. The buffered lines may
         // fill only half of the maximum batch size, because a batch adds headers and stores each key twice: as the key
@@ -162,7 +162,7 @@ impl<'r> Upload<'r> {
             is_fixed: partition.is_some(),
             expected_end,
             batches: BTreeMap::new(),
-            gathered: Vec::new(),
+            buffered: Vec::new(),
             due: Instant::now(),
             bytes: 0,
             bytes_max: expected_end
@@ -179,10 +179,10 @@ impl<'r> Upload<'r> {
     }
 
     /// Appends the whole body.
-    async fn run(&mut self, body: &mut BodyDataStream) -> Result<(), Refusal> {
+    async fn run(&mut self, body: &mut BodyDataStream) -> Result<(), ApiError> {
         let mut lines = Lines::new(RECORD_BYTES_MAX);
         loop {
-            let piece = if self.gathered.is_empty() || self.expected_end.is_some() {
+            let piece = if self.buffered.is_empty() || self.expected_end.is_some() {
                 body.next().await
             } else if let Ok(piece) = timeout_at(self.due, body.next()).await {
                 piece
@@ -193,7 +193,7 @@ impl<'r> Upload<'r> {
             match piece {
                 Some(Ok(piece)) => lines.push(&piece),
                 Some(Err(error)) => {
-                    return Err(Refusal::invalid(format!(
+                    return Err(ApiError::invalid(format!(
                         "failed to read the request body: {error}"
                     )));
                 }
@@ -207,14 +207,14 @@ impl<'r> Upload<'r> {
             self.buffer_line(line).await?;
         }
         if self.expected_end.is_some() && self.batches.is_empty() {
-            return Err(Refusal::invalid("if_end requires a body with at least one record"));
+            return Err(ApiError::invalid("if_end requires a body with at least one record"));
         }
         self.flush().await
     }
 
     /// Appends the buffered records to make room for more. Fails if the append is conditional, because the whole body
     /// must then fit in one batch.
-    async fn make_room(&mut self) -> Result<(), Refusal> {
+    async fn make_room(&mut self) -> Result<(), ApiError> {
         if self.expected_end.is_none() {
             return self.flush().await;
         }
@@ -226,11 +226,11 @@ impl<'r> Upload<'r> {
     }
 
     /// Parses a line and buffers its record.
-    async fn buffer_line(&mut self, line: &[u8]) -> Result<(), Refusal> {
-        if self.gathered.len() == APPEND_LINES_MAX || self.bytes + line.len() > self.bytes_max {
+    async fn buffer_line(&mut self, line: &[u8]) -> Result<(), ApiError> {
+        if self.buffered.len() == APPEND_LINES_MAX || self.bytes + line.len() > self.bytes_max {
             self.make_room().await?;
         }
-        if self.gathered.is_empty() {
+        if self.buffered.is_empty() {
             self.due = Instant::now() + APPEND_LINGER;
         }
         if std::str::from_utf8(line).is_err() {
@@ -240,7 +240,7 @@ impl<'r> Upload<'r> {
         let record = record.map_err(|error| self.bad_line(&error.to_string()))?;
         let Some(JsonRecord { key, value }) = record else {
             self.blank += 1;
-            self.gathered.push(None);
+            self.buffered.push(None);
             return Ok(());
         };
         let partition = match &key {
@@ -258,12 +258,12 @@ impl<'r> Upload<'r> {
             }
         }
         self.bytes += line.len();
-        self.gathered.push(Some(partition));
+        self.buffered.push(Some(partition));
         Ok(())
     }
 
     /// Appends the buffered records to all their partitions concurrently.
-    async fn flush(&mut self) -> Result<(), Refusal> {
+    async fn flush(&mut self) -> Result<(), ApiError> {
         let (records, log, expected_end) = (self.records, self.log.id, self.expected_end);
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
         let appends = filled.map(|(&partition, batch)| {
@@ -286,7 +286,7 @@ impl<'r> Upload<'r> {
                 }
             }
         }
-        for partition in self.gathered.drain(..) {
+        for partition in self.buffered.drain(..) {
             self.lines += 1;
             match partition.map(|partition| failed.get(&partition)) {
                 Some(None) => extend(&mut self.in_log, self.lines),
@@ -314,9 +314,9 @@ impl<'r> Upload<'r> {
         share.next = next;
     }
 
-    fn bad_line(&self, problem: &str) -> Refusal {
-        let line = self.lines + self.gathered.len() as u64 + 1;
-        Refusal::invalid(format!("line {line}: {problem}")).with("line", line)
+    fn bad_line(&self, problem: &str) -> ApiError {
+        let line = self.lines + self.buffered.len() as u64 + 1;
+        ApiError::invalid(format!("line {line}: {problem}")).with("line", line)
     }
 
     /// Returns the number of appended records and their offsets, by partition.
@@ -340,7 +340,7 @@ impl<'r> Upload<'r> {
     }
 
     /// Extends an error with the lines that were already appended, and with advice on how to retry.
-    fn add_progress_to_error(&self, refusal: Refusal) -> Refusal {
+    fn add_progress_to_error(&self, refusal: ApiError) -> ApiError {
         let next = match (&*self.in_log, &*self.uncertain) {
             ([], []) => "nothing was appended".to_owned(),
             ([[1, last]], []) => {

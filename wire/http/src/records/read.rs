@@ -31,9 +31,9 @@ use tokio::task::yield_now;
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
+use crate::api_error::{ApiError, answer};
 use crate::json_record::{JsonValue, OutRecord, write_record};
 use crate::limits::{ANSWER_BYTES, LAST_RECORDS_MAX, WAIT_MAX, WAIT_PARTITIONS_MAX};
-use crate::refusal::{Refusal, answer};
 use crate::start::Start;
 use group::Member;
 
@@ -44,7 +44,7 @@ pub(super) async fn read(
     Extension(records): Extension<Arc<RecordsContext>>,
     Path(log): Path<String>,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let _permit = records.admit()?;
     let question = ReadParameters::of(&request)?;
     let log = records.log(&log).await?;
@@ -78,7 +78,7 @@ struct ReadParameters {
 }
 
 impl ReadParameters {
-    fn of(request: &Request) -> Result<Self, Refusal> {
+    fn of(request: &Request) -> Result<Self, ApiError> {
         let mut question = Self {
             from: ReadStart::Start(Start::Earliest),
             wait: Duration::ZERO,
@@ -86,7 +86,7 @@ impl ReadParameters {
             partition: None,
         };
         for (name, value) in parameters(request.uri()) {
-            let invalid = |problem: &str| Refusal::invalid(format!("{name}={value}: {problem}"));
+            let invalid = |problem: &str| ApiError::invalid(format!("{name}={value}: {problem}"));
             match &*name {
                 "from" => question.from = from(&value).map_err(|error| invalid(&error))?,
                 "wait" => {
@@ -101,7 +101,7 @@ impl ReadParameters {
         }
         if let ReadStart::Next(ReadCursor { partition, .. }) = question.from {
             if question.partition.is_some() && question.partition != partition {
-                return Err(Refusal::invalid(
+                return Err(ApiError::invalid(
                     "from: the cursor is from a response that covered different partitions than \
                      this request",
                 ));
@@ -138,12 +138,12 @@ fn from(text: &str) -> Result<ReadStart, String> {
 }
 
 /// Returns the error for a cursor that belongs to a deleted log of the same name.
-fn log_replaced_error(log: &LogRoute) -> Refusal {
+fn log_replaced_error(log: &LogRoute) -> ApiError {
     let text = format!(
         "log {} was deleted and created again: use from=earliest to read the new one",
         log.name
     );
-    Refusal::new(StatusCode::GONE, "LogReplaced", text)
+    ApiError::new(StatusCode::GONE, "LogReplaced", text)
 }
 
 /// A reader of a log's partitions, with a current offset in each.
@@ -156,7 +156,7 @@ struct Reader<'s> {
     member: Option<Member>,
     partitions: Vec<u32>,
     /// The next offset to read in each partition.
-    places: Vec<Offset>,
+    next_offsets: Vec<Offset>,
     decoder: Decoder,
 }
 
@@ -168,7 +168,7 @@ impl<'s> Reader<'s> {
         service: &'s dyn Service,
         log: LogRoute,
         question: &ReadParameters,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ApiError> {
         let partitions: Vec<u32> = match question.partition {
             Some(partition) if partition >= log.config.partitions => {
                 return Err(no_partition(&log, partition));
@@ -177,24 +177,27 @@ impl<'s> Reader<'s> {
             None => (0..log.config.partitions).collect(),
         };
         if !question.wait.is_zero() && partitions.len() > WAIT_PARTITIONS_MAX {
-            return Err(Refusal::invalid(format!(
+            return Err(ApiError::invalid(format!(
                 "a request can wait on at most {WAIT_PARTITIONS_MAX} partitions, but {} has {}: \
                  select one with partition=N",
                 log.name,
                 partitions.len()
             )));
         }
-        let places = Vec::with_capacity(partitions.len());
+        let next_offsets = Vec::with_capacity(partitions.len());
         let (only, decoder) = (question.partition, Decoder::new());
-        let mut reader = Self { service, log, only, member: None, partitions, places, decoder };
+        let mut reader =
+            Self { service, log, only, member: None, partitions, next_offsets, decoder };
         match &question.from {
             ReadStart::Next(ended) => reader.resume_from_cursor(ended).await?,
             ReadStart::Member(_) => {
                 let text = "the `from` cursor belongs to a consumer group member: POST it to \
                      /logs/{log}/groups/{group}";
-                return Err(Refusal::invalid(text));
+                return Err(ApiError::invalid(text));
             }
-            ReadStart::Start(Start::Last(count)) => reader.places = reader.newest(*count).await?,
+            ReadStart::Start(Start::Last(count)) => {
+                reader.next_offsets = reader.newest(*count).await?
+            }
             ReadStart::Start(start) => {
                 let now = NodeClock::from_service(service).await?.now();
                 let at = match start {
@@ -209,7 +212,7 @@ impl<'s> Reader<'s> {
                         FetchFrom::Time(time) => reader.first_since(index, place, time).await?,
                         _ => place,
                     };
-                    reader.places.push(place);
+                    reader.next_offsets.push(place);
                 }
             }
         }
@@ -218,7 +221,7 @@ impl<'s> Reader<'s> {
 
     /// Builds a response with at most `left` records and a cursor that points after them. Waits up to `wait` for the
     /// first record.
-    async fn read_response(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
+    async fn read_response(mut self, wait: Duration, mut left: u64) -> Result<Response, ApiError> {
         let deadline = Instant::now() + wait;
         let mut text = Vec::new();
         loop {
@@ -227,28 +230,28 @@ impl<'s> Reader<'s> {
                 break;
             }
         }
-        let next =
-            HeaderValue::from_str(&self.next(&self.places)).expect("a cursor is printable ASCII");
+        let next = HeaderValue::from_str(&self.next(&self.next_offsets))
+            .expect("a cursor is printable ASCII");
         let mut response = answer(StatusCode::OK, "application/x-ndjson", text);
         response.headers_mut().insert(NEXT, next);
         Ok(response)
     }
 
     /// Resumes at the cursor of a previous response. Partitions added since then start at their first record.
-    async fn resume_from_cursor(&mut self, ended: &ReadCursor) -> Result<(), Refusal> {
+    async fn resume_from_cursor(&mut self, ended: &ReadCursor) -> Result<(), ApiError> {
         let offsets = &ended.offsets;
         if ended.log != self.log.id.get() {
             return Err(log_replaced_error(&self.log));
         }
         if offsets.len() > self.partitions.len() {
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 "from: the cursor has more offsets than there are partitions",
             ));
         }
-        self.places = offsets.iter().copied().map(Offset::new).collect();
+        self.next_offsets = offsets.iter().copied().map(Offset::new).collect();
         for index in offsets.len()..self.partitions.len() {
             let first = self.find(index, FetchFrom::Earliest).await?;
-            self.places.push(first.offset);
+            self.next_offsets.push(first.offset);
         }
         Ok(())
     }
@@ -267,7 +270,7 @@ impl<'s> Reader<'s> {
         PartitionId::new(self.partitions[index])
     }
 
-    async fn find(&self, index: usize, at: FetchFrom) -> Result<OffsetFound, Refusal> {
+    async fn find(&self, index: usize, at: FetchFrom) -> Result<OffsetFound, ApiError> {
         let find = FindOffset {
             log: self.log.id,
             partition: self.partition(index),
@@ -280,10 +283,10 @@ impl<'s> Reader<'s> {
 
     /// Builds the error for a partition that cannot be read. If records are out of range or corrupt, adds a cursor that
     /// skips them.
-    fn read_error(&self, index: usize, error: ErrorReply) -> Refusal {
+    fn read_error(&self, index: usize, error: ErrorReply) -> ApiError {
         let detail = error.detail;
-        let refusal = Refusal::from(error).with("partition", self.partitions[index]);
-        let mut places = self.places.clone();
+        let refusal = ApiError::from(error).with("partition", self.partitions[index]);
+        let mut places = self.next_offsets.clone();
         // `places` is incomplete while the start offsets are still being looked up.
         let Some(place) = places.get_mut(index) else { return refusal };
         *place = match detail {
@@ -303,7 +306,7 @@ impl<'s> Reader<'s> {
         index: usize,
         from: Offset,
         time: Timestamp,
-    ) -> Result<Offset, Refusal> {
+    ) -> Result<Offset, ApiError> {
         let visit = &mut |_: &BatchHeader, record: &RecordView<'_>| {
             if record.create_time >= time {
                 ControlFlow::Break(())
@@ -316,7 +319,7 @@ impl<'s> Reader<'s> {
 
     /// Finds the newest `count` records across all partitions, and returns the offset in each partition at which these
     /// records start. See `tools/src/consume/last.rs`.
-    async fn newest(&mut self, count: u64) -> Result<Vec<Offset>, Refusal> {
+    async fn newest(&mut self, count: u64) -> Result<Vec<Offset>, ApiError> {
         let (mut places, mut newest) = (Vec::new(), BinaryHeap::new());
         for index in 0..self.partitions.len() {
             let OffsetFound { low, high, .. } = self.find(index, FetchFrom::Latest).await?;
@@ -355,13 +358,13 @@ impl<'s> Reader<'s> {
     /// Appends records to `text` until it is full, `left` is zero, or all partitions are read to their end. Each
     /// partition gets an equal share of the remaining bytes, so that a partition with many records cannot starve the
     /// others.
-    async fn fill(&mut self, left: &mut u64, text: &mut Vec<u8>) -> Result<(), Refusal> {
+    async fn fill(&mut self, left: &mut u64, text: &mut Vec<u8>) -> Result<(), ApiError> {
         let mut unread: Vec<usize> = (0..self.partitions.len()).collect();
         // Start with a different partition in each response, for two reasons: a few large records can fill a response,
         // and only the partition that is read first can report an error. The first partition is chosen from the sum of
         // the offsets. The sum is hashed (with the golden ratio), because at some write rates the plain sum would never
         // select certain partitions.
-        let read = self.places.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
+        let read = self.next_offsets.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
         let mixed = read.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let turn = usize::try_from((mixed * unread.len() as u64) >> 32)
             .expect("the result is less than a length");
@@ -374,7 +377,7 @@ impl<'s> Reader<'s> {
                     return Ok(());
                 }
                 let (partition, end) = (self.partitions[index], text.len() + share);
-                let (mut is_stopped, mut place) = (false, self.places[index]);
+                let (mut is_stopped, mut place) = (false, self.next_offsets[index]);
                 let visit = &mut |header: &BatchHeader, record: &RecordView<'_>| {
                     if *left == 0 || text.len() >= end {
                         is_stopped = true;
@@ -385,8 +388,8 @@ impl<'s> Reader<'s> {
                     place = Offset::new(record.offset.get() + 1);
                     ControlFlow::Continue(())
                 };
-                let read = self.scan_partition(index, self.places[index], share, visit).await;
-                self.places[index] = match read {
+                let read = self.scan_partition(index, self.next_offsets[index], share, visit).await;
+                self.next_offsets[index] = match read {
                     Ok(next) => next,
                     // Returning the error would discard the records in `text`. Stop at this offset instead; a later
                     // request resumes here and reports the error.
@@ -404,7 +407,7 @@ impl<'s> Reader<'s> {
 
     /// Waits until a partition has a record at or after its next offset. Returns `false` on timeout or if the server is
     /// stopping.
-    async fn wait(&self, deadline: Instant) -> Result<bool, Refusal> {
+    async fn wait(&self, deadline: Instant) -> Result<bool, ApiError> {
         let wait = deadline.saturating_duration_since(Instant::now());
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         if wait_ms == 0 {
@@ -417,7 +420,7 @@ impl<'s> Reader<'s> {
         // A consumer group member may have more than `WAIT_PARTITIONS_MAX` partitions. Wait on at most that many. The
         // member's next request reads the other partitions.
         let fetches = (0..self.partitions.len().min(WAIT_PARTITIONS_MAX)).map(|index| {
-            let from = FetchFrom::Offset(self.places[index]);
+            let from = FetchFrom::Offset(self.next_offsets[index]);
             let (log, partition) = (self.log.id, self.partition(index));
             let fetch = Fetch {
                 log,
@@ -444,7 +447,7 @@ impl<'s> Reader<'s> {
         from: Offset,
         bytes_max: usize,
         visit: &mut RecordCallback<'_>,
-    ) -> Result<Offset, Refusal> {
+    ) -> Result<Offset, ApiError> {
         let (log, partition) = (self.log.id, self.partition(index));
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
         let mut at = from;

@@ -13,7 +13,7 @@ use crate::messages::consumer_groups::{
     ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse, HeartbeatAssignment, TopicPartitions,
 };
 use crate::messages::shares::ShareGroupHeartbeatRequest;
-use crate::{error, guard};
+use crate::{authorization, error};
 
 impl GroupRequest<'_> {
     pub(super) fn heartbeat(
@@ -55,9 +55,9 @@ impl GroupRequest<'_> {
     }
 
     /// Executes a heartbeat. On entry, `request.client.host` holds the whole unparsed
-    /// [trailer](guard::parse_heartbeat_trailer).
+    /// [trailer](authorization::parse_heartbeat_trailer).
     fn execute_heartbeat(&mut self, mut request: Heartbeat) -> GroupHeartbeatResponse {
-        let (rights, host) = guard::parse_heartbeat_trailer(&request.client.host);
+        let (rights, host) = authorization::parse_heartbeat_trailer(&request.client.host);
         (request.rights, request.client.host) = (rights, host.to_owned());
         let answer = GroupHeartbeatResponse {
             member_id: Some(request.member.id.clone()),

@@ -25,7 +25,7 @@ use crate::messages::shares::{
 use crate::shares::{extend, offsets};
 
 /// New start offsets. `None` deletes the offset of a partition.
-type Starts = Vec<(PartitionKey, Option<u64>)>;
+type StartOffsets = Vec<(PartitionKey, Option<u64>)>;
 
 impl Broker {
     /// Executes a share group request and returns the response frame. `now` is the monotonic time.
@@ -41,7 +41,7 @@ impl Broker {
     ) -> Result<Vec<u8>, Malformed> {
         let (head, mut reader) = RequestHead::read(frame)?;
         let fields = |outcome: Result<(), _>| to_error_fields(outcome.map_err(error::refusal));
-        let (mut starts, throttle_time_ms) = (Starts::new(), 0);
+        let (mut starts, throttle_time_ms) = (StartOffsets::new(), 0);
         Ok(match head.api.key {
             _ if !head.is_supported_version() => return Err(Malformed("unsupported API version")),
             44 => {
@@ -101,7 +101,11 @@ impl Broker {
     }
 
     /// Adds the deletion of all start offsets of a topic to `starts`, and returns the topic's part of the response.
-    async fn add_deletions(&self, topic_name: String, starts: &mut Starts) -> DeletedShareTopic {
+    async fn add_deletions(
+        &self,
+        topic_name: String,
+        starts: &mut StartOffsets,
+    ) -> DeletedShareTopic {
         let (topic_id, error_code) = match self.route(&topic_name).await {
             Ok(log) => {
                 starts.extend((0..log.config.partitions).map(|it| ((log.id, it), None)));
@@ -113,7 +117,11 @@ impl Broker {
     }
 
     /// Adds the valid start offsets of a topic to `starts`, and returns the topic's part of the response.
-    async fn add_starts(&self, topic: AlterShareTopic, starts: &mut Starts) -> AlteredShareTopic {
+    async fn add_starts(
+        &self,
+        topic: AlterShareTopic,
+        starts: &mut StartOffsets,
+    ) -> AlteredShareTopic {
         let log = self.route(&topic.topic_name).await;
         let partitions = topic.partitions.iter().map(|it| {
             let (partition_index, number) =
@@ -141,7 +149,7 @@ impl Broker {
         logs.map_err(|refused| error::of(&refused))?.pop().ok_or(error::UNKNOWN_TOPIC_OR_PARTITION)
     }
 
-    fn decode_exchange(&self, it: Exchange) -> shares::Exchange {
+    fn decode_exchange(&self, it: Exchange) -> shares::ShareFetch {
         // A topic id of another cluster, or a negative partition index, maps to a key that has no queue.
         let key = |topic_id, index: i32| {
             (self.log_of_id(topic_id).unwrap_or(LogId::new(u64::MAX)), index.cast_unsigned())
@@ -166,7 +174,7 @@ impl Broker {
             .wanted
             .iter()
             .map(|it| (key(it.topic_id, it.partition), offset(it.low)..offset(it.high)));
-        shares::Exchange {
+        shares::ShareFetch {
             acknowledged: acknowledged.collect(),
             gaps: ranges(&it.gaps),
             unsent: ranges(&it.unsent),
@@ -179,7 +187,7 @@ impl Broker {
         }
     }
 
-    fn encode_exchanged(&self, it: shares::Exchanged) -> Exchanged {
+    fn encode_exchanged(&self, it: shares::ShareFetchResponse) -> Exchanged {
         let refused = it.rejected.into_iter().map(|((log, partition), error)| Refused {
             topic_id: self.topic_id(log),
             partition: partition.cast_signed(),

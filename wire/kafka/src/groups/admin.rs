@@ -44,7 +44,7 @@ impl Broker {
     ) -> Result<BTreeMap<String, GroupKind>, ErrorReply> {
         let mut kinds = BTreeMap::new();
         for (key, committed) in
-            self.keeper.group_entries(self.host.offsets_log().await?, wanted).await?
+            self.internal_host.group_entries(self.host.offsets_log().await?, wanted).await?
         {
             let kind = kinds.entry(key.group).or_default();
             if committed.is_some_and(|committed| committed.queue.is_some()) {
@@ -93,7 +93,7 @@ impl Broker {
     /// Deletes a group and its committed offsets, unless it has members. Returns a Kafka error code.
     async fn delete_group(&self, name: &str) -> Result<i16, ErrorReply> {
         let found = self
-            .keeper
+            .internal_host
             .group_entries(self.host.offsets_log().await?, |group| group == name)
             .await?;
         let mut batch = OffsetBatch::new(Timestamp::ZERO);

@@ -26,7 +26,7 @@ struct Scripted {
 }
 
 impl Host for Scripted {
-    fn ask(&self, _: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+    fn ask(&self, _: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture> {
         let session = Batch::parse(&payload).unwrap().header().session.unwrap();
         self.last_sequence.set(session.first_sequence);
         if session.first_sequence > SEQUENCES {
@@ -37,7 +37,7 @@ impl Host for Scripted {
             Appended { base_offset, next_offset: base_offset, append_time, duplicate: false };
         let outcome =
             self.error.take().map_or(Ok((Response::Append(appended), Pieces::default())), Err);
-        let answer: Answer = Box::pin(ready(outcome));
+        let answer: ResponseFuture = Box::pin(ready(outcome));
         Box::pin(ready(answer))
     }
 
@@ -54,7 +54,7 @@ impl Host for Scripted {
 /// the last sequence number that the partition saw.
 fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u64) {
     let core = Rc::new(Scripted::default());
-    let broker = crate::hostile::connect(Rc::<Scripted>::clone(&core), None);
+    let broker = crate::fuzz::connect(Rc::<Scripted>::clone(&core), None);
     let codes = script.map(|(sequence, error)| {
         let is_wrapped = error.as_ref().is_some_and(|it| it.is(ErrorCode::DuplicateTooOld));
         core.probed.replace(if is_wrapped { Some(gap(SEQUENCES)) } else { error.clone() });
@@ -79,7 +79,7 @@ fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u
         RecordBatchEncoder::encode(&mut batch, [&record], &options).unwrap();
         let (log, partition) = (LogId::new(1), PartitionId::ZERO);
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-        let terms = RequestTerms { version: 9, wants_answer: true, transaction: String::new() };
+        let terms = RequestTerms { version: 9, expects_response: true, transaction: String::new() };
         let sending = async {
             PendingProduce::new(&broker, &terms, append, &batch).await?.finish(&broker).await
         };

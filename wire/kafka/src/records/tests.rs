@@ -9,7 +9,7 @@ use kafka_protocol::records::{
     Compression, Record as Theirs, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
     TimestampType,
 };
-use pyralog_formats::batch::kafka::{BadRecords, Packing, Producer, to_columns};
+use pyralog_formats::batch::kafka::{BadRecords, ConversionCompression, Producer, to_columns};
 use pyralog_formats::batch::{ArrowRows, Buffer, Codec, Owner, Session, reflag, seal};
 use pyralog_formats::ids::Offset;
 use pyralog_formats::limits::BATCH_BYTES_MAX;
@@ -91,7 +91,8 @@ fn batches_come_back_as_they_came_and_their_columns_say_the_same() {
         let values = rows.rows().iter().map(|row| row.value);
         assert!(values.eq(sent.iter().map(|it| it.value.as_deref())));
 
-        let columns = to_columns(&Batch::parse(&ours).unwrap(), Packing::AsBefore).unwrap();
+        let columns =
+            to_columns(&Batch::parse(&ours).unwrap(), ConversionCompression::AsBefore).unwrap();
         let header = *Batch::parse(&columns).unwrap().verify().unwrap().header();
         assert_eq!(header.codec == Codec::None, codec == 0);
         let found = RecordBatchDecoder::decode(&mut read(&columns)).unwrap().records;

@@ -11,7 +11,7 @@ use pyralog_wire::positions::Subject;
 
 use crate::api;
 use crate::broker::Broker;
-use crate::error::{self, Refusal};
+use crate::error::{self, KafkaError};
 use crate::messages::admin::{AlterConfigsResourceResponse, AlterableConfig};
 use crate::messages::consumer_groups::GroupDescribeRequest;
 use crate::messages::exchange::ChangeSettings;
@@ -28,7 +28,7 @@ impl Broker {
         group: &str,
         wanted: &[(&str, Option<&str>)],
         validate_only: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), KafkaError> {
         let wanted = wanted.iter().map(|(name, value)| AlterableConfig {
             name: (*name).to_owned(),
             value: value.map(str::to_owned),
@@ -52,7 +52,7 @@ impl Broker {
             return Ok(queues);
         }
         for (key, kept) in self
-            .keeper
+            .internal_host
             .group_entries(self.host.offsets_log().await?, |it| wanted.contains(it))
             .await?
         {

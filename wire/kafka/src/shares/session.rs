@@ -53,7 +53,7 @@ type TopicIdPartition = (u128, i32);
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     /// The group id and the member id.
-    of: (String, String),
+    member_key: (String, String),
     partitions: BTreeSet<TopicIdPartition>,
     /// A request counter that rotates which partition is served first.
     fetches: usize,
@@ -200,13 +200,13 @@ impl Broker {
         request: &ShareFetchRequest,
         member: &Exchange,
     ) -> Result<Vec<TopicIdPartition>, i16> {
-        let of = (member.group.clone(), member.member.clone());
+        let member_key = (member.group.clone(), member.member.clone());
         let mut session = self.share_session.take();
         match request.share_session_epoch {
             CLOSE_SESSION_EPOCH => return Ok(Vec::new()),
-            OPEN_SESSION_EPOCH => session = Session { of, ..Default::default() },
+            OPEN_SESSION_EPOCH => session = Session { member_key, ..Default::default() },
             ..CLOSE_SESSION_EPOCH => return Err(error::INVALID_SHARE_SESSION_EPOCH),
-            _ if session.of != of => return Err(error::SHARE_SESSION_NOT_FOUND),
+            _ if session.member_key != member_key => return Err(error::SHARE_SESSION_NOT_FOUND),
             _ => {}
         }
         session.partitions.extend(named(&request.topics));

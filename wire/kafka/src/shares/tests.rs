@@ -11,7 +11,7 @@ use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Owner, Record, RowsB
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
 use pyralog_groups::shares::Shares;
-use pyralog_groups::{Answer, Host};
+use pyralog_groups::{Host, ResponseFuture};
 use pyralog_wire::message::{
     Appended, AskCoordinator, CoordinatorAnswered, FetchFrom, Fetched, KeyFetched, LogDescription,
     LogPage, LogRoute, OffsetFound, Routes,
@@ -70,9 +70,9 @@ impl Topics for Server {
 }
 
 impl Host for Server {
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture> {
         let answered = self.carry_out(request, payload);
-        let answer: Answer =
+        let answer: ResponseFuture =
             Box::pin(ready(answered.map(|(response, records)| (response, records.into()))));
         Box::pin(ready(answer))
     }
@@ -102,7 +102,7 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> Broker {
-        crate::hostile::connect(self.me.upgrade().unwrap(), None)
+        crate::fuzz::connect(self.me.upgrade().unwrap(), None)
     }
 
     /// Joins `group`, and returns the member's connection.

@@ -56,11 +56,11 @@ impl Fetched {
                     if at < from {
                         return Ok(());
                     }
-                    take((at, batch.codec(), record.copied())).map_err(RecordVisitError::Taker)
+                    take((at, batch.codec(), record.copied())).map_err(RecordVisitError::Callback)
                 });
                 taken.map_err(|error| match error {
                     RecordVisitError::Batch(bad) => corrupt(bad).into(),
-                    RecordVisitError::Taker(error) => error,
+                    RecordVisitError::Callback(error) => error,
                 })?;
             }
             next = next.max(offset(last.saturating_add(1)));
@@ -79,7 +79,7 @@ fn split(records: &[u8]) -> Option<(&[u8], &[u8])> {
 /// An error from either decoding a batch or the caller's callback.
 enum RecordVisitError<E> {
     Batch(BadRecords),
-    Taker(E),
+    Callback(E),
 }
 
 impl<E> From<BadRecords> for RecordVisitError<E> {

@@ -6,9 +6,9 @@
 
 use std::fmt::Write as _;
 
+use pyralog_kv::arguments::{Args, CommandError, lower};
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::reply::ReplyWriter;
-use pyralog_kv::words::{CommandError, Words, lower};
 use pyralog_wire::resp::{SLOTS, slot};
 
 use super::RedisConnection;
@@ -141,7 +141,7 @@ impl Topology {
 }
 
 impl RedisConnection {
-    pub(super) fn cluster(&mut self, words: Words<'_>) -> CommandResult {
+    pub(super) fn cluster(&mut self, words: Args<'_>) -> CommandResult {
         let (space, _) = self.space.as_ref().expect("the command was admitted");
         let (topology, out) = (|| self.core.topology(space), &mut self.out);
         match (&*lower(words[1]), &words[2..]) {

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use pyralog_kv::arguments::{
+    Args, CommandError, Options, SYNTAX, integer, lower, printable_argument, refuse,
+};
 use pyralog_kv::commands::{self, Command, CommandResult, Effect, Keys, server};
 use pyralog_kv::reply::ReplyWriter;
-use pyralog_kv::words::{
-    CommandError, Options, SYNTAX, Words, integer, lower, printable_argument, refuse,
-};
 use pyralog_wire::message::SpaceStats;
 use pyralog_wire::resp::Reply;
 
@@ -19,7 +19,7 @@ impl RedisConnection {
     pub(super) async fn run_introspection_command(
         &mut self,
         name: &str,
-        words: Words<'_>,
+        words: Args<'_>,
     ) -> CommandResult {
         let sub = lower(words.get(1).unwrap_or(&&[][..]));
         match (name, &*sub, words.get(2..).unwrap_or_default()) {
@@ -125,7 +125,7 @@ impl RedisConnection {
 
     /// Sends a command to every partition of the selected key-value space, and returns the replies. Returns no replies
     /// if the space does not exist or the client may not read it.
-    async fn query_all_partitions(&mut self, words: Words<'_>) -> Result<Vec<Reply>, CommandError> {
+    async fn query_all_partitions(&mut self, words: Args<'_>) -> Result<Vec<Reply>, CommandError> {
         self.open(&*self.core.rights()?);
         let mut replies = Vec::new();
         for partition in 0..self.space.as_ref().map_or(0, |(space, _)| space.partitions) {
@@ -134,7 +134,7 @@ impl RedisConnection {
         Ok(replies)
     }
 
-    async fn unblock(&mut self, id: &[u8], how: Words<'_>) -> CommandResult {
+    async fn unblock(&mut self, id: &[u8], how: Args<'_>) -> CommandResult {
         integer(id)?;
         if !matches!(how, [] | [_])
             || how.iter().any(|it| !matches!(&*lower(it), b"timeout" | b"error"))

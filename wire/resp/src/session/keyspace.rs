@@ -5,11 +5,11 @@
 //! arrive on the shared port, they cover the whole key-value space.
 
 use pyralog_kv::HASH_BITS;
+use pyralog_kv::arguments::{Args, CommandError, integer, refuse};
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::commands::keys::Scan;
 use pyralog_kv::limits::STEP_KEYS_MAX;
 use pyralog_kv::reply::ReplyWriter;
-use pyralog_kv::words::{CommandError, Words, integer, refuse};
 use pyralog_wire::resp::{Reply, partition_of_cursor};
 
 use super::RedisConnection;
@@ -25,7 +25,7 @@ impl RedisConnection {
         partitions
     }
 
-    pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> CommandResult {
+    pub(super) fn scan(&mut self, bytes: &[u8], words: Args<'_>) -> CommandResult {
         let cursor = Scan::read(&words[1..], b"type")?.cursor;
         let partition = partition_of_cursor(cursor);
         if partition >= self.partitions() {

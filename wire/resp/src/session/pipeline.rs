@@ -5,29 +5,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_kv::arguments::CommandError;
 use pyralog_kv::commands::Merge;
 use pyralog_kv::reply::{ReplyWriter, split_off};
-use pyralog_kv::words::CommandError;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{integer, read_line};
 
 use super::{Core, OUTPUT_BYTES, send};
 
 /// The maximum capacity of the buffers that are kept for reuse in the next round.
-const KEPT_BYTES: usize = 16 << 10;
+const REUSED_BYTES_MAX: usize = 16 << 10;
 
 /// The source of the next replies, in command order.
 enum ReplySource {
-    Here(Vec<u8>),
+    Local(Vec<u8>),
     /// The given number of replies from one partition.
-    There(u32, usize),
+    Partition(u32, usize),
     /// One reply from each of the given partitions, merged into a single reply.
     Merged(Merge, Vec<u32>),
 }
 
 /// The queued commands and received replies of one partition.
 struct PartitionQueue {
-    asked: AskSpace,
+    request: AskSpace,
     /// The encoded commands that have not been executed yet. `unsent` is their number.
     commands: Rc<Vec<u8>>,
     unsent: usize,
@@ -51,7 +51,8 @@ impl PartitionQueue {
         if self.ready > 0 || self.unsent == 0 {
             return;
         }
-        (self.ready, self.replies) = match send(core, self.asked, Rc::clone(&self.commands)).await {
+        (self.ready, self.replies) = match send(core, self.request, Rc::clone(&self.commands)).await
+        {
             Ok((answered, replies)) => {
                 let commands = Rc::make_mut(&mut self.commands);
                 commands.drain(..commands.len().min(answered.bytes as usize));
@@ -97,26 +98,26 @@ impl PipelineBatch {
         let mut out = ReplyWriter::new(is_resp3);
         write(&mut out);
         self.len += 1;
-        self.turns.push_back(ReplySource::Here(out.bytes));
+        self.turns.push_back(ReplySource::Local(out.bytes));
     }
 
-    fn add(&mut self, asked: AskSpace, command: &[u8]) -> u32 {
-        let group = self.groups.entry(asked.partition.get()).or_insert_with(|| {
+    fn add(&mut self, request: AskSpace, command: &[u8]) -> u32 {
+        let group = self.groups.entry(request.partition.get()).or_insert_with(|| {
             let (commands, replies) = Default::default();
-            PartitionQueue { asked, commands, unsent: 0, replies, taken: 0, ready: 0 }
+            PartitionQueue { request, commands, unsent: 0, replies, taken: 0, ready: 0 }
         });
-        group.asked = asked;
+        group.request = request;
         Rc::make_mut(&mut group.commands).extend_from_slice(command);
         group.unsent += 1;
         self.len += 1;
-        asked.partition.get()
+        request.partition.get()
     }
 
     pub(super) fn push_command(&mut self, asked: AskSpace, command: &[u8]) {
         let partition = self.add(asked, command);
         match self.turns.back_mut() {
-            Some(ReplySource::There(last, count)) if *last == partition => *count += 1,
-            _ => self.turns.push_back(ReplySource::There(partition, 1)),
+            Some(ReplySource::Partition(last, count)) if *last == partition => *count += 1,
+            _ => self.turns.push_back(ReplySource::Partition(partition, 1)),
         }
     }
 
@@ -136,15 +137,15 @@ impl PipelineBatch {
             && let Some(turn) = self.turns.pop_front()
         {
             match turn {
-                ReplySource::Here(reply) => out.bytes.extend_from_slice(&reply),
-                ReplySource::There(partition, count) => {
+                ReplySource::Local(reply) => out.bytes.extend_from_slice(&reply),
+                ReplySource::Partition(partition, count) => {
                     let group =
                         self.groups.get_mut(&partition).expect("the partition has queued commands");
                     group.fill(core).await;
                     let (replies, taken) = group.take(count);
                     out.bytes.extend_from_slice(replies);
                     if taken < count {
-                        self.turns.push_front(ReplySource::There(partition, count - taken));
+                        self.turns.push_front(ReplySource::Partition(partition, count - taken));
                     }
                 }
                 ReplySource::Merged(merge, partitions) => {
@@ -155,8 +156,9 @@ impl PipelineBatch {
         if self.turns.is_empty() {
             // Most connections use the same partition repeatedly, so keep that partition's buffers for reuse if they
             // are small.
-            let is_small =
-                |it: &PartitionQueue| it.commands.capacity() + it.replies.capacity() <= KEPT_BYTES;
+            let is_small = |it: &PartitionQueue| {
+                it.commands.capacity() + it.replies.capacity() <= REUSED_BYTES_MAX
+            };
             if self.groups.len() > 1 || !self.groups.values().all(is_small) {
                 self.groups.clear();
             }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::LocalBoxFuture;
+use pyralog_kv::arguments::{Args, refuse};
 use pyralog_kv::channels::{self, KINDS};
 use pyralog_kv::commands::CommandResult;
-use pyralog_kv::words::{Words, refuse};
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::Reply;
 
@@ -48,7 +48,7 @@ impl RedisConnection {
     fn forward_messages(&mut self, replies: Replies) {
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
             Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
-            _ => self.is_over = true,
+            _ => self.is_closed = true,
         }
     }
 
@@ -64,7 +64,7 @@ impl RedisConnection {
     }
 
     /// Executes any of the subscribe and unsubscribe commands.
-    pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> CommandResult {
+    pub(super) async fn subscribe(&mut self, name: &str, wanted: Args<'_>) -> CommandResult {
         let joins = !name.ends_with("unsubscribe");
         let prefix = name.trim_end_matches("unsubscribe").trim_end_matches("subscribe");
         let kind = KINDS

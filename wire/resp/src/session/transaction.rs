@@ -1,8 +1,8 @@
 //! `MULTI`, `WATCH` and `EXEC`. The connection queues the commands, and one partition executes them atomically.
 
+use pyralog_kv::arguments::{Args, CommandError, refuse};
 use pyralog_kv::commands::{CROSS_SLOT_ERROR, Command, CommandResult};
 use pyralog_kv::limits::COMMAND_BYTES_MAX;
-use pyralog_kv::words::{CommandError, Words, refuse};
 use pyralog_wire::resp::{Reply, partition_of};
 
 use super::{RedisConnection, command};
@@ -20,7 +20,7 @@ impl RedisConnection {
         &mut self,
         command: &Command,
         bytes: &[u8],
-        words: Words<'_>,
+        words: Args<'_>,
     ) -> CommandResult {
         let partition = command.partition(words, self.partitions())?;
         let transaction = self.transaction.as_mut().expect("a transaction is open");
@@ -66,7 +66,7 @@ impl RedisConnection {
         Ok(())
     }
 
-    pub(super) async fn watch(&mut self, keys: Words<'_>) -> CommandResult {
+    pub(super) async fn watch(&mut self, keys: Args<'_>) -> CommandResult {
         for key in keys {
             if self.watched.iter().map(|word| word.len() + 64).sum::<usize>()
                 > COMMAND_BYTES_MAX / 32

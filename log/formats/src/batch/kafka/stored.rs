@@ -13,14 +13,14 @@ use super::{ATTRIBUTES_AT, BadRecords, CODEC, KafkaBatch, TRANSACTIONAL};
 use crate::batch::builder::{EMPTY_BYTES, max_size_increase};
 use crate::batch::{
     Batch, BatchError, BatchHeader, BodyKind, BuilderConfig, Codec, Flags, HEADER_BYTES, Owner,
-    PushError, RowsBuilder, Session, header, seal_behind_gap,
+    PushError, RowsBuilder, Session, header, seal_after_gap,
 };
 use crate::ids::Timestamp;
 use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
 /// Selects whether the converted columns are compressed when the Kafka records were compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Packing {
+pub enum ConversionCompression {
     /// The columns are not compressed, because they are read immediately.
     Plain,
     /// The columns are compressed if the records were, because they will be stored.
@@ -144,18 +144,21 @@ impl KafkaBatch<'_> {
 ///
 /// # Errors
 /// Returns [`BatchError::BodyKind`] if [`KafkaBatch::keep`] could not have produced the body.
-pub fn to_columns(batch: &Batch<'_>, packing: Packing) -> Result<Vec<u8>, BatchError> {
+pub fn to_columns(
+    batch: &Batch<'_>,
+    packing: ConversionCompression,
+) -> Result<Vec<u8>, BatchError> {
     let header = batch.header();
     let fault = BatchError::BodyKind { found: header.body_kind.code() };
     let body = KafkaBatch::parse(batch.stored_body()).map_err(|_| fault)?;
-    let codec = if packing == Packing::AsBefore { body.codec() } else { Codec::None };
+    let codec = if packing == ConversionCompression::AsBefore { body.codec() } else { Codec::None };
     let mut columns = body.columns(codec, header.flags, header.session).map_err(|_| fault)?;
     let count = Batch::parse(&columns).map_err(|_several| fault)?.header().record_count;
     if count != header.record_count {
         return Err(fault);
     }
     if header.is_sealed() {
-        seal_behind_gap(&mut columns, header.owner, header.gap_before);
+        seal_after_gap(&mut columns, header.owner, header.gap_before);
     }
     Ok(columns)
 }

@@ -1,6 +1,6 @@
 //! Tests with one malformed body per layout check. Each body must be rejected by the intended check.
 
-use super::super::{Batch, BuilderConfig, HEADER_BYTES, Record, Rows, RowsBuilder, Thinner};
+use super::super::{Batch, BatchCompactor, BuilderConfig, HEADER_BYTES, Record, Rows, RowsBuilder};
 use super::*;
 use crate::limits::DIRECTORY_BYTES_MAX;
 
@@ -21,7 +21,7 @@ fn full() -> (BatchHeader, Vec<u8>) {
     let batch = Batch::parse(&whole).unwrap();
     let rows = Rows::open(batch.header(), batch.stored_body()).unwrap();
     let mut bytes = Vec::new();
-    assert!(Thinner::default().thin(batch.header(), &rows, |row| row < 9, &mut bytes));
+    assert!(BatchCompactor::default().thin(batch.header(), &rows, |row| row < 9, &mut bytes));
     let header = *Batch::parse(&bytes).unwrap().header();
     let end = HEADER_BYTES + header.body_len as usize;
     (header, bytes[HEADER_BYTES..end].to_vec())

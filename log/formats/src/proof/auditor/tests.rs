@@ -4,7 +4,7 @@
 use crate::batch::{Batch, BuilderConfig, Owner, Record, RowsBuilder, seal};
 use crate::ids::{Epoch, LogId, PartitionId, Timestamp};
 use crate::merkle::{bag, batch_hash, consistency_ranges, cover, leaf};
-use crate::proof::{Checkpoint, Misdeed, NodeKey, Subject};
+use crate::proof::{Checkpoint, Misbehavior, NodeKey, Subject};
 
 use super::*;
 
@@ -208,7 +208,7 @@ fn a_record_replaced_and_a_tree_computed_again_is_a_fork_with_evidence() {
     same_size.round(&mut server).unwrap();
     assert_eq!(alarm_summaries(&same_size), [("forked_history", 2..5)]);
     let evidence = same_size.alarms[0].evidence.as_ref().unwrap();
-    assert_eq!(evidence.verify(), Ok(Misdeed::Fork));
+    assert_eq!(evidence.verify(), Ok(Misbehavior::Fork));
     // The fork is also detected when new records follow it.
     server.append(&["i"]);
     server.sign();
@@ -216,7 +216,7 @@ fn a_record_replaced_and_a_tree_computed_again_is_a_fork_with_evidence() {
     grown.round(&mut server).unwrap();
     assert_eq!(alarm_summaries(&grown), [("forked_history", 2..5)]);
     let evidence = grown.alarms[0].evidence.as_ref().unwrap();
-    assert_eq!(Equivocation::decode(&evidence.encode()).unwrap().verify(), Ok(Misdeed::Fork));
+    assert_eq!(Equivocation::decode(&evidence.encode()).unwrap().verify(), Ok(Misbehavior::Fork));
     grown.alarms.clear();
     grown.reread(&mut server).unwrap();
     assert_eq!(alarm_summaries(&grown), [("altered_record", 2..5)]);
@@ -255,7 +255,7 @@ fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
     again.round(&mut server).unwrap();
     assert_eq!(alarm_summaries(&again), [("rolled_back_log", 5..8)]);
     let evidence = again.alarms[0].evidence.as_ref().unwrap();
-    assert_eq!(evidence.verify(), Ok(Misdeed::Rollback));
+    assert_eq!(evidence.verify(), Ok(Misbehavior::Rollback));
     // The server has no checkpoint at all.
     server.signed = None;
     let mut again = auditor_after_first_round();
@@ -291,7 +291,7 @@ fn two_clients_with_different_tails_hold_a_fork_as_soon_as_one_hears_of_the_othe
     auditor.round(&mut theirs).unwrap();
     assert_eq!(alarm_summaries(&auditor), [("forked_history", 8..9)]);
     let evidence = auditor.alarms[0].evidence.as_ref().unwrap();
-    assert_eq!(evidence.verify(), Ok(Misdeed::Fork));
+    assert_eq!(evidence.verify(), Ok(Misbehavior::Fork));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::batch::{BuilderConfig, Owner, Record, RowsBuilder, seal};
 use crate::ids::{LogId, PartitionId};
-use crate::merkle::{Descent, Frontier, Node, NodeId, batch_hash, leaf};
+use crate::merkle::{Frontier, LeafSearch, Node, NodeId, batch_hash, leaf};
 
 /// An in-memory log: its batches, the nodes of its tree, and a checkpoint that covers all batches.
 struct Log {
@@ -66,7 +66,7 @@ fn value(offset: u64, bytes: usize) -> Vec<u8> {
 impl Log {
     /// Returns the inclusion proof and index of the batch that contains `offset`.
     fn inclusion_proof_for(&self, offset: u64) -> (InclusionProof, usize) {
-        let mut descent = Descent::new(self.checkpoint.tree_size, Offset::new(offset)).unwrap();
+        let mut descent = LeafSearch::new(self.checkpoint.tree_size, Offset::new(offset)).unwrap();
         while !descent.wanted().is_empty() {
             let at = |id: &NodeId| self.nodes[usize::try_from(id.number()).unwrap()];
             let nodes: Vec<Node> = descent.wanted().iter().map(at).collect();

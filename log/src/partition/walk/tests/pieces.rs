@@ -105,7 +105,7 @@ fn a_batch_that_goes_on_in_the_next_piece_ends_the_walk_before_it() {
     let (found, offsets, count) = batches(&walk(&segment, 0, 1 << 20).walk_pieces(&pieces));
     assert_eq!((found.len(), offsets, count), (7, 0..14, 2));
     let mut walk = walk(&segment, 14, 1 << 20);
-    let WalkOutcome::Need(len) = walk.walk_pieces(&pieces) else { panic!("it was found") };
+    let WalkOutcome::NeedBytes(len) = walk.walk_pieces(&pieces) else { panic!("it was found") };
     let (position, expected) = (walk.current_start().position.get(), starts[8] - starts[7]);
     assert_eq!((position, len), (starts[7] as u64, expected), "the whole of it in one piece");
 }
@@ -117,14 +117,14 @@ fn a_header_that_goes_on_behind_the_last_piece_is_no_damage() {
     let pieces = &pieces(&segment, &[starts[3], starts[3] + 64])[..2];
     let mut walk = walk(&segment, 6, 1 << 20);
     let walked = walk.walk_pieces(pieces);
-    assert!(matches!(walked, WalkOutcome::Need(HEADER_BYTES)), "{walked:?}");
+    assert!(matches!(walked, WalkOutcome::NeedBytes(HEADER_BYTES)), "{walked:?}");
     assert_eq!(walk.current_start().position.get(), starts[3] as u64);
     let walked = walk.walk_pieces(&pieces[1..]);
-    assert!(matches!(walked, WalkOutcome::Damaged(..)), "the file ends there: {walked:?}");
+    assert!(matches!(walked, WalkOutcome::Corrupt(..)), "the file ends there: {walked:?}");
 }
 
 #[test]
-fn damage_behind_sound_pieces_is_met_by_who_reads_on() {
+fn corruption_after_intact_pieces_is_reported_by_the_next_read() {
     let mut segment = segment();
     let starts = starts(&segment);
     segment.file[starts[5] + 300] ^= 1;
@@ -132,6 +132,6 @@ fn damage_behind_sound_pieces_is_met_by_who_reads_on() {
     let (found, offsets, _) = batches(&walk(&segment, 0, 1 << 20).verifying().walk_pieces(&cut));
     assert_eq!((found.len(), offsets), (5, 0..10));
     let walked = walk(&segment, 10, 1 << 20).verifying().walk_pieces(&cut);
-    let WalkOutcome::Damaged(at, Some(end)) = walked else { panic!("it was not met") };
+    let WalkOutcome::Corrupt(at, Some(end)) = walked else { panic!("it was not met") };
     assert_eq!((at.offset.get(), end.offset.get()), (10, 12));
 }

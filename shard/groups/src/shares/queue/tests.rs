@@ -13,7 +13,7 @@ fn settings() -> Settings {
 }
 
 fn lock(member: &str, until: u64) -> Lock {
-    let holder = Holder { member: member.to_owned(), broker: 0 };
+    let holder = LockHolder { member: member.to_owned(), broker: 0 };
     Lock { holder: Rc::new(holder), until: Duration::from_secs(until) }
 }
 

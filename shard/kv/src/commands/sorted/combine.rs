@@ -3,13 +3,13 @@
 use indexmap::IndexMap;
 
 use super::{owned, replace, reply};
+use crate::arguments::{
+    Args, CommandError, Options, SYNTAX, float, integer, lower, printable_argument, refuse,
+};
 use crate::commands::CommandResult;
-use crate::commands::sets::{Combine, limit};
+use crate::commands::sets::{SetOperation, limit};
 use crate::owner::CommandContext;
 use crate::table::{CollectionType as _, Fields, Sets, Sorted, SortedSets, Table};
-use crate::words::{
-    CommandError, Options, SYNTAX, Words, float, integer, lower, printable_argument, refuse,
-};
 
 #[derive(Clone, Copy)]
 enum Source<'t> {
@@ -55,7 +55,7 @@ impl<'t> Source<'t> {
 fn sources<'t, 'w>(
     table: &'t mut Table,
     name: &[u8],
-    words: Words<'w>,
+    words: Args<'w>,
 ) -> Result<(Vec<Source<'t>>, Options<'w>), CommandError> {
     let Ok(count @ 1..) = usize::try_from(integer(words[0])?) else {
         return refuse(format_args!(
@@ -87,24 +87,30 @@ fn or_zero(score: f64) -> f64 {
 }
 
 impl CombineOptions {
-    fn read(mut options: Options<'_>, sources: usize, how: Combine) -> Result<Self, CommandError> {
+    fn read(
+        mut options: Options<'_>,
+        sources: usize,
+        how: SetOperation,
+    ) -> Result<Self, CommandError> {
         let mut recipe =
             Self { weights: vec![1.0; sources], join: |a, b| or_zero(a + b), with_scores: false };
         while let Some(name) = options.name() {
             match &*name {
                 b"withscores" => recipe.with_scores = true,
-                b"weights" if how != Combine::Rest && options.0.len() >= sources => {
+                b"weights" if how != SetOperation::Difference && options.0.len() >= sources => {
                     for weight in &mut recipe.weights {
                         *weight = float(options.value()?)
                             .ok_or(CommandError::of("ERR weight value is not a float"))?;
                     }
                 }
-                b"aggregate" if how != Combine::Rest => match &*lower(options.value()?) {
-                    b"sum" => {}
-                    b"min" => recipe.join = f64::min,
-                    b"max" => recipe.join = f64::max,
-                    _ => return Err(SYNTAX),
-                },
+                b"aggregate" if how != SetOperation::Difference => {
+                    match &*lower(options.value()?) {
+                        b"sum" => {}
+                        b"min" => recipe.join = f64::min,
+                        b"max" => recipe.join = f64::max,
+                        _ => return Err(SYNTAX),
+                    }
+                }
                 _ => return Err(SYNTAX),
             }
         }
@@ -112,16 +118,16 @@ impl CombineOptions {
     }
 
     /// Combines the sources, and returns the members of the result in sorted order.
-    fn apply<'t>(&self, sources: &[Source<'t>], how: Combine) -> Vec<(&'t [u8], f64)> {
+    fn apply<'t>(&self, sources: &[Source<'t>], how: SetOperation) -> Vec<(&'t [u8], f64)> {
         let weighed = || sources.iter().zip(&self.weights);
         let mut members: Vec<_> = match how {
-            Combine::Rest => {
+            SetOperation::Difference => {
                 let is_alone = |(member, _): &(&[u8], f64)| {
                     sources[1..].iter().all(|it| it.score(member).is_none())
                 };
                 sources[0].members().filter(is_alone).collect()
             }
-            Combine::Common => {
+            SetOperation::Intersection => {
                 let score = |member| {
                     let scores = weighed()
                         .map(|(source, weight)| Some(or_zero(source.score(member)? * weight)));
@@ -132,7 +138,7 @@ impl CombineOptions {
                     .filter_map(|(member, _)| Some((member, score(member)?)))
                     .collect()
             }
-            Combine::All => {
+            SetOperation::Union => {
                 let mut all = IndexMap::new();
                 for (source, weight) in weighed() {
                     for (member, score) in
@@ -157,7 +163,11 @@ fn smallest<'t>(sources: &[Source<'t>]) -> Source<'t> {
     sources.iter().copied().min_by_key(|source| source.len()).unwrap_or(Source::Missing)
 }
 
-pub(super) fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine) -> CommandResult {
+pub(super) fn show(
+    call: &mut CommandContext<'_>,
+    words: Args<'_>,
+    how: SetOperation,
+) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[1..])?;
     let recipe = CombineOptions::read(options, sources.len(), how)?;
     reply(call.out, &recipe.apply(&sources, how), recipe.with_scores);
@@ -166,8 +176,8 @@ pub(super) fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine
 
 pub(super) fn store(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
-    how: Combine,
+    words: Args<'_>,
+    how: SetOperation,
     event: &str,
 ) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[2..])?;
@@ -178,7 +188,7 @@ pub(super) fn store(
     replace(call, words[1], &members, event)
 }
 
-pub(super) fn count(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn count(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[1..])?;
     let is_common =
         |(member, _): &(&[u8], f64)| sources.iter().all(|source| source.score(member).is_some());

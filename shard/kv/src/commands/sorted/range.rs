@@ -3,10 +3,12 @@
 use std::ops::Range;
 
 use super::{owned, replace, reply, take};
+use crate::arguments::{
+    Args, CommandError, Options, SYNTAX, float, integer, magnitude, refuse, span,
+};
 use crate::commands::CommandResult;
 use crate::owner::CommandContext;
 use crate::table::{Sorted, SortedSets, Table};
-use crate::words::{CommandError, Options, SYNTAX, Words, float, integer, magnitude, refuse, span};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RangeKind {
@@ -86,7 +88,7 @@ type SelectedMembers<'t> = (Vec<(&'t [u8], f64)>, bool);
 /// the direction, `fixed` holds these two values.
 fn select_range<'t>(
     table: &'t mut Table,
-    words: Words<'_>,
+    words: Args<'_>,
     fixed: Option<(RangeKind, bool)>,
     is_stored: bool,
 ) -> Result<SelectedMembers<'t>, CommandError> {
@@ -133,7 +135,7 @@ fn select_range<'t>(
 
 pub(super) fn reply_with_range(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     fixed: Option<(RangeKind, bool)>,
 ) -> CommandResult {
     let (members, with_scores) = select_range(call.table, &words[1..], fixed, false)?;
@@ -141,14 +143,14 @@ pub(super) fn reply_with_range(
     Ok(())
 }
 
-pub(super) fn store(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn store(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let members = owned(select_range(call.table, &words[2..], None, true)?.0);
     replace(call, words[1], &members, "zrangestore")
 }
 
 pub(super) fn count(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     by: RangeKind,
 ) -> CommandResult {
     let bounds = Bounds::read(words[2], words[3], by)?;
@@ -159,7 +161,7 @@ pub(super) fn count(
 
 pub(super) fn remove(
     call: &mut CommandContext<'_>,
-    words: Words<'_>,
+    words: Args<'_>,
     by: RangeKind,
     event: &str,
 ) -> CommandResult {

@@ -2,14 +2,14 @@
 
 use super::groups::{find, lag, no_group};
 use super::{between, bound, entries, reply, reply_entry};
+use crate::arguments::{Args, CommandError, NO_KEY, Options, integer, lower, magnitude};
 use crate::commands::CommandResult;
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::Streams;
 use crate::table::stream::{Consumer, Group, Id, Stream};
-use crate::words::{CommandError, NO_KEY, Options, Words, integer, lower, magnitude};
 
-pub(super) fn pending(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn pending(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (now, out) = (call.table.now(), &mut *call.out);
     if words.len() == 3 {
         summary(out, find(call.table, words[1], words[2], "")?.1);
@@ -55,7 +55,7 @@ fn summary(out: &mut ReplyWriter, group: &Group) {
     }
 }
 
-pub(super) fn info(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn info(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (name, now, out) = (lower(words[1]), call.table.now(), &mut *call.out);
     let (key, rest) = match (&*name, words) {
         (b"stream" | b"groups", [_, _, key, rest @ ..]) => (key, rest),

@@ -3,16 +3,16 @@
 use std::rc::Rc;
 
 use super::{StreamReadOptions, StreamReadReply, bound, entries, id, ids, ids_after, reply};
+use crate::arguments::{
+    Args, CommandError, Options, SYNTAX, at_least, exceed, integer, lower, printable_argument,
+    refuse,
+};
 use crate::commands::{CommandResult, POP_BYTES_MAX, fitting};
 use crate::limits::KEY_BYTES_MAX;
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::stream::{Group, Id, Pending, Stream};
 use crate::table::{Streams, Table};
-use crate::words::{
-    CommandError, Options, SYNTAX, Words, at_least, exceed, integer, lower, printable_argument,
-    refuse,
-};
 
 /// The names of a consumer group and one of its consumers.
 type Member<'w> = (&'w [u8], &'w [u8]);
@@ -98,7 +98,7 @@ fn register_consumer(
     Ok(is_new)
 }
 
-pub(super) fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn manage(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let name = lower(words[1]);
     let (key, group, rest) = match (&*name, words) {
         (b"create" | b"setid", [_, _, key, group, rest @ ..]) if !rest.is_empty() => {
@@ -156,7 +156,7 @@ pub(super) fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> Command
 fn set_last_delivered_id(
     call: &mut CommandContext<'_>,
     (key, group): (&[u8], &[u8]),
-    words: Words<'_>,
+    words: Args<'_>,
     event: &str,
 ) -> CommandResult {
     let (mut options, mut read) = (Options(&words[1..]), None);
@@ -183,7 +183,7 @@ fn set_last_delivered_id(
     Ok(())
 }
 
-pub(super) fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn read(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let reading = StreamReadOptions::read(words, true)?;
     let member =
         reading.member.ok_or(CommandError::of("ERR Missing GROUP option for XREADGROUP"))?;
@@ -280,7 +280,7 @@ fn deliver(
     Ok(())
 }
 
-pub(super) fn acknowledge(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn acknowledge(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let ids = ids(&words[3..])?;
     call.out.integer(call.table.change::<Streams, _>(words[1], |stream, log| {
         ids.into_iter().filter(|id| stream.acknowledge(log, words[2], *id)).count()
@@ -301,7 +301,7 @@ struct Claim {
 impl Claim {
     fn new(
         call: &mut CommandContext<'_>,
-        words: Words<'_>,
+        words: Args<'_>,
         name: &str,
     ) -> Result<Self, CommandError> {
         let idle = integer(words[4])
@@ -315,7 +315,7 @@ impl Claim {
     fn apply(
         &self,
         call: &mut CommandContext<'_>,
-        words: Words<'_>,
+        words: Args<'_>,
         ids: &[Id],
         most: usize,
     ) -> Result<([Vec<Id>; 2], usize), CommandError> {
@@ -358,7 +358,7 @@ impl Claim {
     fn reply(
         &self,
         call: &mut CommandContext<'_>,
-        words: Words<'_>,
+        words: Args<'_>,
         claimed: &[Id],
     ) -> CommandResult {
         let (stream, _) = find(call.table, words[1], words[2], "")?;
@@ -371,7 +371,7 @@ impl Claim {
     }
 }
 
-pub(super) fn claim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn claim(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let &Group { mut last, read, .. } = find(call.table, words[1], words[2], "")?.1;
     let (mut claim, before, now) = (Claim::new(call, words, "XCLAIM")?, last, call.table.now());
     let ids: Vec<_> = words[5..].iter().map_while(|word| id(word).ok()).collect();
@@ -402,9 +402,9 @@ pub(super) fn claim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandR
     claim.reply(call, words, &claimed)
 }
 
-pub(super) fn claim_idle(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+pub(super) fn claim_idle(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     /// The number of pending entries to examine per requested entry.
-    const TRIES: usize = 10;
+    const SCAN_FACTOR: usize = 10;
     let (mut claim, first) = (Claim::new(call, words, "XAUTOCLAIM")?, bound(words[5], false)?);
     let (mut options, mut count) = (Options(&words[6..]), 100);
     while let Some(name) = options.name() {
@@ -415,7 +415,7 @@ pub(super) fn claim_idle(call: &mut CommandContext<'_>, words: Words<'_>) -> Com
         }
     }
     let tries = count
-        .checked_mul(TRIES)
+        .checked_mul(SCAN_FACTOR)
         .ok_or(CommandError::of("ERR COUNT must be > 0, and this value is too large"))?;
     let (_, group) = find(call.table, words[1], words[2], "")?;
     let ids: Vec<_> = group.pending.range(first..).take(tries + 1).map(|(id, _)| *id).collect();

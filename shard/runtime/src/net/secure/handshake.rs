@@ -51,9 +51,9 @@ enum End {
 
 /// The result of a completed handshake.
 pub(super) struct HandshakeOutcome {
-    pub(super) shown: Option<CertificateDer<'static>>,
-    pub(super) sealer: RecordEncryptor,
-    pub(super) opener: RecordDecryptor,
+    pub(super) peer_certificate: Option<CertificateDer<'static>>,
+    pub(super) encryptor: RecordEncryptor,
+    pub(super) decryptor: RecordDecryptor,
 }
 
 impl Handshake {
@@ -124,12 +124,12 @@ impl Handshake {
 
     /// Returns the negotiated keys. The handshake must be complete.
     pub(super) fn finish(self) -> Result<HandshakeOutcome, Error> {
-        let shown = self.state().peer_certificates().and_then(<[_]>::first).cloned();
-        let (sealer, opener) = match self.end {
+        let peer_certificate = self.state().peer_certificates().and_then(<[_]>::first).cloned();
+        let (encryptor, decryptor) = match self.end {
             End::Client(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
             End::Server(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
         };
-        Ok(HandshakeOutcome { shown, sealer, opener })
+        Ok(HandshakeOutcome { peer_certificate, encryptor, decryptor })
     }
 }
 

@@ -177,7 +177,7 @@ pub(super) enum RecordContent {
     /// The peer has updated its key, and may request that this side update its key too.
     KeyChanged {
         /// Whether the peer requests a key update from this side.
-        wants_ours: bool,
+        update_requested: bool,
     },
     /// The peer has closed the stream with `close_notify`.
     Closed,
@@ -225,7 +225,7 @@ impl RecordDecryptor {
                 alert => return Err(Error::AlertReceived(alert)),
             },
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
-                RecordContent::KeyChanged { wants_ours: *wants_ours == 1 }
+                RecordContent::KeyChanged { update_requested: *wants_ours == 1 }
             }
             _ => {
                 return Err(InvalidMessage::UnexpectedMessage(
@@ -287,20 +287,20 @@ mod tests {
     #[test]
     fn keys_change_before_they_wear_out() {
         let (mut client, mut server) = agree();
-        client.sealer.records_per_key = 3;
+        client.encryptor.records_per_key = 3;
         let bytes: Vec<u8> = (0..=250).cycle().take(CONTENT_BYTES_MAX * 7 + 5).collect();
         let (first, second) = bytes.split_at(40_000);
         let mut sealed = Vec::new();
         let parts = [IoSlice::new(first), IoSlice::new(&[]), IoSlice::new(second)];
-        assert_eq!(client.sealer.seal(&parts, usize::MAX, &mut sealed).unwrap(), bytes.len());
-        client.sealer.close(&mut sealed).unwrap();
-        let (data, contents) = open_all(&mut server.opener, &mut sealed);
+        assert_eq!(client.encryptor.seal(&parts, usize::MAX, &mut sealed).unwrap(), bytes.len());
+        client.encryptor.close(&mut sealed).unwrap();
+        let (data, contents) = open_all(&mut server.decryptor, &mut sealed);
         assert!(data == bytes);
         // Each key encrypts up to three data records, followed by a `KeyUpdate` or `close_notify`.
-        let changed = RecordContent::KeyChanged { wants_ours: false };
+        let changed = RecordContent::KeyChanged { update_requested: false };
         assert_eq!(
             contents,
-            [changed, RecordContent::KeyChanged { wants_ours: false }, RecordContent::Closed]
+            [changed, RecordContent::KeyChanged { update_requested: false }, RecordContent::Closed]
         );
     }
 
@@ -311,27 +311,30 @@ mod tests {
             let mut sealed = Vec::new();
             let start = reserve_record_header(&mut sealed);
             sealed.extend_from_slice(&[&KEY_UPDATE[..], &[1]].concat());
-            client.sealer.finish(ContentType::Handshake, start, &mut sealed).unwrap();
-            client.sealer.cipher.change_key().unwrap();
-            server.opener.open(&mut sealed, 0)
+            client.encryptor.finish(ContentType::Handshake, start, &mut sealed).unwrap();
+            client.encryptor.cipher.change_key().unwrap();
+            server.decryptor.open(&mut sealed, 0)
         };
         for _ in 0..IDLE_RECORDS_MAX {
-            assert_eq!(ask().unwrap().unwrap().1, RecordContent::KeyChanged { wants_ours: true });
+            assert_eq!(
+                ask().unwrap().unwrap().1,
+                RecordContent::KeyChanged { update_requested: true }
+            );
         }
         assert_eq!(ask(), Err(PeerMisbehaved::TooManyEmptyFragments.into()));
 
         let mut sealed = Vec::new();
-        server.sealer.seal(&[IoSlice::new(b"old key")], 1, &mut sealed).unwrap();
-        server.sealer.renew_key(&mut sealed).unwrap();
+        server.encryptor.seal(&[IoSlice::new(b"old key")], 1, &mut sealed).unwrap();
+        server.encryptor.renew_key(&mut sealed).unwrap();
         let len = sealed.len();
-        server.sealer.renew_key(&mut sealed).unwrap();
+        server.encryptor.renew_key(&mut sealed).unwrap();
         assert_eq!(
             sealed.len(),
             len,
             "one key update satisfies all requests until the next record"
         );
-        server.sealer.seal(&[IoSlice::new(b", new key")], 1, &mut sealed).unwrap();
-        assert_eq!(open_all(&mut client.opener, &mut sealed).0, b"old key, new key");
+        server.encryptor.seal(&[IoSlice::new(b", new key")], 1, &mut sealed).unwrap();
+        assert_eq!(open_all(&mut client.decryptor, &mut sealed).0, b"old key, new key");
     }
 
     #[test]
@@ -339,24 +342,28 @@ mod tests {
         let (mut client, mut server) = agree();
         let mut seal = |text: &[u8]| {
             let mut sealed = Vec::new();
-            client.sealer.seal(&[IoSlice::new(text)], 1, &mut sealed).unwrap();
+            client.encryptor.seal(&[IoSlice::new(text)], 1, &mut sealed).unwrap();
             sealed
         };
         let (first, second) = (seal(b"first"), seal(b"second"));
         assert_eq!(
-            server.opener.open(&mut second.clone(), 0),
+            server.decryptor.open(&mut second.clone(), 0),
             Err(Error::DecryptError),
             "left out"
         );
         let mut changed = first.clone();
         changed[7] ^= 1;
-        assert_eq!(server.opener.open(&mut changed, 0), Err(Error::DecryptError));
-        assert!(server.opener.open(&mut changed, 0).is_err(), "its header is overwritten");
+        assert_eq!(server.decryptor.open(&mut changed, 0), Err(Error::DecryptError));
+        assert!(server.decryptor.open(&mut changed, 0).is_err(), "its header is overwritten");
         for end in 0..first.len() {
-            assert_eq!(server.opener.open(&mut first[..end].to_vec(), 0), Ok(None));
+            assert_eq!(server.decryptor.open(&mut first[..end].to_vec(), 0), Ok(None));
         }
-        assert!(server.opener.open(&mut first.clone(), 0).unwrap().is_some());
-        assert_eq!(server.opener.open(&mut first.clone(), 0), Err(Error::DecryptError), "repeated");
-        assert!(server.opener.open(&mut second.clone(), 0).unwrap().is_some());
+        assert!(server.decryptor.open(&mut first.clone(), 0).unwrap().is_some());
+        assert_eq!(
+            server.decryptor.open(&mut first.clone(), 0),
+            Err(Error::DecryptError),
+            "repeated"
+        );
+        assert!(server.decryptor.open(&mut second.clone(), 0).unwrap().is_some());
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::io::Errno;
 
 use super::Disk;
-use super::names::{DirectoryTree, Kind};
+use super::directory_tree::{DirectoryTree, Kind};
 use crate::sim::faults::DiskFault;
 
 impl Disk {
@@ -71,7 +71,7 @@ impl Disk {
         if kind == Kind::File {
             return Ok(self.sync_inode(inode)?);
         }
-        if self.dice.inject_at_random(DiskFault::SyncError, || path.to_owned()) {
+        if self.injector.inject_at_random(DiskFault::SyncError, || path.to_owned()) {
             return Err(Errno::IO.into());
         }
         self.names.sync(inode);

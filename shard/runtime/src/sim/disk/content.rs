@@ -101,13 +101,13 @@ impl Payload {
 
 /// The durability of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Persist {
+pub(super) enum WriteDurability {
     /// A later sync makes the write durable.
     Later,
     /// The page was removed by a truncation. A later sync makes the removal durable. Until then, the removal survives a
     /// power failure if the file's new length survives. Both changes are in the file system's journal and not in the
     /// page cache.
-    Cut,
+    Truncated,
     /// The write is durable immediately.
     Now,
     /// No sync can make the write durable, because the sync that covered it failed.
@@ -116,9 +116,9 @@ pub(super) enum Persist {
 
 /// The sequence number of a write among all changes of a disk, and its durability.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stamp {
+pub(super) struct WriteStamp {
     pub(super) seq: u64,
-    pub(super) persist: Persist,
+    pub(super) persist: WriteDurability,
 }
 
 /// The content of a page after one write.
@@ -127,15 +127,15 @@ struct Version {
     seq: u64,
     page: Page,
     /// Whether a sync that covered this version has failed.
-    forsaken: bool,
+    sync_failed: bool,
     /// Whether this version comes from a truncation. If so, it survives a power failure together with the file's new
     /// length.
-    cut: bool,
+    is_truncation: bool,
 }
 
 /// A page that was written since it was last synced.
 #[derive(Debug)]
-struct Dirty {
+struct DirtyPage {
     durable: Page,
     /// The unsynced versions, oldest first. The list is never empty, and reads see the last version.
     versions: Vec<Version>,
@@ -153,7 +153,7 @@ pub(super) struct Length {
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pages: BTreeMap<u64, Bytes>,
-    dirty: BTreeMap<u64, Dirty>,
+    dirty: BTreeMap<u64, DirtyPage>,
     len: u64,
     durable_len: Length,
     /// The lengths set after the durable length. The last one equals `len`.
@@ -188,7 +188,7 @@ impl Content {
     pub(super) fn write(
         &mut self,
         payload: &Payload,
-        stamp: Stamp,
+        stamp: WriteStamp,
         mask: &mut dyn FnMut(u64) -> u8,
     ) {
         for (number, range, bytes) in &payload.parts {
@@ -217,12 +217,12 @@ impl Content {
     }
 
     /// Extends the file to at least `end` bytes.
-    pub(super) fn extend(&mut self, end: u64, stamp: Stamp) {
+    pub(super) fn extend(&mut self, end: u64, stamp: WriteStamp) {
         if end > self.len {
             self.len = end;
             self.lens.push(Length { seq: stamp.seq, bytes: end });
         }
-        if stamp.persist == Persist::Now {
+        if stamp.persist == WriteDurability::Now {
             if end > self.durable_len.bytes {
                 self.durable_len = Length { seq: stamp.seq, bytes: end };
             }
@@ -247,8 +247,12 @@ impl Content {
             let cut_before = cut_before.filter(|number| !self.pages.contains_key(number));
             let cut_before = cut_before.map(|number| (number, None)).collect::<Vec<_>>();
             for (number, page) in self.pages_truncated_at(len).into_iter().chain(cut_before) {
-                let persist = if page.is_none() { Persist::Cut } else { Persist::Later };
-                let stamp = Stamp { seq, persist };
+                let persist = if page.is_none() {
+                    WriteDurability::Truncated
+                } else {
+                    WriteDurability::Later
+                };
+                let stamp = WriteStamp { seq, persist };
                 self.put(number, page, stamp);
             }
         }
@@ -280,7 +284,7 @@ impl Content {
     pub(super) fn finish_sync(&mut self, seq: u64) {
         self.syncs -= 1;
         self.dirty.retain(|_, dirty| {
-            let covered = dirty.versions.iter().rposition(|v| v.seq <= seq && !v.forsaken);
+            let covered = dirty.versions.iter().rposition(|v| v.seq <= seq && !v.sync_failed);
             if let Some(newest) = covered {
                 dirty.durable = dirty.versions.drain(..=newest).next_back().and_then(|v| v.page);
             }
@@ -297,7 +301,7 @@ impl Content {
         self.syncs -= 1;
         for dirty in self.dirty.values_mut() {
             let covered = dirty.versions.iter_mut().filter(|version| version.seq <= seq);
-            covered.for_each(|version| version.forsaken = true);
+            covered.for_each(|version| version.sync_failed = true);
         }
     }
 
@@ -365,7 +369,7 @@ impl Content {
     /// Adds the sequence numbers of all unsynced changes to `order`.
     pub(super) fn unsynced(&self, order: &mut BTreeSet<u64>) {
         let versions = self.dirty.values().flat_map(|dirty| &dirty.versions);
-        order.extend(versions.filter(|version| !version.forsaken).map(|version| version.seq));
+        order.extend(versions.filter(|version| !version.sync_failed).map(|version| version.seq));
         order.extend(self.lens.iter().map(|len| len.seq));
     }
 
@@ -382,7 +386,7 @@ impl Content {
         self.durable_len = fates.length(self.durable_len, &self.lens);
         self.lens.clear();
         self.len = self.durable_len.bytes;
-        let mut tally = Tally::default();
+        let mut tally = CrashTally::default();
         for (number, dirty) in std::mem::take(&mut self.dirty) {
             let page = dirty.settle(self.durable_len, fates, &mut tally);
             self.set(number, page);
@@ -403,9 +407,9 @@ impl Content {
     }
 
     /// Stores the version of a page that a write produced, and records its durability.
-    fn put(&mut self, number: u64, page: Page, stamp: Stamp) {
+    fn put(&mut self, number: u64, page: Page, stamp: WriteStamp) {
         let old = self.set(number, page.clone());
-        if stamp.persist == Persist::Now {
+        if stamp.persist == WriteDurability::Now {
             self.dirty.remove(&number);
             return;
         }
@@ -415,34 +419,35 @@ impl Content {
         let dirty = self
             .dirty
             .entry(number)
-            .or_insert_with(|| Dirty { durable: old, versions: Vec::with_capacity(1) });
+            .or_insert_with(|| DirtyPage { durable: old, versions: Vec::with_capacity(1) });
         if dirty.versions.len() >= VERSIONS_MAX && self.syncs == 0 {
             dirty.discard_one_version(stamp.seq);
         }
-        let forsaken = stamp.persist == Persist::Never;
-        let cut = stamp.persist == Persist::Cut;
-        dirty.versions.push(Version { seq: stamp.seq, page, forsaken, cut });
+        let sync_failed = stamp.persist == WriteDurability::Never;
+        let is_truncation = stamp.persist == WriteDurability::Truncated;
+        dirty.versions.push(Version { seq: stamp.seq, page, sync_failed, is_truncation });
     }
 }
 
-impl Dirty {
+impl DirtyPage {
     /// Discards one intermediate version, choosing one whose successor is not covered by a failed sync. This is safe
     /// because a later sync would persist the successor and never the discarded version.
     fn discard_one_version(&mut self, salt: u64) {
         let last = self.versions.len() - 1;
         let first = index(salt % last as u64);
-        let droppable = |at: &usize| !self.versions[at + 1].forsaken && !self.versions[*at].cut;
+        let droppable =
+            |at: &usize| !self.versions[at + 1].sync_failed && !self.versions[*at].is_truncation;
         if let Some(at) = (first..last).chain(0..first).find(droppable) {
             self.versions.remove(at);
         }
     }
 
     /// Returns the page's content after a power failure that leaves the file with length `len`.
-    fn settle(self, len: Length, fates: &mut CrashOutcomes, tally: &mut Tally) -> Page {
-        let mut fate = |version: &Version| match version.cut {
+    fn settle(self, len: Length, fates: &mut CrashOutcomes, tally: &mut CrashTally) -> Page {
+        let mut fate = |version: &Version| match version.is_truncation {
             true if version.seq <= len.seq => WriteOutcome::Kept,
             true => WriteOutcome::Lost,
-            false => fates.of(version.seq, version.forsaken),
+            false => fates.of(version.seq, version.sync_failed),
         };
         let drawn: Vec<WriteOutcome> = self.versions.iter().map(&mut fate).collect();
         let mut chosen = [None; PAGE_BYTES / SECTOR_BYTES];
@@ -466,7 +471,7 @@ impl Dirty {
 
     /// Adds to `tally` the write whose version of `sector` survived, and the lost writes that would have changed the
     /// sector.
-    fn count(&self, sector: usize, choice: Option<usize>, tally: &mut Tally) {
+    fn count(&self, sector: usize, choice: Option<usize>, tally: &mut CrashTally) {
         let (kept, lost_from) = match choice {
             Some(at) => (&self.versions[at].page, at + 1),
             None => (&self.durable, 0),
@@ -484,12 +489,12 @@ impl Dirty {
 
 /// The writes that a power failure kept and lost. A torn write is in both sets.
 #[derive(Debug, Default)]
-struct Tally {
+struct CrashTally {
     kept: BTreeSet<u64>,
     lost: BTreeSet<u64>,
 }
 
-impl Tally {
+impl CrashTally {
     fn losses(&self) -> Vec<DiskFault> {
         let Some(oldest_lost) = self.lost.first() else { return Vec::new() };
         [

@@ -21,9 +21,9 @@ const MILLION: u64 = 1_000_000;
 pub(super) struct FaultInjector {
     seed: u64,
     rates: DiskFaults,
-    shield: Option<FaultFilter>,
+    filter: Option<FaultFilter>,
     streams: BTreeMap<DiskFault, Rng>,
-    struck: BTreeMap<DiskFault, u64>,
+    injected: BTreeMap<DiskFault, u64>,
     events: Vec<TraceKind>,
 }
 
@@ -32,9 +32,9 @@ impl FaultInjector {
         Self {
             seed,
             rates: DiskFaults::default(),
-            shield: None,
+            filter: None,
             streams: BTreeMap::new(),
-            struck: BTreeMap::new(),
+            injected: BTreeMap::new(),
             events: Vec::new(),
         }
     }
@@ -44,11 +44,11 @@ impl FaultInjector {
     }
 
     pub(super) fn set_fault_filter(&mut self, shield: Option<FaultFilter>) {
-        self.shield = shield;
+        self.filter = shield;
     }
 
     pub(super) fn fault_counts(&self) -> &BTreeMap<DiskFault, u64> {
-        &self.struck
+        &self.injected
     }
 
     pub(super) fn take_events(&mut self) -> Vec<TraceKind> {
@@ -88,12 +88,12 @@ impl FaultInjector {
 
     /// Returns whether `fault` may be injected into this file.
     pub(super) fn is_fault_allowed(&self, fault: DiskFault, path: &Path) -> bool {
-        self.shield.as_ref().is_none_or(|may_strike| may_strike(path, fault))
+        self.filter.as_ref().is_none_or(|may_strike| may_strike(path, fault))
     }
 
     /// Records an injected fault.
     pub(super) fn note(&mut self, fault: DiskFault, path: PathBuf) {
-        *self.struck.entry(fault).or_default() += 1;
+        *self.injected.entry(fault).or_default() += 1;
         self.events.push(TraceKind::DiskFault { fault, path });
     }
 
@@ -103,7 +103,7 @@ impl FaultInjector {
         let rate = u64::from(self.rates.slow);
         let slow = rate > 0 && self.below(DiskFault::Slow, MILLION) < rate;
         if slow {
-            *self.struck.entry(DiskFault::Slow).or_default() += 1;
+            *self.injected.entry(DiskFault::Slow).or_default() += 1;
         }
         slow
     }

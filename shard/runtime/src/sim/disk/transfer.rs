@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use rustix::io::Errno;
 
-use super::content::{PAGE, Payload, Persist, SECTOR, Stamp, WHOLE, index};
+use super::content::{PAGE, Payload, SECTOR, WHOLE, WriteDurability, WriteStamp, index};
+use super::directory_tree::Inode;
 use super::fault_injection::FaultInjector;
-use super::names::Inode;
 use super::{Disk, File, Flush, Handle, SyncId, Write, WriteId};
 use crate::rng::Rng;
 use crate::sim::faults::DiskFault;
@@ -85,10 +85,12 @@ impl Disk {
         let inode = self.inode(handle)?;
         let file = self.files.get(&inode).expect("a file exists while a handle to it is open");
         let short = bytes.len() as u64 > PAGE
-            && self.dice.inject_at_random(DiskFault::ShortRead, || file.path(&self.names, inode));
+            && self
+                .injector
+                .inject_at_random(DiskFault::ShortRead, || file.path(&self.names, inode));
         if short {
             let pages = (bytes.len() as u64 - 1) / PAGE;
-            let kept = 1 + self.dice.below(DiskFault::ShortRead, pages);
+            let kept = 1 + self.injector.below(DiskFault::ShortRead, pages);
             bytes.truncate(index(kept * PAGE));
         }
         Ok(bytes)
@@ -109,15 +111,15 @@ impl Disk {
         self.alive()?;
         let inode = self.inode(handle)?;
         let file = self.files.get_mut(&inode).expect("a file exists while a handle to it is open");
-        if self.dice.inject_at_random(DiskFault::ReadError, || file.path(&self.names, inode)) {
+        if self.injector.inject_at_random(DiskFault::ReadError, || file.path(&self.names, inode)) {
             return Err(Errno::IO.into());
         }
         let end = file.content.len().min(position.saturating_add(len as u64));
         let something = position < end;
         if something
-            && self.dice.inject_at_random(DiskFault::BitRot, || file.path(&self.names, inode))
+            && self.injector.inject_at_random(DiskFault::BitRot, || file.path(&self.names, inode))
         {
-            file.rot(position..end, self.dice.stream(DiskFault::BitRot));
+            file.rot(position..end, self.injector.stream(DiskFault::BitRot));
         }
         Ok(file.content.read(position, len))
     }
@@ -153,13 +155,13 @@ impl Disk {
         let (reserved, result) = if reached == pages.end {
             (len, Ok(()))
         } else {
-            let part = self.dice.below(DiskFault::NoSpace, reached + 1);
+            let part = self.injector.below(DiskFault::NoSpace, reached + 1);
             (part * PAGE, Err(self.no_space(inode)))
         };
         let seq = self.next_seq();
         let file = self.file(inode);
         file.extents.insert(0..reserved.div_ceil(PAGE));
-        file.content.extend(reserved, Stamp { seq, persist: Persist::Later });
+        file.content.extend(reserved, WriteStamp { seq, persist: WriteDurability::Later });
         Ok(result?)
     }
 
@@ -217,7 +219,7 @@ impl Disk {
             .files
             .get_mut(&inode)
             .expect("a file exists while an operation on it is in flight");
-        if self.dice.inject_at_random(DiskFault::SyncError, || file.path(&self.names, inode)) {
+        if self.injector.inject_at_random(DiskFault::SyncError, || file.path(&self.names, inode)) {
             file.content.fail_sync(flush.seq);
             return Err(Errno::IO);
         }
@@ -229,7 +231,7 @@ impl Disk {
     fn apply_write_with_faults(&mut self, mut write: Write, unit: u64) -> Result<usize, Errno> {
         let mut taken = self.room(&write)?;
         let seq = self.next_seq();
-        let (names, dice, inode) = (&self.names, &mut self.dice, write.inode);
+        let (names, dice, inode) = (&self.names, &mut self.injector, write.inode);
         let file = self
             .files
             .get_mut(&inode)
@@ -253,11 +255,11 @@ impl Disk {
         let is_away = !is_lost && away && strikes(dice, DiskFault::Misdirected);
         let unsynced = write.sync && strikes(dice, DiskFault::SyncError);
         let persist = match (write.sync, unsynced) {
-            (true, true) => Persist::Never,
-            (true, false) => Persist::Now,
-            (false, _) => Persist::Later,
+            (true, true) => WriteDurability::Never,
+            (true, false) => WriteDurability::Now,
+            (false, _) => WriteDurability::Later,
         };
-        let stamp = Stamp { seq, persist };
+        let stamp = WriteStamp { seq, persist };
         if is_away {
             let to = file.pick_misdirected_page(&write, dice.stream(DiskFault::Misdirected));
             write.payload.shift(write.position / PAGE, to);
@@ -281,7 +283,7 @@ impl Disk {
             // exceeds the limit keeps its size.
             if position < limit {
                 end = limit;
-            } else if self.dice.inject_if_allowed(
+            } else if self.injector.inject_if_allowed(
                 DiskFault::FileTooLarge,
                 self.files[&inode].path(&self.names, inode),
             ) {
@@ -302,7 +304,7 @@ impl Disk {
     /// Records a disk-full fault and returns `ENOSPC`.
     fn no_space(&mut self, inode: Inode) -> Errno {
         let path = self.files[&inode].path(&self.names, inode);
-        self.dice.note(DiskFault::NoSpace, path);
+        self.injector.note(DiskFault::NoSpace, path);
         Errno::NOSPC
     }
 
@@ -314,7 +316,7 @@ impl Disk {
             return Ok(());
         }
         let path = file.path(&self.names, inode);
-        if self.dice.inject_if_allowed(DiskFault::FileTooLarge, path) {
+        if self.injector.inject_if_allowed(DiskFault::FileTooLarge, path) {
             Err(Errno::FBIG)
         } else {
             Ok(())
@@ -329,7 +331,8 @@ impl Disk {
             return pages.end;
         }
         let free = self.free_space() / PAGE;
-        let may = || self.dice.is_fault_allowed(DiskFault::NoSpace, &file.path(&self.names, inode));
+        let may =
+            || self.injector.is_fault_allowed(DiskFault::NoSpace, &file.path(&self.names, inode));
         if missing <= free || !may() { pages.end } else { file.extents.reach(pages, free) }
     }
 }
@@ -353,7 +356,7 @@ impl Write {
 impl File {
     /// Applies all of an unfinished write as unsynced data, from which a power failure can keep any part.
     pub(super) fn apply_whole_write(&mut self, write: &Write, seq: u64) {
-        let stamp = Stamp { seq, persist: Persist::Later };
+        let stamp = WriteStamp { seq, persist: WriteDurability::Later };
         let end = write.position + write.len;
         self.extents.insert(pages_of(write.position, end));
         self.content.write(&write.payload, stamp, &mut |_| WHOLE);
@@ -371,7 +374,7 @@ impl File {
                 if write.position + write.len > len && rng.below(2) == 0 {
                     write.shorten(len.saturating_sub(write.position));
                 }
-                let stamp = Stamp { seq, persist: Persist::Later };
+                let stamp = WriteStamp { seq, persist: WriteDurability::Later };
                 let end = write.position + write.len;
                 self.extents.insert(pages_of(write.position, end));
                 let mut mask = |_| match rng.below(4) {

@@ -4,9 +4,9 @@ use std::io::IoSlice;
 
 use super::SEGMENT_BYTES_MAX;
 use super::connection::{Connection, Side};
-use super::end::State;
+use super::endpoint::State;
 use super::lane::{ConnectOutcome, Segment};
-use super::medium::Medium;
+use super::network_state::NetworkState;
 use crate::sim::faults::NetFault;
 use crate::sim::trace::TraceKind;
 
@@ -14,7 +14,7 @@ impl Connection {
     /// Sends the first `count` bytes of `parts`.
     pub(super) fn write(
         &mut self,
-        medium: &mut Medium,
+        medium: &mut NetworkState,
         side: Side,
         parts: &[IoSlice<'_>],
         count: usize,
@@ -40,7 +40,7 @@ impl Connection {
         }
     }
 
-    fn send_bytes(&mut self, medium: &mut Medium, side: Side, bytes: Vec<u8>) {
+    fn send_bytes(&mut self, medium: &mut NetworkState, side: Side, bytes: Vec<u8>) {
         let (node, to) = self.nodes(side);
         let (connection, len) = (self.number, bytes.len());
         if self.lane(side).is_reset() {
@@ -59,7 +59,7 @@ impl Connection {
     }
 
     /// Shuts down the sending direction of `side` and sends a FIN.
-    pub(super) fn finish(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn finish(&mut self, medium: &mut NetworkState, side: Side) {
         let connection = self.number;
         let end = self.end_mut(side);
         if end.write_shut {
@@ -72,10 +72,10 @@ impl Connection {
     }
 
     /// Handles the application closing its end.
-    pub(super) fn close(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn close(&mut self, medium: &mut NetworkState, side: Side) {
         match self.end(side).state {
             State::Open if self.end(side).unread() > 0 => {
-                self.end_mut(side).release_end(State::Gone);
+                self.end_mut(side).release_end(State::Closed);
                 self.reject(medium, side);
             }
             State::Open => {
@@ -83,16 +83,16 @@ impl Connection {
                 self.end_mut(side).release_end(State::Orphan);
             }
             State::Connecting => self.abandon(side),
-            State::Broken => self.end_mut(side).release_end(State::Gone),
-            State::Unborn | State::Answered(_) | State::Orphan | State::Gone => {}
+            State::Broken => self.end_mut(side).release_end(State::Closed),
+            State::NotCreated | State::SynReceived(_) | State::Orphan | State::Closed => {}
         }
     }
 
     /// Handles a crash of the process that owns this end.
-    pub(super) fn lose_process(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn lose_process(&mut self, medium: &mut NetworkState, side: Side) {
         match self.end(side).state {
             State::Open if medium.coin() => {
-                self.end_mut(side).release_end(State::Gone);
+                self.end_mut(side).release_end(State::Closed);
                 self.reject(medium, side);
             }
             _ => self.close(medium, side),
@@ -101,12 +101,12 @@ impl Connection {
 
     /// Handles a power failure of the host at `side`. Data that the host has not transmitted is lost, and the peer is
     /// not notified.
-    pub(super) fn lose_power(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn lose_power(&mut self, medium: &mut NetworkState, side: Side) {
         match self.end(side).state {
-            State::Unborn | State::Gone => return,
+            State::NotCreated | State::Closed => return,
             State::Connecting => self.abandon(side),
-            State::Answered(_) | State::Open | State::Broken | State::Orphan => {
-                self.end_mut(side).release_end(State::Gone);
+            State::SynReceived(_) | State::Open | State::Broken | State::Orphan => {
+                self.end_mut(side).release_end(State::Closed);
             }
         }
         if self.lane(side).held {
@@ -126,7 +126,7 @@ impl Connection {
                 // listener responds.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_empty() {
-                    self.send(medium, side.other(), Segment::Syn(ConnectOutcome::Made));
+                    self.send(medium, side.other(), Segment::Syn(ConnectOutcome::Established));
                 }
             }
             _ => {}
@@ -135,7 +135,7 @@ impl Connection {
 
     /// Abandons a connection attempt. The server end will never be used.
     fn abandon(&mut self, client: Side) {
-        self.end_mut(client).release_end(State::Gone);
-        self.end_mut(client.other()).release_end(State::Gone);
+        self.end_mut(client).release_end(State::Closed);
+        self.end_mut(client.other()).release_end(State::Closed);
     }
 }

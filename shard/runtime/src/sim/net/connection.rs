@@ -11,9 +11,9 @@
 
 use rustix::io::Errno;
 
-use super::end::{End, State};
+use super::endpoint::{End, State};
 use super::lane::{Lane, Segment};
-use super::medium::{Medium, NetworkEvent, Token};
+use super::network_state::{NetworkEvent, NetworkState, Token};
 use crate::sim::faults::NetFault;
 use crate::sim::trace::{NodeId, TraceKind};
 
@@ -92,7 +92,7 @@ impl Connection {
     }
 
     /// Cancels all scheduled events.
-    pub(super) fn cancel(&mut self, medium: &mut Medium) {
+    pub(super) fn cancel(&mut self, medium: &mut NetworkState) {
         medium.cancel(&mut self.deadline);
         for lane in &mut self.lanes {
             lane.cancel(medium);
@@ -104,7 +104,7 @@ impl Connection {
     /// Sends a segment and returns its arrival time, or `None` if the network holds it back.
     pub(super) fn send(
         &mut self,
-        medium: &mut Medium,
+        medium: &mut NetworkState,
         side: Side,
         segment: Segment,
     ) -> Option<u64> {
@@ -129,7 +129,7 @@ impl Connection {
     }
 
     /// Schedules the arrival of the first segment of a lane.
-    pub(super) fn expect_arrival(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn expect_arrival(&mut self, medium: &mut NetworkState, side: Side) {
         let number = self.number;
         let lane = self.lane_mut(side);
         if lane.held || lane.arrival.is_some() {
@@ -140,7 +140,7 @@ impl Connection {
         }
     }
 
-    fn note_held(medium: &mut Medium, number: u64, from: NodeId, to: NodeId) {
+    fn note_held(medium: &mut NetworkState, number: u64, from: NodeId, to: NodeId) {
         // Record the fault only for a network partition. A host without power is reported as a different fault.
         if medium.is_cut(from, to) {
             medium.record_fault(NetFault::Held, from, Some(number));
@@ -149,7 +149,7 @@ impl Connection {
 
     /// Holds back the segments of a lane because the network cannot deliver them. The sender retransmits until it times
     /// out.
-    pub(super) fn hold(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn hold(&mut self, medium: &mut NetworkState, side: Side) {
         let (number, (from, to)) = (self.number, self.nodes(side));
         let lane = self.lane_mut(side);
         if lane.held || lane.is_empty() {
@@ -158,12 +158,12 @@ impl Connection {
         lane.held = true;
         medium.cancel(&mut lane.arrival);
         let until = medium.now + HELD_NANOS_MAX;
-        lane.timeout = Some(medium.schedule(until, number, NetworkEvent::HeldTooLong(side)));
+        lane.timeout = Some(medium.schedule(until, number, NetworkEvent::RetransmitTimeout(side)));
         Self::note_held(medium, number, from, to);
     }
 
     /// Resumes delivery on a held lane, unless the lane is still blocked.
-    pub(super) fn release(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn release(&mut self, medium: &mut NetworkState, side: Side) {
         let (from, to) = self.nodes(side);
         let now = medium.now;
         let lane = self.lane_mut(side);
@@ -177,12 +177,12 @@ impl Connection {
     }
 
     /// Discards all segments in a lane.
-    pub(super) fn clear(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn clear(&mut self, medium: &mut NetworkState, side: Side) {
         self.lane_mut(side).clear(medium);
         let receiver = self.end_mut(side.other());
-        if matches!(receiver.state, State::Answered(_)) {
+        if matches!(receiver.state, State::SynReceived(_)) {
             // The lane was cleared, so the final ACK that the server is waiting for will never arrive.
-            receiver.state = State::Gone;
+            receiver.state = State::Closed;
         }
     }
 
@@ -199,7 +199,7 @@ impl Connection {
 
     /// Records that `reader` has read `count` bytes. Like a kernel, this sends a window update only if the sender is
     /// waiting or a quarter of the window was read, so most reads cost nothing.
-    pub(super) fn has_read(&mut self, medium: &mut Medium, reader: Side, count: usize) {
+    pub(super) fn has_read(&mut self, medium: &mut NetworkState, reader: Side, count: usize) {
         let sender = reader.other();
         let quarter = self.capacity(sender) / 4;
         let lane = self.lane_mut(sender);
@@ -210,7 +210,7 @@ impl Connection {
     }
 
     /// Sends a window update to `sender`.
-    pub(super) fn send_window_update(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn send_window_update(&mut self, medium: &mut NetworkState, sender: Side) {
         // The window update travels in the opposite direction to the data.
         let (from, to) = self.nodes(sender.other());
         let number = self.number;
@@ -221,18 +221,18 @@ impl Connection {
         let wait = if medium.is_blocked(from, to) {
             HELD_NANOS_MAX
         } else {
-            lane.told = std::mem::take(&mut lane.read);
+            lane.reported = std::mem::take(&mut lane.read);
             medium.delay(from, to)
         };
         lane.credit =
-            Some(medium.schedule(medium.now + wait, number, NetworkEvent::Credit(sender)));
+            Some(medium.schedule(medium.now + wait, number, NetworkEvent::WindowUpdate(sender)));
     }
 
     /// Resends a blocked window update to `sender` once the network can deliver it.
-    pub(super) fn resend_window_update(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn resend_window_update(&mut self, medium: &mut NetworkState, sender: Side) {
         let (from, to) = self.nodes(sender.other());
         let lane = self.lane_mut(sender);
-        if lane.told == 0 && lane.credit.is_some() && !medium.is_blocked(from, to) {
+        if lane.reported == 0 && lane.credit.is_some() && !medium.is_blocked(from, to) {
             medium.cancel(&mut lane.credit);
             self.send_window_update(medium, sender);
         }
@@ -240,14 +240,14 @@ impl Connection {
 
     /// Handles the arrival of a window update at `sender`. If the network blocked the update, handles the update's
     /// timeout instead.
-    pub(super) fn handle_window_update(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn handle_window_update(&mut self, medium: &mut NetworkState, sender: Side) {
         let lane = self.lane_mut(sender);
         lane.credit = None;
-        if lane.told == 0 {
+        if lane.reported == 0 {
             self.handle_retransmission_timeout(medium, sender);
             return;
         }
-        lane.used -= std::mem::take(&mut lane.told);
+        lane.used -= std::mem::take(&mut lane.reported);
         if lane.is_full {
             self.wake_blocked_sender(medium, sender);
             self.send_window_update(medium, sender);
@@ -255,18 +255,18 @@ impl Connection {
     }
 
     /// Wakes a sender that is waiting for room.
-    pub(super) fn wake_blocked_sender(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn wake_blocked_sender(&mut self, medium: &mut NetworkState, sender: Side) {
         self.lane_mut(sender).is_full = false;
         medium.wake(&mut self.end_mut(sender).writer);
     }
 
     /// Sends a window probe if the sender is waiting for room and has nothing else in flight. Without a probe, the
     /// sender would wait forever if the reader's host has lost power.
-    pub(super) fn probe(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn probe(&mut self, medium: &mut NetworkState, side: Side) {
         let sender_waits = self.lane(side).is_full && self.end(side).state == State::Open;
         if sender_waits
             && self.lane(side).is_empty()
-            && matches!(self.end(side.other()).state, State::Gone | State::Broken)
+            && matches!(self.end(side.other()).state, State::Closed | State::Broken)
         {
             self.send(medium, side, Segment::Data(Vec::new()));
         }
@@ -275,7 +275,7 @@ impl Connection {
     // Resets and timeouts.
 
     /// Discards all but a random prefix of the data in flight from `side`, and sends a reset after that prefix.
-    pub(super) fn send_reset(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn send_reset(&mut self, medium: &mut NetworkState, side: Side) {
         if !self.lane(side).is_reset() {
             self.lane_mut(side).truncate(medium);
             self.send(medium, side, Segment::Reset);
@@ -284,13 +284,13 @@ impl Connection {
 
     /// Responds with a reset to a segment that arrived at `side`. That end either does not know the connection or has
     /// shut it down.
-    pub(super) fn answer_reset(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn reply_with_reset(&mut self, medium: &mut NetworkState, side: Side) {
         self.lane_mut(side.other()).is_rejected = true;
         self.reject(medium, side);
     }
 
     /// Sends a reset from `side`, because that end does not know the connection or no longer wants it.
-    pub(super) fn reject(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn reject(&mut self, medium: &mut NetworkState, side: Side) {
         let number = self.number;
         let end = self.end_mut(side);
         match end.state {
@@ -299,7 +299,7 @@ impl Connection {
                 end.state = State::Broken;
             }
             State::Broken => {}
-            _ => end.release_end(State::Gone),
+            _ => end.release_end(State::Closed),
         }
         let node = end.node;
         medium.note(Some(node), TraceKind::Reset { connection: number });
@@ -307,7 +307,7 @@ impl Connection {
     }
 
     /// Aborts the connection at `side` with `error`, without notifying the peer.
-    pub(super) fn fail(&mut self, medium: &mut Medium, side: Side, error: Errno) {
+    pub(super) fn fail(&mut self, medium: &mut NetworkState, side: Side, error: Errno) {
         let number = self.number;
         let end = self.end_mut(side);
         match end.state {
@@ -316,8 +316,8 @@ impl Connection {
                 end.error = Some(error);
                 end.wake_all(medium);
             }
-            State::Answered(_) | State::Orphan => end.release_end(State::Gone),
-            State::Unborn | State::Broken | State::Gone => return,
+            State::SynReceived(_) | State::Orphan => end.release_end(State::Closed),
+            State::NotCreated | State::Broken | State::Closed => return,
         }
         let node = end.node;
         medium.note(Some(node), TraceKind::Reset { connection: number });
@@ -331,13 +331,13 @@ impl Connection {
     }
 
     /// Handles the retransmission timeout of `side`.
-    pub(super) fn handle_retransmission_timeout(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn handle_retransmission_timeout(&mut self, medium: &mut NetworkState, side: Side) {
         match self.end(side).state {
             // Nothing to do: both ends keep retransmitting the handshake until the client's own connect timeout
             // expires.
-            State::Connecting | State::Answered(_) => {}
+            State::Connecting | State::SynReceived(_) => {}
             State::Open | State::Orphan => self.fail(medium, side, Errno::TIMEDOUT),
-            State::Unborn | State::Broken | State::Gone => {
+            State::NotCreated | State::Broken | State::Closed => {
                 // The reset that this end sent is lost. If a segment from the peer triggered that reset, the peer has
                 // been retransmitting for just as long, so it also times out. A peer that has sent nothing in the
                 // meantime does not notice that the connection is gone.

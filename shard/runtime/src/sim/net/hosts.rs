@@ -8,7 +8,7 @@ use std::task::Waker;
 use rustix::io::Errno;
 
 use super::StreamId;
-use super::medium::Medium;
+use super::network_state::NetworkState;
 use crate::sim::trace::NodeId;
 
 /// First port that is assigned to a listener that binds port 0.
@@ -41,11 +41,11 @@ struct Listener {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ListenerResponse {
     /// This listener takes the connection.
-    By(ListenerId),
+    Accepted(ListenerId),
     /// No socket listens on the address.
-    Nobody,
+    NoListener,
     /// The backlog is full, so the client must retry.
-    Full,
+    BacklogFull,
 }
 
 /// All hosts and listeners of a simulated network.
@@ -164,7 +164,7 @@ impl Hosts {
         &self,
         node: NodeId,
         to: SocketAddr,
-        medium: &mut Medium,
+        medium: &mut NetworkState,
     ) -> ListenerResponse {
         let at = |ip: IpAddr| {
             self.listeners.iter().filter(move |(_, listener)| {
@@ -180,20 +180,25 @@ impl Hosts {
             found.extend(at(Ipv6Addr::UNSPECIFIED.into()));
         }
         let chosen = match found.len() {
-            0 => return ListenerResponse::Nobody,
+            0 => return ListenerResponse::NoListener,
             1 => found[0],
             count => found[medium.below(count)],
         };
         let (id, listener) = chosen;
         if listener.waiting.len() > listener.backlog {
-            ListenerResponse::Full
+            ListenerResponse::BacklogFull
         } else {
-            ListenerResponse::By(*id)
+            ListenerResponse::Accepted(*id)
         }
     }
 
     /// Queues a connection to be accepted. Returns `false` if its listener is closed.
-    pub(super) fn push(&mut self, id: ListenerId, stream: StreamId, medium: &mut Medium) -> bool {
+    pub(super) fn push(
+        &mut self,
+        id: ListenerId,
+        stream: StreamId,
+        medium: &mut NetworkState,
+    ) -> bool {
         let Some(listener) = self.listeners.get_mut(&id) else { return false };
         listener.waiting.push_back(stream);
         medium.wake(&mut listener.waker);

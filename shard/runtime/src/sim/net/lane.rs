@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::medium::{Medium, Token};
+use super::network_state::{NetworkState, Token};
 
 /// A TCP segment.
 #[derive(Debug, Eq, PartialEq)]
@@ -25,11 +25,11 @@ pub(super) enum Segment {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ConnectOutcome {
     /// The connection is established if a socket is listening.
-    Made,
+    Established,
     /// The connection is refused even if a socket is listening.
     Refused,
     /// The connection is reset as soon as it is established.
-    Broken,
+    Reset,
 }
 
 /// A segment in flight.
@@ -47,7 +47,7 @@ struct InFlightSegment {
 /// connection.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
-    flights: VecDeque<InFlightSegment>,
+    in_flight: VecDeque<InFlightSegment>,
     /// Arrival time of the last segment. No later segment may arrive earlier.
     last_arrival: u64,
     /// The scheduled arrival of the first segment.
@@ -65,19 +65,19 @@ pub(super) struct Lane {
     /// Number of bytes that were read but not yet reported to the sender.
     pub(super) read: usize,
     /// Number of bytes that the window update in flight reports as read.
-    pub(super) told: usize,
+    pub(super) reported: usize,
     /// The scheduled event for the window update: its arrival, or its timeout if the network blocks the update.
     pub(super) credit: Option<Token>,
 }
 
 impl Lane {
     pub(super) fn is_empty(&self) -> bool {
-        self.flights.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Returns whether the last segment is a reset, after which nothing can be delivered.
     pub(super) fn is_reset(&self) -> bool {
-        self.flights.back().is_some_and(|last| last.segment == Segment::Reset)
+        self.in_flight.back().is_some_and(|last| last.segment == Segment::Reset)
     }
 
     /// Appends a segment with the given `delay`. Returns its arrival time, which applies only if the lane is not held
@@ -85,32 +85,32 @@ impl Lane {
     pub(super) fn push(&mut self, segment: Segment, now: u64, delay: u64) -> u64 {
         let arrives = self.last_arrival.max(now + delay);
         self.last_arrival = arrives;
-        self.flights.push_back(InFlightSegment { arrives, segment });
+        self.in_flight.push_back(InFlightSegment { arrives, segment });
         arrives
     }
 
     /// Inserts a segment before all others.
     pub(super) fn push_first(&mut self, segment: Segment, arrives: u64) {
         self.last_arrival = self.last_arrival.max(arrives);
-        self.flights.push_front(InFlightSegment { arrives, segment });
+        self.in_flight.push_front(InFlightSegment { arrives, segment });
     }
 
     /// Returns the arrival time of the first segment.
     pub(super) fn first_arrival(&self) -> Option<u64> {
-        self.flights.front().map(|flight| flight.arrives)
+        self.in_flight.front().map(|flight| flight.arrives)
     }
 
     /// Removes and returns the first segment if it has arrived.
     pub(super) fn pop_arrived(&mut self, now: u64) -> Option<Segment> {
         assert!(!self.held, "no segment arrives while the lane is held");
-        let flight = self.flights.pop_front_if(|flight| flight.arrives <= now)?;
+        let flight = self.in_flight.pop_front_if(|flight| flight.arrives <= now)?;
         Some(flight.segment)
     }
 
     /// Retransmits all segments, each with a new `delay`.
     pub(super) fn restart(&mut self, now: u64, mut delay: impl FnMut() -> u64) {
         let mut last = now;
-        for flight in &mut self.flights {
+        for flight in &mut self.in_flight {
             last = last.max(now + delay());
             flight.arrives = last;
         }
@@ -118,8 +118,8 @@ impl Lane {
     }
 
     /// Discards all segments.
-    pub(super) fn clear(&mut self, medium: &mut Medium) {
-        self.flights.clear();
+    pub(super) fn clear(&mut self, medium: &mut NetworkState) {
+        self.in_flight.clear();
         self.held = false;
         medium.cancel(&mut self.arrival);
         medium.cancel(&mut self.timeout);
@@ -128,14 +128,14 @@ impl Lane {
     /// Discards all data after a randomly chosen byte. Handshake segments precede the data and are kept. A FIN follows
     /// the data, so it is discarded if any data is. If all data is kept, a random choice decides whether the FIN is
     /// kept.
-    pub(super) fn truncate(&mut self, medium: &mut Medium) {
-        let bytes: usize = self.flights.iter().map(InFlightSegment::len).sum();
+    pub(super) fn truncate(&mut self, medium: &mut NetworkState) {
+        let bytes: usize = self.in_flight.iter().map(InFlightSegment::len).sum();
         let kept = medium.below(bytes + 1);
         self.cut_off(kept);
         if medium.coin() {
-            self.flights.pop_back_if(|flight| flight.segment == Segment::Fin);
+            self.in_flight.pop_back_if(|flight| flight.segment == Segment::Fin);
         }
-        if self.flights.is_empty() {
+        if self.in_flight.is_empty() {
             self.clear(medium);
         }
     }
@@ -143,7 +143,7 @@ impl Lane {
     /// Discards all bytes after the first `kept`. If any byte is discarded, the FIN is discarded too.
     fn cut_off(&mut self, mut kept: usize) {
         let mut whole = true;
-        self.flights.retain_mut(|flight| match &mut flight.segment {
+        self.in_flight.retain_mut(|flight| match &mut flight.segment {
             Segment::Data(bytes) => {
                 let keep = bytes.len().min(kept);
                 whole &= keep == bytes.len();
@@ -157,7 +157,7 @@ impl Lane {
     }
 
     /// Cancels all scheduled events.
-    pub(super) fn cancel(&mut self, medium: &mut Medium) {
+    pub(super) fn cancel(&mut self, medium: &mut NetworkState) {
         for token in [&mut self.arrival, &mut self.timeout, &mut self.credit] {
             medium.cancel(token);
         }

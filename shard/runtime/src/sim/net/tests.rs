@@ -1,12 +1,12 @@
 //! Tests of the network model, with one file per kind of event.
 
-mod breaking;
 mod connecting;
-mod cutting;
-mod dying;
+mod crashes;
 mod listening;
-mod moving;
+mod partitions;
 mod properties;
+mod resets;
+mod transfer;
 mod windows;
 
 use std::io::{self, ErrorKind, IoSlice};

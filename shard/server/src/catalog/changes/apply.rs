@@ -17,11 +17,11 @@ use pyralog_runtime::{file, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::part::ChangePart;
-use crate::catalog::{Applied, Catalog, Command, Refusal};
+use crate::catalog::{Applied, Catalog, CatalogError, Command};
 use crate::config::DataConfig;
 use crate::limits::CALL_WAIT;
 use crate::partitions::deleted_logs;
-use crate::partitions::log_folder;
+use crate::partitions::log_directory;
 use crate::request::errors::refusal;
 use crate::service::busy;
 use crate::shard::Shard;
@@ -32,12 +32,12 @@ use crate::shard::message::{ShardRequest, ShardResponse};
 pub(crate) struct CatalogReplicas {
     shard: Rc<Shard>,
     /// The cores that have not yet acknowledged the last command.
-    behind: Vec<(usize, OnceReceiver<ShardResponse>)>,
+    lagging: Vec<(usize, OnceReceiver<ShardResponse>)>,
 }
 
 impl CatalogReplicas {
     pub(crate) fn new(shard: &Rc<Shard>) -> Self {
-        Self { shard: Rc::clone(shard), behind: Vec::new() }
+        Self { shard: Rc::clone(shard), lagging: Vec::new() }
     }
 
     /// Checks that all cores have applied the last command, so that another one can be applied.
@@ -46,7 +46,7 @@ impl CatalogReplicas {
     /// Returns `Busy` if a core has not applied the last command yet.
     pub(super) async fn require_all_applied(&mut self) -> Result<(), ErrorReply> {
         self.catch_up(Duration::ZERO).await;
-        match self.behind.first() {
+        match self.lagging.first() {
             Some((to, _)) => {
                 Err(busy(&format!("shard {to} has not applied the previous catalog change yet")))
             }
@@ -58,7 +58,7 @@ impl CatalogReplicas {
     /// responded. Cores that did not respond stay in `behind`.
     async fn catch_up(&mut self, most: Duration) -> Vec<String> {
         let deadline = time::now() + most;
-        let waiting = self.behind.drain(..).map(|(to, mut answer)| async move {
+        let waiting = self.lagging.drain(..).map(|(to, mut answer)| async move {
             match time::timeout_at(deadline, &mut answer).await {
                 Ok(Ok(ShardResponse::Applied(problems))) => (problems, None),
                 // A stopped core serves no requests, and it receives the whole catalog at the next start.
@@ -69,7 +69,7 @@ impl CatalogReplicas {
         let mut problems = Vec::new();
         for (found, behind) in join_all(waiting).await {
             problems.extend(found);
-            self.behind.extend(behind);
+            self.lagging.extend(behind);
         }
         problems
     }
@@ -77,7 +77,7 @@ impl CatalogReplicas {
     /// Waits without a time limit until all cores have applied the last change. That change is already in each lagging
     /// core's lane, and each core acknowledges it before processing the next change.
     async fn wait_for_all(&mut self) {
-        while !self.behind.is_empty() {
+        while !self.lagging.is_empty() {
             for problem in self.catch_up(CALL_WAIT).await {
                 tracing::error!("problem while applying a catalog change: {problem}");
             }
@@ -88,9 +88,9 @@ impl CatalogReplicas {
     pub(crate) async fn adopt(&mut self, catalog: Catalog, members: Members) {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
-        let question = ShardRequest::Adopt(catalog.clone(), members.clone());
+        let question = ShardRequest::ReplaceCatalog(catalog.clone(), members.clone());
         let others = (0..shard.shards).filter(|to| *to != shard.index);
-        self.behind =
+        self.lagging =
             others.map(|to| (to, shard.call_shard_reliably(to, question.clone()))).collect();
         for problem in adopt(&shard, catalog, members).await {
             tracing::error!("problem while applying a catalog change: {problem}");
@@ -121,17 +121,17 @@ impl CatalogReplicas {
         let others = (0..shard.shards).filter(|to| *to != shard.index);
         let told = others
             .map(|to| (to, shard.call_shard_reliably(to, ShardRequest::Apply(parts.clone()))));
-        self.behind = told.collect();
+        self.lagging = told.collect();
         problems.extend(self.catch_up(CALL_WAIT).await);
         let applied = applied.map_err(|refused| refusal(&refused))?;
         let is_deletion = matches!(applied, Some(Applied::Deleted(_)));
         if is_deletion {
-            shard.objects_left.notify_all();
+            shard.cleanup_due.notify_all();
             // Restore the disk space reserve before appends use up the freed space.
             shard.keep_reserve().await;
         }
-        if !self.behind.is_empty() {
-            let shards: Vec<String> = self.behind.iter().map(|(to, _)| to.to_string()).collect();
+        if !self.lagging.is_empty() {
+            let shards: Vec<String> = self.lagging.iter().map(|(to, _)| to.to_string()).collect();
             let text = format!(
                 "the change is on stable storage, but these shards have not applied it within \
                  {CALL_WAIT:?}: {}; they will apply it before any other change, at the latest \
@@ -164,7 +164,7 @@ pub(crate) struct CatalogEffects {
 ///
 /// # Errors
 /// Fails if the catalog rejects a part of the change. That part and all later parts have no effect.
-pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffects, Refusal> {
+pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffects, CatalogError> {
     let mut recorded = CatalogEffects::default();
     shard.access.changed.notify_all();
     for part in parts {
@@ -196,7 +196,7 @@ pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffec
 pub(crate) async fn apply_here(
     shard: &Rc<Shard>,
     parts: &[ChangePart],
-) -> (Result<Option<Applied>, Refusal>, Vec<String>) {
+) -> (Result<Option<Applied>, CatalogError>, Vec<String>) {
     let CatalogEffects { mut applied, has_moved } = match record(shard, parts) {
         Ok(recorded) => recorded,
         Err(refusal) => return (Err(refusal), Vec::new()),
@@ -250,7 +250,7 @@ async fn apply_to_partitions(shard: &Rc<Shard>, applied: &Applied) -> Vec<String
         Applied::Deleted(entry) => {
             let problems = shard.delete_log(entry).await;
             if let DataConfig::Dir(data) = &shard.config.data {
-                remove_folder(&log_folder(data, entry.id)).await;
+                remove_directory(&log_directory(data, entry.id)).await;
             }
             problems
         }
@@ -258,7 +258,7 @@ async fn apply_to_partitions(shard: &Rc<Shard>, applied: &Applied) -> Vec<String
 }
 
 /// Removes the directory of a log if it is empty, which is the case once its last partition is deleted.
-async fn remove_folder(folder: &Path) {
+async fn remove_directory(folder: &Path) {
     if let Ok(entries) = file::list_dir(folder).await
         && entries.is_empty()
         && let Err(error) = file::remove_dir_all(folder).await

@@ -20,13 +20,13 @@ use crate::request::errors::{refusal, unknown_log};
 use crate::shard::Shard;
 
 /// The first [`FEATURE_LEVEL`] that allows the log names matched by [`is_new_name`].
-const LEVEL_OF_NEW_NAMES: u32 = 2;
+const NEW_NAMES_FEATURE_LEVEL: u32 = 2;
 
 /// The first [`FEATURE_LEVEL`] that supports accounts and encrypted logs.
-const LEVEL_OF_ACCOUNTS: u32 = 4;
+const ACCOUNTS_FEATURE_LEVEL: u32 = 4;
 
 /// The first [`FEATURE_LEVEL`] that supports key-value spaces.
-const LEVEL_OF_SPACES: u32 = 5;
+const SPACES_FEATURE_LEVEL: u32 = 5;
 
 /// Builds and validates the command for a request, without changing any state.
 ///
@@ -46,7 +46,12 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             create_command(shard, &create.name, config, Some(&create.master)).await?
         }
         Request::CreateSpace(create) => {
-            require_level(shard, LEVEL_OF_SPACES, "key-value spaces", ErrorCode::InvalidConfig)?;
+            require_level(
+                shard,
+                SPACES_FEATURE_LEVEL,
+                "key-value spaces",
+                ErrorCode::InvalidConfig,
+            )?;
             let log = create_command(
                 shard,
                 &create.name,
@@ -67,7 +72,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
         Request::ChangeAccount(change) => {
-            require_level(shard, LEVEL_OF_ACCOUNTS, "accounts", ErrorCode::AccountRefused)?;
+            require_level(shard, ACCOUNTS_FEATURE_LEVEL, "accounts", ErrorCode::AccountRefused)?;
             Command::Account(change.clone())
         }
         other => {
@@ -133,7 +138,12 @@ async fn create_command(
     require_release(shard, name)?;
     let key = match (config.storage, master, &shard.config.encryption.default) {
         (LogStorage::Durable, Some(master), _) | (LogStorage::Durable, None, Some(master)) => {
-            require_level(shard, LEVEL_OF_ACCOUNTS, "encrypted logs", ErrorCode::InvalidConfig)?;
+            require_level(
+                shard,
+                ACCOUNTS_FEATURE_LEVEL,
+                "encrypted logs",
+                ErrorCode::InvalidConfig,
+            )?;
             Some(shard.wrap_key(None, master).await?)
         }
         (LogStorage::Memory, Some(_), _) => {
@@ -243,7 +253,7 @@ fn require_store(shard: &Shard, config: &LogConfig) -> Result<(), ErrorReply> {
 /// Rejects a log name that an older node of the cluster would reject.
 fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
-    if level >= LEVEL_OF_NEW_NAMES || !is_new_name(name) {
+    if level >= NEW_NAMES_FEATURE_LEVEL || !is_new_name(name) {
         return Ok(());
     }
     let text = format!(

@@ -16,13 +16,13 @@ use pyralog_runtime::file;
 use pyralog_wire::LogStorage;
 use pyralog_wire::name::is_internal;
 
-use super::{OfflineError, on_a_core, partition_folder};
+use super::{OfflineError, on_a_core, partition_directory};
 use crate::catalog::LogEntry;
 use crate::cluster::GlobalState;
 use crate::cluster::restored::{self, ReplicaCount};
 use crate::data_dir::membership;
 use crate::data_dir::{DataDir, DataDirError};
-use crate::partitions::recycle_folder;
+use crate::partitions::recycle_directory;
 
 /// Whether a recovery changes the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,9 +75,10 @@ pub fn recover(
     on_a_core("recover", move || {
         let data = data.clone();
         async move {
-            let store = RaftStore::open(&membership::raft_directory(&data), &recycle_folder(&data))
-                .await
-                .map_err(text)?;
+            let store =
+                RaftStore::open(&membership::raft_directory(&data), &recycle_directory(&data))
+                    .await
+                    .map_err(text)?;
             let recovered = recover_groups(&store, &data, survivor, mode).await;
             store.close().await;
             recovered
@@ -152,7 +153,7 @@ fn report(global: &GlobalState, data: &Path, survivor: NodeId) -> RecoveryReport
         let folder = |partition| {
             members
                 .has_replica(survivor, key(partition))
-                .then(|| partition_folder(data, entry.id, partition))
+                .then(|| partition_directory(data, entry.id, partition))
         };
         RecoveredLog {
             name: entry.name.clone(),

@@ -25,19 +25,19 @@ use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
 use pyralog_wire::message::{ChangeAccount, CounterConfig, SpaceConfig, WrappedKey};
 
-use super::{NoopCompletions, OfflineError, on_a_core, partition_folder};
+use super::{NoopCompletions, OfflineError, on_a_core, partition_directory};
 use crate::catalog::command_log::{SEGMENT_BYTES, command_batch};
 use crate::catalog::{Catalog, Command, LogEntry};
 use crate::cluster::restored::{self, ReplicaCount};
 use crate::data_dir::node_key;
-use crate::data_dir::{Identity, OBELISK_FOLDER, PendingDataDir, SCARAB_FOLDER};
+use crate::data_dir::{NodeIdentityFile, OBELISK_DIR, PendingDataDir, SCARAB_DIR};
 use crate::limits::{NODE_ID_MAX, RESTORE_READ_BYTES, RESTORED_LOG_ID_MAX};
 use crate::ownership::CATALOG_LOG;
-use crate::partitions::{partition_config, proofs, recycle_folder};
+use crate::partitions::{partition_config, proofs, recycle_directory};
 use crate::sequencers::counters::mode_of;
 
 /// The number of catalog commands per sync.
-const COMMANDS_AT_ONCE: usize = 256;
+const COMMANDS_PER_SYNC: usize = 256;
 
 /// The contents to restore. The caller has already verified the integrity of the files.
 #[derive(Clone, Debug)]
@@ -113,7 +113,7 @@ pub struct RestoreSummary {
     /// The bytes of restored batches.
     pub bytes: u64,
     /// The number of offset ranges that are corrupt because they were missing from the backup.
-    pub damaged: u64,
+    pub corrupt_ranges: u64,
     /// The number of milliseconds by which the timestamps in the former cluster's ids may be ahead of the clock.
     pub ids_ahead_ms: u64,
 }
@@ -159,7 +159,7 @@ pub fn restore(data: &Path, order: RestorePlan) -> Result<Outcome<RestoreSummary
         Ok(restored) => restored,
         Err(failed) => return Ok(Err(failed)),
     };
-    foundation.finish(Identity { node_id, cluster_id, created_us })?;
+    foundation.finish(NodeIdentityFile { node_id, cluster_id, created_us })?;
     Ok(Ok(RestoreSummary { node_id, cluster_id, ..restored }))
 }
 
@@ -182,12 +182,12 @@ async fn fill(maker: &RestoreTarget, order: &RestorePlan) -> Outcome<RestoreSumm
                 format_args!("log {} partition {}", log.entry.name, partition.partition),
             ))?;
             restored.bytes += bytes;
-            restored.damaged += damaged;
+            restored.corrupt_ranges += damaged;
         }
     }
     for counter in &order.counters {
         let mode = mode_of(&counter.config);
-        raise(&data.join(OBELISK_FOLDER), &counter.name, mode, counter.value)
+        raise(&data.join(OBELISK_DIR), &counter.name, mode, counter.value)
             .await
             .map_err(failed(format_args!("counter {}", counter.name)))?;
     }
@@ -195,7 +195,7 @@ async fn fill(maker: &RestoreTarget, order: &RestorePlan) -> Outcome<RestoreSumm
     let now_ms = u64::try_from(time::unix_us() / 1000).unwrap_or_default();
     restored.ids_ahead_ms = order.ids_until_ms.saturating_sub(now_ms);
     let mark = order.ids_until_ms.max(now_ms).saturating_sub(EPOCH_UNIX_MS) + 1;
-    raise(&data.join(SCARAB_FOLDER), "shard-0", Options::default().mode, mark)
+    raise(&data.join(SCARAB_DIR), "shard-0", Options::default().mode, mark)
         .await
         .map_err(failed("the id high-water mark"))?;
     save_replica_counts(data, &order.logs).await.map_err(failed("the replica counts"))?;
@@ -234,7 +234,7 @@ async fn fill_partition(
     order: &RestorePartition,
 ) -> Result<(u64, u64), String> {
     let data = &maker.data;
-    let dir = partition_folder(data, log.entry.id, order.partition);
+    let dir = partition_directory(data, log.entry.id, order.partition);
     let mut partition = PartitionRestore::begin(RestoredPartition {
         log: log.entry.id,
         partition: order.partition,
@@ -245,7 +245,7 @@ async fn fill_partition(
     .map_err(|error| error.to_string())?;
     let mut bytes = 0;
     for path in &order.files {
-        let mut reader = Chunks::open(path.clone(), whole_batches);
+        let mut reader = ChunkReader::open(path.clone(), whole_batches);
         while let Some(chunk) = reader.next().await? {
             let mut rest = &chunk[..];
             while !rest.is_empty() {
@@ -263,7 +263,7 @@ async fn fill_partition(
     if let (Some(tree), Some(proofs)) = (&order.tree, proofs) {
         fill_tree(&dir, tree, &proofs).await?;
     }
-    let storage = Storage::Durable { dir, recycle: recycle_folder(data) };
+    let storage = Storage::Durable { dir, recycle: recycle_directory(data) };
     let config = PartitionConfig {
         key_index: false,
         ..partition_config(&log.entry, order.partition, storage)
@@ -278,7 +278,7 @@ async fn fill_partition(
             marks.low, marks.high, order.low, order.high
         ));
     }
-    Ok((bytes, report.damaged.len() as u64))
+    Ok((bytes, report.corrupt_ranges.len() as u64))
 }
 
 /// Restores the nodes of a Merkle tree. Also creates a checkpoint that continues the checkpoint in the backup and is
@@ -288,7 +288,7 @@ async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<()
     let begun = TreeRestore::begin(dir.to_owned(), (kept.log, kept.partition)).await;
     let mut restore = begun.map_err(|error| error.to_string())?;
     for path in &tree.files {
-        let mut reader = Chunks::open(path.clone(), whole_nodes);
+        let mut reader = ChunkReader::open(path.clone(), whole_nodes);
         while let Some(chunk) = reader.next().await? {
             let nodes: Vec<Node> =
                 chunk.as_chunks::<NODE_BYTES>().0.iter().map(Node::decode).collect();
@@ -300,14 +300,14 @@ async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<()
 
 /// Writes the commands to the catalog's partition.
 async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
-    let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_folder(data) };
+    let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_directory(data) };
     let config = PartitionConfig {
         segment_bytes: SEGMENT_BYTES,
         ..PartitionConfig::new(CATALOG_LOG, PartitionId::ZERO, storage)
     };
     let opened = Partition::open(config, Rc::new(NoopCompletions)).await;
     let (partition, _) = opened.map_err(|error| error.to_string())?;
-    for some in commands.chunks(COMMANDS_AT_ONCE) {
+    for some in commands.chunks(COMMANDS_PER_SYNC) {
         for command in some {
             let now = Timestamp::new(time::unix_us());
             let batch = command_batch(command, now).map_err(|error| error.to_string())?;
@@ -365,7 +365,7 @@ fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Comma
 }
 
 /// A reader for a file of batches or tree nodes. It reads on the blocking pool, and returns only complete items.
-struct Chunks {
+struct ChunkReader {
     path: PathBuf,
     /// Returns the length of the complete items at the start of a byte slice.
     whole: fn(&[u8]) -> usize,
@@ -376,10 +376,10 @@ struct Chunks {
 struct ChunkState {
     file: Option<File>,
     /// The start of an item whose end has not been read yet.
-    carry: Vec<u8>,
+    partial_item: Vec<u8>,
 }
 
-impl Chunks {
+impl ChunkReader {
     fn open(path: PathBuf, whole: fn(&[u8]) -> usize) -> Self {
         Self { path, whole, state: Some(ChunkState::default()) }
     }
@@ -400,7 +400,7 @@ impl Chunks {
 
 impl ChunkState {
     fn read(&mut self, path: &Path, whole: fn(&[u8]) -> usize) -> std::io::Result<Option<Vec<u8>>> {
-        let mut bytes = std::mem::take(&mut self.carry);
+        let mut bytes = std::mem::take(&mut self.partial_item);
         let file = match &mut self.file {
             Some(file) => file,
             none => none.insert(OpenOptions::new().read(true).open(path)?),
@@ -409,7 +409,7 @@ impl ChunkState {
             let read = file.take(RESTORE_READ_BYTES).read_to_end(&mut bytes)?;
             let whole = whole(&bytes);
             if whole > 0 {
-                self.carry = bytes.split_off(whole);
+                self.partial_item = bytes.split_off(whole);
                 return Ok(Some(bytes));
             }
             if read == 0 {

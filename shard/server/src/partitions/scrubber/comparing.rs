@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use pyralog_log::ids::Offset;
-use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::ReadError;
 use pyralog_log::partition_file::{Checksums, Partition};
+use pyralog_log::rate_limit::BackgroundRateLimiter;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_wire::message::ReplicaPart;
 
@@ -24,7 +24,7 @@ struct Comparison<'a> {
     shard: &'a Rc<Shard>,
     key: PartitionKey,
     partition: Partition,
-    pace: &'a BackgroundRateLimiter,
+    limiter: &'a BackgroundRateLimiter,
 }
 
 /// Compares the closed segments of a replica with those on the next node that has a replica.
@@ -34,16 +34,16 @@ struct Comparison<'a> {
 pub(super) async fn compare(
     shard: &Rc<Shard>,
     owned: &OwnedPartition,
-    pace: &BackgroundRateLimiter,
+    limiter: &BackgroundRateLimiter,
 ) -> Result<(), ReadError> {
     let Ok(partition) = owned.partition() else { return Ok(()) };
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
-    let comparison = Comparison { shard, key, partition, pace };
+    let comparison = Comparison { shard, key, partition, limiter };
     let others = replicas::other_replica_nodes(shard, key);
     let partition = &comparison.partition;
     let mut rest = partition.comparable_from()..partition.comparable_until();
     while rest.start < rest.end && !others.is_empty() {
-        let mine = comparison.partition.checksums(rest.clone(), false, pace).await?;
+        let mine = comparison.partition.checksums(rest.clone(), false, limiter).await?;
         if mine.next == rest.start {
             break;
         }
@@ -84,7 +84,7 @@ impl Comparison<'_> {
         mut range: Range<Offset>,
     ) -> Result<(), ReadError> {
         while range.start < range.end {
-            let mine = self.partition.checksums(range.clone(), true, self.pace).await?;
+            let mine = self.partition.checksums(range.clone(), true, self.limiter).await?;
             let part = range.start..mine.next;
             if part.is_empty() {
                 break;
@@ -96,7 +96,7 @@ impl Comparison<'_> {
             if let (Some(first), Some(last)) = (differing.first(), differing.last()) {
                 let rest = others.iter().copied().filter(|other| *other != node);
                 let is_wrong = self.is_outvoted(rest, &part, &theirs, &differing).await;
-                let (partition, me) = (self.key, self.shard.directory().me);
+                let (partition, me) = (self.key, self.shard.directory().local_node);
                 tracing::error!(%partition, %first, %last, records = differing.len(), here = %me, there = %node, is_wrong,
                     "replicas have different records; this node's copies are repaired if the \
                      other replicas agree with each other");

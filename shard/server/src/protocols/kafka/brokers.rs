@@ -69,7 +69,7 @@ impl BrokerView {
         self.shard
             .directory
             .as_ref()
-            .map_or_else(|| standalone_id(core), |it| broker_id(it, it.me, core))
+            .map_or_else(|| standalone_id(core), |it| broker_id(it, it.local_node, core))
     }
 
     pub(super) fn brokers(&self) -> Vec<BrokerInfo> {
@@ -89,7 +89,10 @@ impl BrokerView {
         let rack =
             |node| members.get(node).map(|it| it.info.rack.clone()).filter(|it| !it.is_empty());
         if !view.keys().any(|node| self.peer_addresses(directory, &view, *node).is_some()) {
-            return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
+            return own(
+                &|core| broker_id(directory, directory.local_node, core),
+                rack(directory.local_node),
+            );
         }
         // An isolated node does not know which other nodes are alive. It directs clients to the other nodes, but also
         // lists itself. The reason is that every node is isolated when there is no quorum. If each node omitted itself,
@@ -97,7 +100,7 @@ impl BrokerView {
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
-            let is_me = *node == directory.me;
+            let is_me = *node == directory.local_node;
             let is_available = if is_isolated { !is_me } else { member.is_alive() };
             let is_recent =
                 member.lost_at.is_some_and(|at| time::now().since(at) < LISTED_AFTER_LOSS);
@@ -193,9 +196,9 @@ impl BrokerView {
             let cores = self.peer_addresses(directory, &view, node)?.len();
             Some(broker_id(directory, node, ownership::owner(key.log, key.partition, cores)))
         };
-        let me = broker_id(directory, directory.me, self.own_core(key));
+        let me = broker_id(directory, directory.local_node, self.own_core(key));
         let id = |node: &NodeId| match peer(*node) {
-            _ if *node == directory.me => me,
+            _ if *node == directory.local_node => me,
             id => id.unwrap_or_else(|| broker_id(directory, *node, 0)),
         };
         let leader = known.map(|(node, _)| node);
@@ -220,7 +223,7 @@ impl BrokerView {
 
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
         if let Some(directory) = &self.shard.directory
-            && let ServingNode::Node(node) = directory.serving_node(log, partition)
+            && let ServingNode::Remote(node) = directory.serving_node(log, partition)
             && self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
         {
             return LeaderLocation::OtherNode;
@@ -241,7 +244,7 @@ impl BrokerView {
         node: NodeId,
     ) -> Option<&'a [ShardAddress]> {
         let addresses = |node| view.get(&node).map(|it| &it.addresses.kafka[..]);
-        let other = addresses(node).filter(|it| Some(*it) != addresses(directory.me));
+        let other = addresses(node).filter(|it| Some(*it) != addresses(directory.local_node));
         other.filter(|it| !it.is_empty() && !self.is_on_other_network)
     }
 
@@ -270,5 +273,5 @@ fn foreign_replica(directory: &Directory, key: PartitionKey) -> Option<NodeId> {
     let (_, nodes) = members.copysets().find(|(group, _)| *group == place.group)?;
     let is_alive =
         |node: &&NodeId| view.get(node).is_some_and(endpoints::MemberEndpoints::is_alive);
-    place.order.iter().find(is_alive).copied().filter(|_| !nodes.contains(&directory.me))
+    place.order.iter().find(is_alive).copied().filter(|_| !nodes.contains(&directory.local_node))
 }

@@ -161,7 +161,7 @@ fn a_connection_is_served_from_its_login_until_that_ends() {
 }
 
 #[test]
-fn a_stranger_that_says_nothing_is_sent_away() {
+fn an_unauthenticated_idle_client_is_disconnected() {
     let any = "127.0.0.1:0".parse().unwrap();
     let mut config = ServerConfig { kafka: Some(kafka(any)), ..memory_config(1) };
     config.limits.handshake_timeout = Duration::from_secs(2);

@@ -2,10 +2,10 @@
 
 use crate::files::WIDE_ROT;
 use crate::history::{
-    CatalogRequest, CatalogResponse, Kind, Level, LogPartition, LogSettings, ProcessExit, Refusal,
-    Target,
+    CatalogRequest, CatalogResponse, ErrorResponse, Kind, Level, LogPartition, LogSettings,
+    ProcessExit, Target,
 };
-use crate::oracle::story::{HistoryBuilder, durable};
+use crate::oracle::history_builder::{HistoryBuilder, durable};
 
 fn create(name: &str) -> CatalogRequest {
     let settings = durable(Level::Synced);
@@ -21,7 +21,7 @@ const fn done(log: u64) -> CatalogResponse {
 }
 
 const fn refused(code: u16) -> CatalogResponse {
-    CatalogResponse::Refused(Refusal { code, a: 0, b: 0 })
+    CatalogResponse::Refused(ErrorResponse { code, a: 0, b: 0 })
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_log_that_is_gone_is_a_violation() {
     gone(|story| story.seen_logs(Some(&["log"]), &[])).assert_violation("catalog", "is gone");
     gone(|story| story.catalog_request(delete("log"), refused(300)))
         .assert_violation("catalog", "is gone");
-    gone(|story| story.read_refused(None, Refusal { code: 300, a: 0, b: 0 }))
+    gone(|story| story.read_refused(None, ErrorResponse { code: 300, a: 0, b: 0 }))
         .assert_violation("catalog", "log 7 was reported as unknown");
     gone(|story| {
         let append = story.append(1);
@@ -184,7 +184,7 @@ fn ids_out_of_order_are_a_violation() {
 #[test]
 fn a_partition_that_is_said_not_to_exist_is_a_violation() {
     let mut story = HistoryBuilder::with(LogSettings { partitions: 3, ..durable(Level::Memory) });
-    let unknown = Refusal { code: 301, a: 0, b: 0 };
+    let unknown = ErrorResponse { code: 301, a: 0, b: 0 };
     story.at(LogPartition { log: 7, partition: 3 }, |story| {
         story.read_refused(None, unknown);
     });
@@ -206,7 +206,7 @@ fn a_new_disk_is_a_new_catalog() {
 #[test]
 fn nothing_is_said_after_damage_to_the_catalog() {
     let mut story = HistoryBuilder::new();
-    story.push(Kind::Struck { target: Target::Catalog, fault: "lost write" });
+    story.push(Kind::Corrupted { target: Target::Catalog, fault: "lost write" });
     story.end(ProcessExit::Power);
     story.seen_logs(None, &[]);
     story.catalog_request(create("log"), done(7));
@@ -215,7 +215,7 @@ fn nothing_is_said_after_damage_to_the_catalog() {
     let mut story = HistoryBuilder::new();
     story.create_as("other", 8);
     story.seen_logs(Some(&["other"]), &[("other", 8)]);
-    story.push(Kind::Struck { target: Target::Catalog, fault: WIDE_ROT });
+    story.push(Kind::Corrupted { target: Target::Catalog, fault: WIDE_ROT });
     story.end(ProcessExit::Power);
     story.create_as("other", 7);
     story.create_as("log", 8);

@@ -1,12 +1,12 @@
 //! Tests of the compaction oracle: valid histories, and one history for each kind of violation.
 
 use crate::history::{Level, Lifecycle, LogChanges, LogSettings, ProcessExit};
-use crate::oracle::story::{HistoryBuilder, durable};
+use crate::oracle::history_builder::{HistoryBuilder, durable};
 
 const MS: u64 = 1_000_000;
 
-fn with(life: Lifecycle) -> HistoryBuilder {
-    HistoryBuilder::with(LogSettings { life, ..durable(Level::Synced) })
+fn with(lifecycle: Lifecycle) -> HistoryBuilder {
+    HistoryBuilder::with(LogSettings { lifecycle, ..durable(Level::Synced) })
 }
 
 /// Returns a test history whose log is compacted without a lag.
@@ -36,7 +36,7 @@ fn the_oldest_value_in_the_place_of_the_newest_is_a_violation() {
 }
 
 #[test]
-fn an_answer_that_comes_after_the_data_went_tells_of_the_life_before() {
+fn a_response_after_data_loss_describes_the_previous_lifetime() {
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(1)]);
     let begun = story.mark();
@@ -75,7 +75,7 @@ fn a_gap_in_a_log_that_is_not_compacted_yet_is_a_violation() {
     let mut story = HistoryBuilder::new();
     let one = story.wrote_keys(0, &[Some(1), Some(1)]);
     let mut changes = LogChanges::default();
-    changes.life.is_compacted = Some(true);
+    changes.lifecycle.is_compacted = Some(true);
     story.alter(changes);
     story.read_of(&[one], &[1]);
     story.assert_clean();
@@ -102,7 +102,7 @@ fn what_nobody_wrote_replaces_nothing() {
 #[test]
 fn a_value_that_was_replaced_by_what_a_loss_of_power_took_is_a_violation() {
     let mut story = HistoryBuilder::with(LogSettings {
-        life: Lifecycle { is_compacted: true, ..Lifecycle::default() },
+        lifecycle: Lifecycle { is_compacted: true, ..Lifecycle::default() },
         ..durable(Level::Written)
     });
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
@@ -160,7 +160,7 @@ fn a_value_may_outlive_what_replaced_it_as_long_as_a_newer_one_is_there() {
 #[test]
 fn what_took_the_offset_of_a_lost_record_is_not_that_record() {
     let mut story = HistoryBuilder::with(LogSettings {
-        life: Lifecycle { is_compacted: true, ..Lifecycle::default() },
+        lifecycle: Lifecycle { is_compacted: true, ..Lifecycle::default() },
         ..durable(Level::Written)
     });
     let one = story.wrote_keys(0, &[Some(1)]);
@@ -178,7 +178,7 @@ fn what_is_damaged_is_not_compacted() {
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.strike("bit rot");
     let place = story.place();
-    story.push(crate::history::Kind::DamageReported { place, range: 0..1 });
+    story.push(crate::history::Kind::CorruptionReported { place, range: 0..1 });
     story.read_of(&[one], &[1]);
     assert_eq!(story.violation_messages("compaction"), Vec::<String>::new());
 }

@@ -2,10 +2,10 @@
 
 use crate::files::WIDE_ROT;
 use crate::history::{
-    CatalogRequest, CatalogResponse, FinalRead, Kind, Level, LogChanges, ProcessExit, ProvenRecord,
-    Refusal, SeenRecord, Target,
+    CatalogRequest, CatalogResponse, ErrorResponse, FinalRead, Kind, Level, LogChanges,
+    ProcessExit, ProvenRecord, SeenRecord, Target,
 };
-use crate::oracle::story::HistoryBuilder;
+use crate::oracle::history_builder::HistoryBuilder;
 
 const ENDS: [ProcessExit; 3] = [ProcessExit::Stopped, ProcessExit::Process, ProcessExit::Power];
 const LEVELS: [Level; 3] = [Level::Memory, Level::Written, Level::Synced];
@@ -287,7 +287,7 @@ fn what_is_reported_is_not_dealt_again() {
         story.strike(fault);
         story.end(ProcessExit::Power);
         let place = story.place();
-        story.push(Kind::DamageReported { place, range: 0..2 });
+        story.push(Kind::CorruptionReported { place, range: 0..2 });
         story.wrote(2, 0);
         story.assert_violation("durability", "gave way to");
     }
@@ -295,7 +295,7 @@ fn what_is_reported_is_not_dealt_again() {
     let mut story = HistoryBuilder::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);
-    story.read_refused(Some(0), Refusal { code: 602, a: 0, b: 2 });
+    story.read_refused(Some(0), ErrorResponse { code: 602, a: 0, b: 2 });
     story.end(ProcessExit::Power);
     story.wrote(2, 0);
     story.assert_clean();
@@ -306,7 +306,7 @@ fn what_is_reported_is_not_dealt_again() {
     story.end(ProcessExit::Power);
     story.wrote(2, 0);
     let place = story.place();
-    story.push(Kind::DamageReported { place, range: 0..2 });
+    story.push(Kind::CorruptionReported { place, range: 0..2 });
     story.assert_clean();
 }
 
@@ -396,7 +396,7 @@ fn a_deleted_log_that_a_damaged_catalog_brings_back_may_be_empty() {
     let delete = CatalogRequest::Delete { name: "log".to_owned() };
     story.catalog_request(delete, CatalogResponse::Done { log: story.place().log });
     let mut sound = story.clone();
-    story.push(Kind::Struck { target: Target::Catalog, fault: "lost write" });
+    story.push(Kind::Corrupted { target: Target::Catalog, fault: "lost write" });
     for story in [&mut story, &mut sound] {
         story.end(ProcessExit::Process);
         story.final_read(&[]);

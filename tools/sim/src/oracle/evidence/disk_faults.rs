@@ -14,13 +14,13 @@ impl Evidence<'_> {
             };
             let Some(life) = self.life_of(Window { since, until: event }) else { continue };
             match kind {
-                Kind::Struck { target: Target::Partition(place), fault } => {
+                Kind::Corrupted { target: Target::Partition(place), fault } => {
                     self.partition(life, *place).add_corruption(event, fault);
                 }
-                Kind::ReplicaStruck { place } => {
+                Kind::ReplicaCorrupted { place } => {
                     self.partition(life, *place).add_replica_corruption(event);
                 }
-                Kind::Struck { target: Target::Catalog, fault } => {
+                Kind::Corrupted { target: Target::Catalog, fault } => {
                     // The corruption may destroy the catalog's last entries. If one of them deleted a log, that log
                     // reappears without its records.
                     let logs = &self.logs;
@@ -33,9 +33,9 @@ impl Evidence<'_> {
                 Kind::CallFailed { target: Target::Partition(place), .. } => {
                     self.partition(life, *place).failed.push(event);
                 }
-                Kind::TruncateAsked { place, before, .. } => {
+                Kind::TruncateRequested { place, before, .. } => {
                     // The request may arrive after a disk replacement, when another log may have the same id.
-                    for life in life..self.lives.len() {
+                    for life in life..self.lifetimes.len() {
                         self.partition(life, *place).truncations.push((event, *before));
                     }
                 }
@@ -45,7 +45,7 @@ impl Evidence<'_> {
                         self.partition(life, *place).truncated.push((event, *low));
                     }
                 }
-                Kind::DamageReported { place, range } => {
+                Kind::CorruptionReported { place, range } => {
                     self.partition(life, *place).reports.push((event, range.clone()));
                 }
                 Kind::ReadRefused(ReadRefused { place, refusal, .. })

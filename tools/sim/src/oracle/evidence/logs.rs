@@ -14,7 +14,7 @@ use crate::history::{
 /// A catalog request with its response, if any.
 #[derive(Clone, Debug)]
 pub(in crate::oracle) struct CatalogCall<'h> {
-    pub(in crate::oracle) asked: usize,
+    pub(in crate::oracle) requested_at: usize,
     pub(in crate::oracle) what: &'h CatalogRequest,
     pub(in crate::oracle) answer: Option<(usize, CatalogResponse)>,
 }
@@ -38,14 +38,14 @@ impl CatalogCall<'_> {
     pub(in crate::oracle) fn window(&self, evidence: &Evidence<'_>) -> Window {
         let answered = self.answer.filter(|(_, answer)| *answer != CatalogResponse::Unknown);
         let until = answered.map_or(evidence.events().len(), |(event, _)| event);
-        Window { since: self.asked + 1, until }
+        Window { since: self.requested_at + 1, until }
     }
 }
 
 /// A change to one setting.
 #[derive(Clone, Copy, Debug)]
 struct Change<T> {
-    asked: usize,
+    requested_at: usize,
     /// The event that acknowledged the change. The change has certainly taken effect by then.
     done: Option<usize>,
     value: T,
@@ -63,8 +63,8 @@ impl<T: Copy + Ord> Setting<T> {
         Self { first, changes: Vec::new() }
     }
 
-    fn note(&mut self, asked: usize, done: Option<usize>, value: Option<T>) {
-        self.changes.extend(value.map(|value| Change { asked, done, value }));
+    fn note(&mut self, requested_at: usize, done: Option<usize>, value: Option<T>) {
+        self.changes.extend(value.map(|value| Change { requested_at, done, value }));
     }
 
     /// Returns every value that the setting may have within `window`. The result is never empty.
@@ -72,10 +72,10 @@ impl<T: Copy + Ord> Setting<T> {
         let settled = |change: &&Change<T>| change.done.is_some_and(|done| done < window.since);
         // Among the changes that completed before the window, the one that was executed last is in effect. The order of
         // two changes is known only if one was requested after the other was acknowledged.
-        let newest = self.changes.iter().filter(settled).map(|change| change.asked).max();
+        let newest = self.changes.iter().filter(settled).map(|change| change.requested_at).max();
         let first = newest.is_none().then_some(self.first);
         let rest = self.changes.iter().filter(move |change| {
-            let before = change.asked < window.until;
+            let before = change.requested_at < window.until;
             let replaced = change.done.zip(newest).is_some_and(|(done, newest)| done < newest);
             before && !replaced
         });
@@ -116,17 +116,17 @@ pub(in crate::oracle) struct LifecycleBounds {
 /// The catalog requests and the logs of a history. A log is identified by its disk lifetime and its id.
 #[derive(Debug, Default)]
 pub(in crate::oracle) struct Logs<'h> {
-    pub(in crate::oracle) asks: Vec<CatalogCall<'h>>,
-    /// Maps each request number to its index in `asks`.
+    pub(in crate::oracle) requests: Vec<CatalogCall<'h>>,
+    /// Maps each request number to its index in `requests`.
     numbers: BTreeMap<u64, usize>,
     known: BTreeMap<(usize, u64), KnownLog<'h>>,
 }
 
 impl<'h> Logs<'h> {
     pub(super) fn of(evidence: &Evidence<'h>) -> Self {
-        let (asks, numbers) = collect_catalog_calls(evidence);
-        let mut logs = Self { asks, numbers, known: BTreeMap::new() };
-        logs.learn_from_answers(evidence);
+        let (requests, numbers) = collect_catalog_calls(evidence);
+        let mut logs = Self { requests, numbers, known: BTreeMap::new() };
+        logs.learn_from_responses(evidence);
         logs.learn_from_lists(evidence);
         logs.note_changes(evidence);
         logs
@@ -149,12 +149,12 @@ impl<'h> Logs<'h> {
 
     /// Returns the catalog request with this number.
     pub(in crate::oracle) fn catalog_call(&self, request: u64) -> Option<&CatalogCall<'h>> {
-        self.asks.get(*self.numbers.get(&request)?)
+        self.requests.get(*self.numbers.get(&request)?)
     }
 
     /// Returns whether a deletion of this log was acknowledged.
     pub(super) fn is_deleted(&self, log: u64) -> bool {
-        self.asks.iter().any(|ask| {
+        self.requests.iter().any(|ask| {
             matches!(ask.what, CatalogRequest::Delete { .. })
                 && ask.done().is_some_and(|(_, done)| done == log)
         })
@@ -211,8 +211,8 @@ impl<'h> Logs<'h> {
         })
     }
 
-    fn learn_from_answers(&mut self, evidence: &Evidence<'h>) {
-        for ask in &self.asks {
+    fn learn_from_responses(&mut self, evidence: &Evidence<'h>) {
+        for ask in &self.requests {
             let (CatalogRequest::Create { name, settings }, Some((_, log))) =
                 (ask.what, ask.done())
             else {
@@ -252,7 +252,7 @@ impl<'h> Logs<'h> {
         evidence: &Evidence<'h>,
     ) -> Option<LogSettings> {
         let mut found = None;
-        for ask in &self.asks {
+        for ask in &self.requests {
             let CatalogRequest::Create { name, settings } = ask.what else { continue };
             let window = ask.window(evidence);
             let answered = ask.done().is_some() && evidence.life_of(window).is_some();
@@ -271,7 +271,7 @@ impl<'h> Logs<'h> {
 
     fn note_changes(&mut self, evidence: &Evidence<'h>) {
         let mut by_name: BTreeMap<&str, Vec<(&CatalogCall<'h>, LogChanges)>> = BTreeMap::new();
-        for ask in &self.asks {
+        for ask in &self.requests {
             if let CatalogRequest::Alter { name, changes } = ask.what
                 && !ask.is_refused()
             {
@@ -287,7 +287,7 @@ impl<'h> Logs<'h> {
                 }
                 let certain = evidence.life_of(window) == Some(*life);
                 let done = ask.done().filter(|_| certain).map(|(event, _)| event);
-                known.note(ask.asked, done, *changes);
+                known.note(ask.requested_at, done, *changes);
             }
         }
     }
@@ -301,7 +301,7 @@ impl<'h> KnownLog<'h> {
             storage: Storage::Memory,
             memory_bytes_max: 0,
             ttl_ms: 0,
-            life: Lifecycle::default(),
+            lifecycle: Lifecycle::default(),
         });
         Self {
             name,
@@ -309,24 +309,24 @@ impl<'h> KnownLog<'h> {
             level: Setting::new(first.level),
             memory_bytes_max: Setting::new(first.memory_bytes_max),
             ttl_ms: Setting::new(first.ttl_ms),
-            retention_ms: Setting::new(first.life.retention_ms),
-            retention_bytes: Setting::new(first.life.retention_bytes),
-            is_compacted: Setting::new(first.life.is_compacted),
-            lag_ms: Setting::new(first.life.lag_ms),
-            tombstone_ms: Setting::new(first.life.tombstone_ms),
+            retention_ms: Setting::new(first.lifecycle.retention_ms),
+            retention_bytes: Setting::new(first.lifecycle.retention_bytes),
+            is_compacted: Setting::new(first.lifecycle.is_compacted),
+            lag_ms: Setting::new(first.lifecycle.lag_ms),
+            tombstone_ms: Setting::new(first.lifecycle.tombstone_ms),
         }
     }
 
     fn note(&mut self, asked: usize, done: Option<usize>, changes: LogChanges) {
-        let LogChanges { level, memory_bytes_max, ttl_ms, life } = changes;
+        let LogChanges { level, memory_bytes_max, ttl_ms, lifecycle } = changes;
         self.level.note(asked, done, level);
         self.memory_bytes_max.note(asked, done, memory_bytes_max);
         self.ttl_ms.note(asked, done, ttl_ms);
-        self.retention_ms.note(asked, done, life.retention_ms);
-        self.retention_bytes.note(asked, done, life.retention_bytes);
-        self.is_compacted.note(asked, done, life.is_compacted);
-        self.lag_ms.note(asked, done, life.lag_ms);
-        self.tombstone_ms.note(asked, done, life.tombstone_ms);
+        self.retention_ms.note(asked, done, lifecycle.retention_ms);
+        self.retention_bytes.note(asked, done, lifecycle.retention_bytes);
+        self.is_compacted.note(asked, done, lifecycle.is_compacted);
+        self.lag_ms.note(asked, done, lifecycle.lag_ms);
+        self.tombstone_ms.note(asked, done, lifecycle.tombstone_ms);
     }
 }
 
@@ -337,11 +337,11 @@ fn collect_catalog_calls<'h>(
     let (mut asks, mut numbers) = (Vec::new(), BTreeMap::new());
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
-            Kind::CatalogAsked { request, ask } => {
+            Kind::CatalogRequested { request, ask } => {
                 numbers.insert(*request, asks.len());
-                asks.push(CatalogCall { asked: event, what: ask, answer: None });
+                asks.push(CatalogCall { requested_at: event, what: ask, answer: None });
             }
-            Kind::CatalogAnswered { request, answer } => {
+            Kind::CatalogResponded { request, answer } => {
                 if let Some(at) = numbers.get(request) {
                     asks[*at].answer = Some((event, *answer));
                 }

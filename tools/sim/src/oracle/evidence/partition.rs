@@ -9,7 +9,7 @@
 //! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
 //!   an acknowledged append, so such an append cannot have been removed and stored again in between.
 //!
-//! That bound is [`RecoveryBound::keeps`]. The loss of an append is valid if and only if three conditions hold. First,
+//! That bound is [`RecoveryBound::must_survive`]. The loss of an append is valid if and only if three conditions hold. First,
 //! a process exit occurred after the append was last seen and before it was found missing. Second, the append's
 //! guarantee does not cover that kind of exit. Third, the recovery from that exit keeps nothing after the append. Each
 //! loss can be checked separately, because one assumption satisfies the conditions of all valid losses: that every
@@ -32,7 +32,7 @@ use crate::history::{Level, LogPartition, ProcessExit, Storage};
 
 /// An observation that an append was stored at these offsets at some moment of a window.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::oracle) struct Fact {
+pub(in crate::oracle) struct StoredFact {
     pub(in crate::oracle) append: usize,
     pub(in crate::oracle) base: u64,
     /// The offset after the append's last record.
@@ -44,7 +44,7 @@ pub(in crate::oracle) struct Fact {
     pub(in crate::oracle) visible: bool,
 }
 
-impl Fact {
+impl StoredFact {
     /// Returns the event that reported the fact.
     pub(in crate::oracle) const fn event(&self) -> usize {
         self.window.until
@@ -82,21 +82,21 @@ pub(super) struct Recovery {
 pub(in crate::oracle) struct RecoveryBound {
     pub(in crate::oracle) event: usize,
     /// The offset below which all records must survive.
-    pub(in crate::oracle) keeps: u64,
+    pub(in crate::oracle) must_survive: u64,
     /// Whether silent corruption occurred before the recovery finished.
-    struck: bool,
+    was_corrupted: bool,
     survives: [bool; 3],
 }
 
 impl RecoveryBound {
     /// Returns whether every existing record with this durability level must survive the exit.
     const fn spares(&self, level: Level) -> bool {
-        !self.struck && self.survives[level as usize]
+        !self.was_corrupted && self.survives[level as usize]
     }
 
     /// Returns whether the recovery may remove an append with this durability level and base offset.
     pub(in crate::oracle) const fn takes(&self, level: Level, base: u64) -> bool {
-        (self.struck || !self.survives[level as usize]) && self.keeps <= base
+        (self.was_corrupted || !self.survives[level as usize]) && self.must_survive <= base
     }
 }
 
@@ -124,7 +124,7 @@ impl Bound {
     pub(in crate::oracle) fn least(&self, window: Window, cuts: &[RecoveryBound]) -> u64 {
         let after = self.steps.partition_point(|step| step.0 < window.since);
         let before = after.checked_sub(1).map_or(0, |at| self.steps[at].1);
-        let fallen = cuts_in(cuts, window).iter().map(|cut| cut.keeps).min();
+        let fallen = cuts_in(cuts, window).iter().map(|cut| cut.must_survive).min();
         fallen.map_or(before, |fallen| fallen.min(before))
     }
 }
@@ -139,15 +139,15 @@ fn cuts_in(cuts: &[RecoveryBound], window: Window) -> &[RecoveryBound] {
 /// The observations of one partition within one disk lifetime.
 #[derive(Debug)]
 pub(in crate::oracle) struct Partition {
-    pub(in crate::oracle) life: usize,
+    pub(in crate::oracle) lifetime: usize,
     pub(in crate::oracle) place: LogPartition,
     pub(in crate::oracle) storage: Option<Storage>,
     /// The observed appends, in the order of the events that reported them.
-    pub(in crate::oracle) facts: Vec<Fact>,
+    pub(in crate::oracle) facts: Vec<StoredFact>,
     /// The observed watermarks, in the order of the events that reported them.
     pub(in crate::oracle) ranges: Vec<Range>,
     /// The events of the final reads.
-    pub(in crate::oracle) finals: Vec<usize>,
+    pub(in crate::oracle) final_reads: Vec<usize>,
     /// The corruption reports: the event and the reported offsets.
     pub(in crate::oracle) reports: Vec<(usize, std::ops::Range<u64>)>,
     /// The requested truncations: the event and the first offset to keep.
@@ -157,69 +157,73 @@ pub(in crate::oracle) struct Partition {
     /// The events at which an operation on the partition's files failed.
     pub(in crate::oracle) failed: Vec<usize>,
     /// The silent corruptions: the event and the number of corrupted writes.
-    strikes: Vec<(usize, usize)>,
+    corruptions: Vec<(usize, usize)>,
     /// The process exits, in order.
-    pub(in crate::oracle) cuts: Vec<RecoveryBound>,
+    pub(in crate::oracle) exits: Vec<RecoveryBound>,
     /// The offset below which every record is known to exist, or to have existed until it was evicted.
-    pub(in crate::oracle) certain: Bound,
+    pub(in crate::oracle) known_end: Bound,
     /// The offset below which every record is known to have been visible to readers.
     pub(in crate::oracle) visible: Bound,
 }
 
 impl Partition {
-    pub(super) fn new(life: usize, place: LogPartition, storage: Option<Storage>) -> Self {
+    pub(super) fn new(lifetime: usize, place: LogPartition, storage: Option<Storage>) -> Self {
         Self {
-            life,
+            lifetime,
             place,
             storage,
             facts: Vec::new(),
             ranges: Vec::new(),
-            finals: Vec::new(),
+            final_reads: Vec::new(),
             reports: Vec::new(),
             truncations: Vec::new(),
             truncated: Vec::new(),
             failed: Vec::new(),
-            strikes: Vec::new(),
-            cuts: Vec::new(),
-            certain: Bound::default(),
+            corruptions: Vec::new(),
+            exits: Vec::new(),
+            known_end: Bound::default(),
             visible: Bound::default(),
         }
     }
 
     pub(super) fn add_corruption(&mut self, event: usize, fault: &str) {
         let bounded = fault == ROT || fault.starts_with("lost");
-        self.strikes.push((event, if bounded { 1 } else { usize::MAX }));
+        self.corruptions.push((event, if bounded { 1 } else { usize::MAX }));
     }
 
     /// Records the corruption of one replica. The server may report it to readers, but must not lose any record.
     pub(super) fn add_replica_corruption(&mut self, event: usize) {
-        self.strikes.push((event, 0));
+        self.corruptions.push((event, 0));
     }
 
     /// Returns whether the partition was silently corrupted before `event`.
     pub(in crate::oracle) fn is_corrupted_before(&self, event: usize) -> bool {
-        self.strikes.first().is_some_and(|(at, _)| *at < event)
+        self.corruptions.first().is_some_and(|(at, _)| *at < event)
     }
 
     /// Returns the process exits within `window`.
     pub(in crate::oracle) fn cuts_in(&self, window: Window) -> &[RecoveryBound] {
-        cuts_in(&self.cuts, window)
+        cuts_in(&self.exits, window)
     }
 
     /// Returns whether a recovery may have removed the append of `fact` before the moment of `later`.
-    pub(in crate::oracle) fn may_be_lost(&self, fact: &Fact, later: Window) -> bool {
+    pub(in crate::oracle) fn may_be_lost(&self, fact: &StoredFact, later: Window) -> bool {
         let between = Window { since: fact.window.since, until: later.until };
         self.cuts_in(between).iter().any(|cut| cut.takes(fact.level, fact.base))
     }
 
     /// Returns whether two facts that place different appends at the same offset can both be true. They can if a
     /// recovery may have removed one append before the other was stored.
-    pub(in crate::oracle) fn may_follow_in_some_order(&self, one: &Fact, other: &Fact) -> bool {
+    pub(in crate::oracle) fn may_follow_in_some_order(
+        &self,
+        one: &StoredFact,
+        other: &StoredFact,
+    ) -> bool {
         self.may_be_lost(one, other.window) || self.may_be_lost(other, one.window)
     }
 
     /// Returns whether the process may have exited between two facts.
-    pub(in crate::oracle) fn ended_between(&self, one: &Fact, other: &Fact) -> bool {
+    pub(in crate::oracle) fn ended_between(&self, one: &StoredFact, other: &StoredFact) -> bool {
         let (one, other) = (one.window, other.window);
         let between =
             Window { since: one.since.min(other.since), until: one.until.max(other.until) };
@@ -227,14 +231,14 @@ impl Partition {
     }
 
     /// Returns the pairs of successive facts that place different appends at the same offset.
-    pub(in crate::oracle) fn conflicts(&self) -> Vec<(Fact, Fact)> {
+    pub(in crate::oracle) fn conflicts(&self) -> Vec<(StoredFact, StoredFact)> {
         // The most recently reported append for each offset range, by base offset. The ranges never overlap.
-        let mut holders: BTreeMap<u64, Fact> = BTreeMap::new();
+        let mut holders: BTreeMap<u64, StoredFact> = BTreeMap::new();
         let mut conflicts = Vec::new();
         for fact in &self.facts {
             let overlapped = holders.range(..fact.end).rev();
             let overlapped = overlapped.take_while(|(_, holder)| holder.end > fact.base);
-            let overlapped: Vec<Fact> = overlapped.map(|(_, holder)| *holder).collect();
+            let overlapped: Vec<StoredFact> = overlapped.map(|(_, holder)| *holder).collect();
             for holder in overlapped {
                 if holder.append != fact.append {
                     conflicts.push((holder, *fact));
@@ -261,16 +265,22 @@ impl Partition {
             }
             // A recovery is affected by all corruption that is injected before it finishes, including corruption
             // injected while it reads.
-            let strikes = self.strikes.iter().filter(|(at, _)| *at < over);
+            let strikes = self.corruptions.iter().filter(|(at, _)| *at < over);
             let strikes = strikes.fold(0_usize, |sum, (_, count)| sum.saturating_add(*count));
             let failed = self.failed.iter().any(|at| before <= *at && *at < event);
             let survives = survives(self.storage, end, failed);
-            let keeps = sweep.promised(survives, strikes).max(seen_after);
-            self.cuts.push(RecoveryBound { event, keeps, struck: strikes > 0, survives });
+            let must_survive = sweep.promised(survives, strikes).max(seen_after);
+            self.exits.push(RecoveryBound {
+                event,
+                must_survive,
+                was_corrupted: strikes > 0,
+                survives,
+            });
             // A clean shutdown syncs everything first.
-            sweep.cut(keeps, end == ProcessExit::Stopped && survives[Level::Memory as usize]);
-            self.certain.set(event, keeps);
-            self.visible.set(event, keeps);
+            sweep
+                .cut(must_survive, end == ProcessExit::Stopped && survives[Level::Memory as usize]);
+            self.known_end.set(event, must_survive);
+            self.visible.set(event, must_survive);
             before = event;
         }
         for told in told {
@@ -306,7 +316,7 @@ impl Partition {
             return;
         }
         sweep.note(told);
-        self.certain.raise(told.window.until, told.end);
+        self.known_end.raise(told.window.until, told.end);
         if told.visible {
             self.visible.raise(told.window.until, told.end);
         }
@@ -362,7 +372,7 @@ struct Observation {
 #[derive(Debug, Default)]
 struct DurabilityTracker {
     /// For each durability level, the offset below which all records are guaranteed to have that level.
-    promises: [u64; 3],
+    guaranteed: [u64; 3],
     /// The synced appends, keyed by end offset. Each has two events: when it was first sent, and when it was first
     /// known to be synced.
     synced: BTreeMap<u64, (usize, usize)>,
@@ -370,7 +380,7 @@ struct DurabilityTracker {
 
 impl DurabilityTracker {
     fn note(&mut self, told: &Observation) {
-        let promise = &mut self.promises[told.level as usize];
+        let promise = &mut self.guaranteed[told.level as usize];
         *promise = told.end.max(*promise);
         if let (Level::Synced, Some(sent)) = (told.level, told.sent) {
             self.synced.entry(told.end).or_insert((sent, told.window.until));
@@ -383,7 +393,7 @@ impl DurabilityTracker {
         if strikes > 0 {
             return if survives[Level::Synced as usize] { self.vouched_for(strikes) } else { 0 };
         }
-        let promises = self.promises.iter().zip(survives).filter(|(_, survives)| *survives);
+        let promises = self.guaranteed.iter().zip(survives).filter(|(_, survives)| *survives);
         promises.map(|(promise, _)| *promise).max().unwrap_or(0)
     }
 
@@ -408,9 +418,9 @@ impl DurabilityTracker {
 
     /// Applies a process exit, after which the records at and after `keeps` may be lost.
     fn cut(&mut self, keeps: u64, synced: bool) {
-        self.promises = self.promises.map(|promise| promise.min(keeps));
+        self.guaranteed = self.guaranteed.map(|promise| promise.min(keeps));
         if synced {
-            self.promises[Level::Synced as usize] = keeps;
+            self.guaranteed[Level::Synced as usize] = keeps;
         }
         // Appends that end after `keeps` may be lost.
         self.synced.split_off(&keeps.saturating_add(1));

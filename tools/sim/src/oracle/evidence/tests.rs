@@ -5,7 +5,7 @@ use crate::history::{
     Outcome, ProcessExit, Read, RecordId, SeenRecord,
 };
 use crate::oracle::evidence::{Evidence, Window};
-use crate::oracle::story::{HistoryBuilder, durable};
+use crate::oracle::history_builder::{HistoryBuilder, durable};
 use crate::oracle::{Violation, check_history};
 
 fn id(client: u32, sequence: u64) -> RecordId {
@@ -44,7 +44,7 @@ fn a_history_that_breaks_its_rules_is_told() {
         story.push(Kind::AppendEnded { append, outcome: acked });
     });
     assert_eq!(never, ["attempt 9 was never sent"]);
-    let begun = |append, records: &[RecordId]| Kind::AppendBegun {
+    let begun = |append, records: &[RecordId]| Kind::AppendStarted {
         append,
         place: LogPartition { log: 7, partition: 0 },
         level: None,
@@ -77,7 +77,7 @@ fn scattered(found: &[RecordId]) -> History {
     let mut story = HistoryBuilder::new();
     let records = vec![id(5, 1), id(5, 2), id(4, 3), id(5, 9), id(4, 4), id(4, 0)];
     let place = story.place();
-    let append = Kind::AppendBegun { append: 1, place, level: None, idempotent: true, records };
+    let append = Kind::AppendStarted { append: 1, place, level: None, idempotent: true, records };
     story.push(append);
     story.push(Kind::AppendSent { append: 1, attempt: 0, session: None, bytes: 1 });
     let begun = story.mark();
@@ -152,13 +152,13 @@ fn a_change_without_an_answer_is_possible_for_ever() {
 fn changes_that_overlap_may_come_in_any_order() {
     let mut story = HistoryBuilder::of(Level::Memory);
     let ask = |changes| CatalogRequest::Alter { name: "log".to_owned(), changes };
-    story.push(Kind::CatalogAsked { request: 90, ask: ask(level_of(Level::Synced)) });
-    story.push(Kind::CatalogAsked { request: 91, ask: ask(level_of(Level::Written)) });
+    story.push(Kind::CatalogRequested { request: 90, ask: ask(level_of(Level::Synced)) });
+    story.push(Kind::CatalogRequested { request: 91, ask: ask(level_of(Level::Written)) });
     let open = levels(&story, 7);
     assert_eq!(open, (Level::Memory, Level::Synced));
     let answer = CatalogResponse::Done { log: 7 };
-    story.push(Kind::CatalogAnswered { request: 91, answer });
-    story.push(Kind::CatalogAnswered { request: 90, answer });
+    story.push(Kind::CatalogResponded { request: 91, answer });
+    story.push(Kind::CatalogResponded { request: 90, answer });
     assert_eq!(levels(&story, 7), (Level::Written, Level::Synced));
 }
 

@@ -23,7 +23,7 @@ use pyralog_runtime::sim::note;
 use pyralog_runtime::time;
 
 use super::{KafkaClient, Route, TopicPartition, is_retriable, text};
-use crate::protocols::accounts::COLLEAGUE;
+use crate::protocols::accounts::PERMANENT_USER;
 use crate::protocols::history::{Append, Outcome};
 use crate::protocols::{BACKOFF, Clients, Workload};
 use crate::scenario::below;
@@ -117,7 +117,7 @@ impl Producer {
     async fn impersonate(&mut self) {
         let (clients, next) = (Rc::clone(&self.client.clients), &self.unacknowledged[0]);
         let rng = Rng::with_seed(self.client.rng.next_u64());
-        let mut impostor = KafkaClient { user: COLLEAGUE, ..KafkaClient::new(&clients, rng) };
+        let mut impostor = KafkaClient { user: PERMANENT_USER, ..KafkaClient::new(&clients, rng) };
         let batch =
             Batch { values: next.values.iter().map(|_| clients.new_value()).collect(), ..*next };
         let request = self.epoch.request(&self.partition, &batch);

@@ -15,7 +15,7 @@ use crate::protocols::history::{Outcome, ProtocolHistory, Register};
 struct Cluster {
     write_began: Duration,
     first_end: Duration,
-    last_beginning: Duration,
+    last_start: Duration,
 }
 
 pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
@@ -24,8 +24,7 @@ pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
 }
 
 fn linearize(register: &Register) -> Result<(), String> {
-    let cluster =
-        |began, first_end| Cluster { write_began: began, first_end, last_beginning: began };
+    let cluster = |began, first_end| Cluster { write_began: began, first_end, last_start: began };
     let mut clusters = BTreeMap::from([(None, cluster(Duration::ZERO, Duration::ZERO))]);
     for (span, value, outcome) in &register.writes {
         let ended = match outcome {
@@ -43,9 +42,9 @@ fn linearize(register: &Register) -> Result<(), String> {
             ));
         };
         cluster.first_end = cluster.first_end.min(span.ended);
-        cluster.last_beginning = cluster.last_beginning.max(span.began);
+        cluster.last_start = cluster.last_start.max(span.began);
     }
-    let precedes = |one: &Cluster, other: &Cluster| one.first_end < other.last_beginning;
+    let precedes = |one: &Cluster, other: &Cluster| one.first_end < other.last_start;
     for (value, one) in &clusters {
         let mut others = clusters.range(..*value);
         if let Some((earlier, other)) =

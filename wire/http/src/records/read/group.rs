@@ -18,8 +18,8 @@ use pyralog_wire::message::{FetchFrom, GroupHeartbeat, GroupPosition, MemberInte
 use tokio::time::Duration;
 
 use super::{ReadParameters, ReadStart, Reader, log_replaced_error};
+use crate::api_error::ApiError;
 use crate::records::{RecordsContext, ask};
-use crate::refusal::Refusal;
 use crate::start::Start;
 
 /// A consumer group member's state, as encoded in the `Pyralog-Next` header:
@@ -61,7 +61,7 @@ pub(in crate::records) async fn read(
     Extension(records): Extension<Arc<RecordsContext>>,
     Path((log, group)): Path<(String, String)>,
     request: Request,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let _permit = records.admit()?;
     let question = ReadParameters::of(&request)?;
     let leaves = request.method() == Method::DELETE;
@@ -69,7 +69,7 @@ pub(in crate::records) async fn read(
     let new = Member { log: log.id, ..Member::default() };
     let (member, from) = match question.from {
         _ if question.partition.is_some() => {
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 "partition: not allowed in a consumer group, because the server assigns the \
                  partitions",
             ));
@@ -79,7 +79,7 @@ pub(in crate::records) async fn read(
         ReadStart::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
         ReadStart::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
         _ => {
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 "from: expected the Pyralog-Next header of the member's previous response; to \
                  join the group, POST with earliest or latest",
             ));
@@ -98,7 +98,7 @@ pub(in crate::records) async fn read(
     };
     let (assigned, _) = ask!(records.service, GroupHeartbeat, heartbeat).map_err(|error| {
         let is_fenced = error.is(ErrorCode::MemberFenced);
-        let refusal = Refusal::from(error);
+        let refusal = ApiError::from(error);
         if is_fenced {
             refusal.append_message("to rejoin the group, send a POST without `from`")
         } else {
@@ -108,12 +108,12 @@ pub(in crate::records) async fn read(
     if leaves {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let (partitions, places) =
+    let (partitions, next_offsets) =
         assigned.positions.iter().map(|it| (it.partition.get(), it.next)).unzip();
     let (number, epoch) = (assigned.member, assigned.epoch);
     let member = Some(Member { number, epoch, log: log.id, positions: Vec::new() });
     let (service, decoder) = (&*records.service, Decoder::new());
-    let reader = Reader { service, log, only: None, member, partitions, places, decoder };
+    let reader = Reader { service, log, only: None, member, partitions, next_offsets, decoder };
     // Stop waiting for records when the next heartbeat is due.
     let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
     reader.read_response(wait, question.max).await

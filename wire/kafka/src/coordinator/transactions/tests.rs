@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{Batch, Decoder, Items, Owner, seal};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
-use pyralog_groups::{Answer, Host};
+use pyralog_groups::{Host, ResponseFuture};
 use pyralog_wire::message::{Append, Appended, AskCoordinator, Fetched, LogRoute, Routes};
 use pyralog_wire::positions::PositionKey;
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
@@ -112,9 +112,9 @@ fn appended(base: u64) -> Response {
 }
 
 impl Host for Server {
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture> {
         let answered = self.carry_out(request, payload);
-        let answer: Answer =
+        let answer: ResponseFuture =
             Box::pin(ready(answered.map(|(response, records)| (response, records.into()))));
         Box::pin(ready(answer))
     }
@@ -132,7 +132,7 @@ impl Host for Server {
 fn coordinator(disk: &Rc<Disk>) -> Coordinator {
     let host: Rc<dyn Host> = Rc::new(Server(Rc::clone(disk)));
     let log = AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO };
-    Coordinator(Transactions::new(Rc::clone(&host), log), crate::hostile::connect(host, None))
+    Coordinator(Transactions::new(Rc::clone(&host), log), crate::fuzz::connect(host, None))
 }
 
 /// A transaction coordinator, and the broker that translates its requests.

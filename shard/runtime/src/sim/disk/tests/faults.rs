@@ -177,7 +177,8 @@ fn what_is_misplaced_at_rest_lies_over_other_pages_as_well() {
     assert_eq!(disk.misplace(&|_| false, &mut |_| panic!("no file is allowed")), None);
     assert_eq!(disk.misplace(&may, &mut |_| None), None);
     for (pages, over, expected) in [(0..2, 1, [1, 1, 2, 4, 5]), (1..4, 3, [1, 1, 2, 1, 2])] {
-        let path = disk.misplace(&may, &mut |_| Some(Misplaced { pages: pages.clone(), over }));
+        let path =
+            disk.misplace(&may, &mut |_| Some(MisdirectedWrite { pages: pages.clone(), over }));
         assert_eq!(path, Some(PathBuf::from("/f")));
         let pages = expected.iter().flat_map(|page| [*page; BLOCK]);
         assert_eq!(disk.content("/f"), pages.collect::<Vec<_>>());
@@ -186,7 +187,7 @@ fn what_is_misplaced_at_rest_lies_over_other_pages_as_well() {
 }
 
 #[test]
-fn rot_at_rest_strikes_what_is_written_in_an_allowed_file() {
+fn bit_rot_corrupts_only_written_data_in_an_allowed_file() {
     let seen = outcomes(|seed| {
         let (mut disk, handle) = with_file(seed, 2);
         disk.preallocate(handle, 1 << 20).unwrap();
@@ -248,7 +249,7 @@ fn a_misdirected_write_lands_elsewhere_and_reports_success() {
 }
 
 #[test]
-fn faults_strike_at_their_rates_and_are_told() {
+fn faults_are_injected_at_their_rates_and_reported() {
     let (mut disk, handle) = with_file(1, 1);
     disk.set_faults(DiskFaults { read_error: 100_000, slow: 500_000, ..DiskFaults::default() });
     let failed = (0..10_000).filter(|_| disk.read(handle, 0, 1).is_err()).count();

@@ -116,7 +116,7 @@ fn most_reads_cost_no_event() {
 }
 
 #[test]
-fn news_of_reading_wait_for_a_cut_to_heal() {
+fn window_updates_wait_for_a_partition_to_heal() {
     let mut world = World::new(1);
     let (client, server) = world.pair();
     fill(&mut world, client);

@@ -1,0 +1,301 @@
+//! Copies one partition: appends Kafka's records to the log at the same offsets, and reads them back to verify them.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use pyralog_client::blocking::{Client, StoredReader};
+use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Stored};
+use pyralog_kafka::source::{Fetched, SourceError, SourceRecord};
+use pyralog_log::batch::{BatchError, Decoder, Flags, Items, MirrorBatchBuilder, Record};
+use pyralog_text::exit::{Failure, Status};
+
+use crate::connect::explain;
+
+/// Bytes of batches that are appended and verified together.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// The error that stopped the copy of a partition.
+#[derive(Debug)]
+pub(super) enum MigrationError {
+    /// Kafka did not return the records.
+    Source(SourceError),
+    /// Pyralog cannot store the records, or they differ when read back.
+    Destination(Failure),
+}
+
+impl From<SourceError> for MigrationError {
+    fn from(error: SourceError) -> Self {
+        Self::Source(error)
+    }
+}
+
+impl From<ClientError> for MigrationError {
+    fn from(error: ClientError) -> Self {
+        Self::Destination(explain(&error))
+    }
+}
+
+impl From<BatchError> for MigrationError {
+    fn from(error: BatchError) -> Self {
+        Self::Destination(Failure::failed(format!(
+            "the server sends records that cannot be read: {error}"
+        )))
+    }
+}
+
+impl From<MigrationError> for Failure {
+    fn from(trouble: MigrationError) -> Self {
+        match trouble {
+            MigrationError::Source(error) => Self::failed(format!("Kafka: {error}")),
+            MigrationError::Destination(failure) => failure,
+        }
+    }
+}
+
+/// The offsets of records, in order, each with a hash of the record's key, value, headers and timestamp.
+type Hashes = Vec<(Offset, u64)>;
+
+fn hash(record: &Record<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (record.create_time.get(), record.key, record.value, record.headers).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Copies one partition of a Kafka topic into the same partition of the log that has the topic's name.
+#[derive(Debug)]
+pub(super) struct PartitionMigrator {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    /// The next offset to read from Kafka.
+    pub(super) next: Offset,
+    /// The end offset of the destination log.
+    pub(super) end: Offset,
+    /// Number of records copied and verified.
+    pub(super) records: u64,
+    pub(super) bytes: u64,
+    /// Number of records skipped because Pyralog cannot store them.
+    pub(super) skipped: u64,
+    skips_unsupported: bool,
+    start: Offset,
+    /// Whether the log's existing records are known to match the topic.
+    is_known: bool,
+    client: Client,
+    reader: StoredReader,
+}
+
+/// Batches that are appended together.
+struct Chunk {
+    placer: MirrorBatchBuilder,
+    batches: Vec<u8>,
+    hashes: Hashes,
+}
+
+impl PartitionMigrator {
+    /// Finds the log's end offset, from which the copy resumes. An empty log is advanced to the topic's start offset.
+    pub(super) fn open(
+        client: &Client,
+        (topic, partition): (String, i32),
+        (start, end): (Offset, Offset),
+        skips_unsupported: bool,
+    ) -> Result<Self, MigrationError> {
+        let number = PartitionId::new(partition.unsigned_abs());
+        let found = client.find_offset(&topic, number, StartFrom::Latest)?;
+        if found.high > end {
+            return Err(MigrationError::Destination(diverged_log_error(&topic)));
+        }
+        let reader = client.stored(&topic, number, found.high)?;
+        let mut place = Self {
+            topic,
+            partition,
+            next: found.high.max(start),
+            end: found.high,
+            records: 0,
+            bytes: 0,
+            skipped: 0,
+            skips_unsupported,
+            start,
+            is_known: found.high == found.low || found.high <= start,
+            client: client.clone(),
+            reader,
+        };
+        if found.high == Offset::ZERO && start > Offset::ZERO {
+            place.write(&mut place.chunk(start))?;
+            place.client.truncate_before(&place.topic, number, start)?;
+        }
+        Ok(place)
+    }
+
+    fn number(&self) -> PartitionId {
+        PartitionId::new(self.partition.unsigned_abs())
+    }
+
+    /// Returns a chunk without records that advances the log's end offset to at least `end`.
+    fn chunk(&self, end: Offset) -> Chunk {
+        let mut chunk = Chunk {
+            placer: MirrorBatchBuilder::new(self.end),
+            batches: Vec::new(),
+            hashes: Hashes::new(),
+        };
+        chunk.placer.finish(end, &mut chunk.batches);
+        chunk
+    }
+
+    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, that offset is
+    /// the start of the log's last batch, so that the batch can be compared with Kafka's records.
+    pub(super) fn next_fetch_offset(&mut self) -> Result<Offset, MigrationError> {
+        if self.is_known {
+            return Ok(self.next);
+        }
+        let last = Offset::new(self.end.get() - 1);
+        let (_, first) = self.read_back(last, self.end)?;
+        Ok(first.min(last).max(self.start))
+    }
+
+    /// Copies the fetched records, unless they were fetched for comparison with the log's existing records.
+    pub(super) fn copy_fetched(&mut self, fetched: &Fetched) -> Result<(), MigrationError> {
+        if !self.is_known {
+            self.compare(fetched)?;
+            self.is_known = true;
+            return Ok(());
+        }
+        let mut chunk = self.chunk(Offset::ZERO);
+        let next = fetched.each(self.next, |found| self.add(&mut chunk, found))?;
+        // Kafka may have unused offsets after the last fetched record. Advance the log past them only if Kafka has no
+        // more records, because otherwise they may be a gap before the next record.
+        let end = if next >= fetched.stable { next } else { Offset::ZERO };
+        chunk.placer.finish(end, &mut chunk.batches);
+        self.write(&mut chunk)?;
+        self.next = next;
+        Ok(())
+    }
+
+    /// Advances the log to `offset`, because Kafka has no records before it.
+    pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), MigrationError> {
+        if !std::mem::replace(&mut self.is_known, true) {
+            return Ok(()); // The fetch was for the comparison with the log's existing records, and Kafka has deleted those records.
+        }
+        if offset > self.next {
+            self.write(&mut self.chunk(offset))?;
+            self.next = offset;
+        }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        chunk: &mut Chunk,
+        (offset, codec, record): SourceRecord<'_>,
+    ) -> Result<(), MigrationError> {
+        let taken = record.map_err(|unfit| unfit.to_string()).and_then(|record| {
+            let pushed = chunk.placer.push(offset, &record, codec, &mut chunk.batches);
+            pushed.map(|()| hash(&record)).map_err(|error| error.to_string())
+        });
+        match taken {
+            Ok(hash) => {
+                chunk.hashes.push((offset, hash));
+            }
+            Err(_) if self.skips_unsupported => self.skipped += 1,
+            Err(problem) => {
+                let text =
+                    format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
+                let failure = Failure::failed(text).hint("use --skip-unfit to skip such records");
+                return Err(MigrationError::Destination(failure));
+            }
+        }
+        if chunk.batches.len() >= CHUNK_BYTES {
+            chunk.placer.finish(Offset::ZERO, &mut chunk.batches);
+            self.write(chunk)?;
+        }
+        Ok(())
+    }
+
+    /// Appends a chunk, and verifies it by reading it back.
+    fn write(&mut self, chunk: &mut Chunk) -> Result<(), MigrationError> {
+        if chunk.batches.is_empty() {
+            return Ok(());
+        }
+        let (from, batches) = (self.end, std::mem::take(&mut chunk.batches));
+        let bytes = batches.len();
+        self.end = match self.client.append_stored(&self.topic, self.number(), batches) {
+            Err(ClientError::Server(reply)) if reply.is(ErrorCode::OutOfTurn) => {
+                return Err(MigrationError::Destination(diverged_log_error(&self.topic)));
+            }
+            appended => appended?,
+        };
+        let (found, _) = self.read_back(from, self.end)?;
+        let sent = std::mem::take(&mut chunk.hashes);
+        if found != sent {
+            return Err(MigrationError::Destination(self.read_back_mismatch_error(&sent, &found)));
+        }
+        self.records += sent.len() as u64;
+        self.bytes += bytes as u64;
+        Ok(())
+    }
+
+    /// Reads the log's records from `from` to `end`. Returns their hashes and the base offset of the first batch read.
+    fn read_back(&mut self, from: Offset, end: Offset) -> Result<(Hashes, Offset), MigrationError> {
+        let (mut hashes, mut first, mut decoder) = (Hashes::new(), end, Decoder::new());
+        self.reader.seek(from);
+        while self.reader.position() < end {
+            let Stored::Batches(batches) = self.reader.next()? else {
+                let text = format!("records from offset {from} on cannot be read back");
+                return Err(MigrationError::Destination(Failure::new(
+                    Status::VerificationFailed,
+                    text,
+                )));
+            };
+            for batch in Items::new(&batches.bytes).batches() {
+                let batch = batch?;
+                first = first.min(batch.header().owner.base_offset);
+                if batch.header().flags.contains(Flags::CONTROL) {
+                    continue;
+                }
+                for row in decoder.rows(&batch)?.iter().filter(|row| row.offset < end) {
+                    let headers: Vec<_> = row.headers.iter().collect();
+                    let (key, value, create_time) = (row.key, row.value, row.create_time);
+                    let record = Record { key, value, create_time, headers: &headers };
+                    hashes.push((row.offset, hash(&record)));
+                }
+            }
+        }
+        Ok((hashes, first))
+    }
+
+    /// Checks that the log's last records match the topic. Compaction may have removed some records on either side.
+    fn compare(&mut self, fetched: &Fetched) -> Result<(), MigrationError> {
+        let (last, mut theirs) = (Offset::new(self.end.get() - 1), Hashes::new());
+        let (ours, first) = self.read_back(last, self.end)?;
+        fetched.each(first.min(last), |(offset, _, record)| {
+            theirs.extend(record.ok().map(|record| (offset, hash(&record))));
+            Ok::<_, MigrationError>(())
+        })?;
+        let is_same = |(offset, hash): &(Offset, u64)| {
+            let ours =
+                ours.binary_search_by_key(offset, |(offset, _)| *offset).map(|at| ours[at].1);
+            ours.is_ok_and(|ours| ours == *hash) || ours.is_err()
+        };
+        let is_copy = theirs.iter().all(is_same);
+        if is_copy {
+            Ok(())
+        } else {
+            Err(MigrationError::Destination(diverged_log_error(&self.topic)))
+        }
+    }
+
+    fn read_back_mismatch_error(&self, sent: &Hashes, found: &Hashes) -> Failure {
+        let same = sent.iter().zip(found).take_while(|(sent, found)| sent == found).count();
+        let first = sent.get(same).into_iter().chain(found.get(same)).min();
+        let offset = first.map_or(self.end, |(offset, _)| *offset);
+        let text = format!(
+            "partition {} differs from the Kafka partition at offset {offset}: please report this \
+             bug",
+            self.partition,
+        );
+        Failure::new(Status::VerificationFailed, text)
+    }
+}
+
+fn diverged_log_error(topic: &str) -> Failure {
+    Failure::failed("the log with this name has different records than the topic".to_owned()).hint(
+        format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"),
+    )
+}
