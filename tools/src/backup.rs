@@ -42,6 +42,9 @@ use manifest::{LogBackup, Manifest, PartitionBackup};
 use source::{BackupSource, SourceLog, require_grants};
 use tree::ServerCheckpoint;
 
+const NO_QUORUM_WARNING: &str = "warning: the node has no quorum, so only its own replicas were \
+    backed up; the newest records, accounts and counter values may be missing";
+
 /// Name of the file that holds the id of the backed-up cluster. It is written before the first manifest.
 const CLUSTER_NAME: &str = "cluster";
 const LOCK_NAME: &str = "lock";
@@ -126,10 +129,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let may_prune_all = has_seen_all || source.rights.are_unlimited();
     let left = leftovers(dir, &manifest, args.prune, |log| may_prune_all || seen.contains(&log))?;
     if source.is_isolated() {
-        output.note(
-            "warning: the node has no quorum, so only its own replicas were backed up; the newest \
-             records, accounts and counter values may be missing",
-        );
+        output.note(NO_QUORUM_WARNING);
     }
     let done =
         BackupOutcome { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };

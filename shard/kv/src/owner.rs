@@ -1,8 +1,8 @@
 //! A partition of a key-value space: a state machine without I/O that executes commands and tracks blocked ones.
 
 mod atomic;
+mod waiters;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use pyralog_formats::batch::RecordView;
@@ -15,11 +15,12 @@ use crate::channels::Channels;
 use crate::commands::{
     self, CROSS_SLOT_ERROR, Command, CommandResult, Effect, Keys, server::Settings,
 };
-use crate::limits::{STEP_COMMANDS_MAX, WAIT_LEASE, WAITING_BYTES_MAX};
+use crate::limits::{STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
 use crate::reply::ReplyWriter;
 use crate::request;
 use crate::scripts::Scripts;
 use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
+use waiters::{BlockCondition, Waiter, Waiters};
 
 /// The size limit for the replies to one request. Once the replies reach this size, or the request has run for
 /// `STEP_TIME`, the remaining commands are deferred to the next request.
@@ -60,36 +61,6 @@ pub struct PartitionResponse {
     pub version: u64,
 }
 
-/// The condition that a blocked command is waiting for.
-pub(crate) struct BlockCondition {
-    keys: BTreeSet<Box<[u8]>>,
-    /// The command wakes only if one of the keys has this type. With `None`, any change wakes the command.
-    kind: Option<&'static str>,
-    deadline: u64,
-    command: Vec<u8>,
-}
-
-struct Waiter {
-    ticket: Ticket,
-    asked: AskSpace,
-    answered: SpaceAnswered,
-    wait: BlockCondition,
-    /// The expiry time of the lease, in milliseconds. After this time, the client is considered disconnected. It is
-    /// `u64::MAX` until the first renewal.
-    lease: u64,
-}
-
-/// The blocked commands, by client id.
-#[derive(Default)]
-pub(crate) struct Waiters {
-    all: BTreeMap<u64, Waiter>,
-    /// The clients blocked on each key, in arrival order.
-    by_key: BTreeMap<Box<[u8]>, VecDeque<u64>>,
-    deadlines: BTreeSet<(u64, u64)>,
-    /// The keys that have changed since their blocked commands were last tried.
-    changed: VecDeque<Box<[u8]>>,
-}
-
 /// The execution context of a command.
 pub(crate) struct CommandContext<'c> {
     pub(crate) table: &'c mut Table,
@@ -121,52 +92,6 @@ pub struct SpacePartition {
 impl std::fmt::Debug for SpacePartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.stats().fmt(f)
-    }
-}
-
-impl Waiters {
-    pub(crate) fn len(&self) -> usize {
-        self.all.len()
-    }
-
-    fn add(&mut self, waiter: Waiter) {
-        let client = waiter.asked.client;
-        for key in &waiter.wait.keys {
-            self.by_key.entry(key.clone()).or_default().push_back(client);
-        }
-        self.deadlines.insert((waiter.wait.deadline, client));
-        self.all.insert(client, waiter);
-    }
-
-    /// Extends the lease of a waiting client.
-    pub(crate) fn renew(&mut self, client: u64, now: u64) {
-        // Do not renew a lease that has already expired. The client may have missed an element in the meantime, so its
-        // command must be sent again.
-        if let Some(waiter) = self.all.get_mut(&client).filter(|it| it.lease >= now) {
-            waiter.lease = now
-                + u64::try_from(WAIT_LEASE.as_millis())
-                    .expect("the lease is only a few seconds long");
-        }
-    }
-
-    /// Unblocks a client with the reply that `write` produces.
-    pub(crate) fn end(
-        &mut self,
-        client: u64,
-        write: impl FnOnce(&mut ReplyWriter),
-    ) -> Option<PartitionResponse> {
-        let Waiter { ticket, asked, answered, wait, .. } = self.all.remove(&client)?;
-        self.deadlines.remove(&(wait.deadline, client));
-        for key in &wait.keys {
-            let Some(clients) = self.by_key.get_mut(key) else { continue };
-            clients.retain(|other| *other != client);
-            if clients.is_empty() {
-                self.by_key.remove(key);
-            }
-        }
-        let mut out = ReplyWriter::new(asked.is_resp3);
-        write(&mut out);
-        Some(PartitionResponse { ticket, answered, replies: out.bytes, version: 0 })
     }
 }
 

@@ -440,7 +440,7 @@ impl Server {
     /// Removes a manifest from the set of corrupt manifests if both of its copies are valid again.
     pub fn refresh_corrupt_manifests(&self) {
         self.sim.on_node(self.id, || {
-            self.corrupt_manifests.borrow_mut().retain(|path| !is_whole(path))
+            self.corrupt_manifests.borrow_mut().retain(|path| !is_whole(path));
         });
     }
 

@@ -168,7 +168,7 @@ impl MigrationContext<'_> {
             if copy.error.is_none() && (self.follows || copy.migrator.next < copy.until) {
                 match copy.migrator.next_fetch_offset() {
                     Ok(from) => {
-                        wanted.push((copy.migrator.topic.clone(), copy.migrator.partition, from))
+                        wanted.push((copy.migrator.topic.clone(), copy.migrator.partition, from));
                     }
                     Err(trouble) => copy.error = Some(trouble),
                 }

@@ -132,7 +132,7 @@ impl FileReader {
             match stopped {
                 _ if self.position > before => return Some(()),
                 ParseStopReason::NeedBytes(needed) if needed > bytes && len == bytes => {
-                    bytes = needed
+                    bytes = needed;
                 }
                 ParseStopReason::NeedBytes(_)
                 | ParseStopReason::AtEnd

@@ -186,7 +186,7 @@ fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
     let age = Duration::from_secs(1);
     let life = crate::retention::SegmentLifecycle { segment_age: Some(age), ..Default::default() };
     let mut world = PartitionSimulation::with(Durability::Memory, 9 << 20, |settings| {
-        settings.lifecycle = life
+        settings.lifecycle = life;
     });
     burst(&mut world, Durability::Memory);
     let later = Timestamp::new(world.now.wall.get() + 2_000_000);

@@ -118,7 +118,7 @@ impl Network {
                     connection.handle_retransmission_timeout(medium, sender);
                 }
                 NetworkEvent::WindowUpdate(sender) => {
-                    connection.handle_window_update(medium, sender)
+                    connection.handle_window_update(medium, sender);
                 }
                 NetworkEvent::Deadline => {
                     connection.deadline = None;

@@ -216,10 +216,7 @@ impl fmt::Display for DataDirError {
                 "cannot write {path}: {source}; give this user write access or choose another data directory"
             ),
             Self::Full { .. } => {
-                format!(
-                    "no space left for {path}: free some disk space or choose another data \
-                     directory"
-                )
+                format!("no space left for {path}: free disk space or use another data directory")
             }
             Self::Io { source, .. } => format!("{path}: {source}"),
         };

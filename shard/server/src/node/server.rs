@@ -191,10 +191,7 @@ impl Server {
             config.redis = None;
         }
         if let Some(kafka) = &config.kafka {
-            tracing::info!(
-                "Kafka clients are directed to {}",
-                kafka.describe_advertised(config.shards)
-            );
+            tracing::info!("Kafka clients are directed to {}", kafka.describe_advertised(shards));
         }
         let (http, cluster) = (config.http_config(), config.cluster.listen);
         let certificates = Certificates::watch(&config.tls, config.data.path());

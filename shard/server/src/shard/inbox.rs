@@ -124,7 +124,7 @@ pub(crate) async fn handle_shard_request(
         ShardRequest::Progress(log) => return ShardResponse::Progress(shard.progress_of(log)),
         ShardRequest::Replica(key) => return ShardResponse::Replica(shard.describe_replica(key)),
         ShardRequest::AppendsRejected(core, fault) => {
-            shard.partitions.space.update_core_fault(core, fault)
+            shard.partitions.space.update_core_fault(core, fault);
         }
         ShardRequest::Describe(log) => {
             return ShardResponse::Described(request::describe_local(shard, log));

@@ -179,7 +179,7 @@ fn a_negative_producer_id_cannot_append() {
 #[test]
 fn the_leader_aborts_a_hanging_transaction_but_not_a_long_one() {
     let (server, client) = served();
-    let mut long = open(&client, "long", &["b"]);
+    let mut running = open(&client, "long", &["b"]);
     let (log, partition) = (client.describe_log("a").unwrap().id, PartitionId::ZERO);
     let peer = &mut Peer::connect(&server);
     let own = transact(peer, step("t", TransactionStep::Begin, (-1, 0))).unwrap();
@@ -188,7 +188,7 @@ fn the_leader_aborts_a_hanging_transaction_but_not_a_long_one() {
     peer.ask(append(log, 0, None), &batch(&[b"plain"])).unwrap();
     let mut consumer = client.consumer("a", ConsumerConfig::default()).unwrap();
     consumer.next_timeout(Duration::from_mins(1)).unwrap();
-    long.commit().unwrap();
+    running.commit().unwrap();
     assert_eq!([values(&client, "a"), values(&client, "b")], [["plain"], ["long"]]);
 }
 

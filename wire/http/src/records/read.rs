@@ -196,7 +196,7 @@ impl<'s> Reader<'s> {
                 return Err(ApiError::invalid(text));
             }
             ReadStart::Start(Start::Last(count)) => {
-                reader.next_offsets = reader.newest(*count).await?
+                reader.next_offsets = reader.newest(*count).await?;
             }
             ReadStart::Start(start) => {
                 let now = NodeClock::from_service(service).await?.now();

@@ -1,0 +1,123 @@
+//! Classifies requests by the object that they act on.
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_wire::Request;
+use pyralog_wire::message::{
+    Append, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords, CopyTree,
+    CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile,
+    FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency,
+    ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
+};
+
+use crate::ownership::{self, CATALOG_SHARD};
+
+/// The target of a request, which determines the core that executes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestTarget<'r> {
+    /// A partition. Its owning core executes the request.
+    Partition(LogId, PartitionId),
+    /// The coordinator of groups and transactions. The core that leads the offsets log executes the request.
+    Coordinator,
+    /// The named counter. Its owning core executes the request.
+    Counter(&'r str),
+    /// A catalog change. Shard 0 executes it. In a cluster, that is shard 0 of the leader node.
+    Catalog,
+    /// The cluster. Shard 0 executes the request.
+    Cluster,
+    /// The node. Any core can execute the request.
+    Node,
+}
+
+impl<'r> RequestTarget<'r> {
+    #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
+    pub(crate) fn of(request: &'r Request) -> Self {
+        match request {
+            Request::Append(Append { log, partition, .. })
+            | Request::AppendIf(AppendIf { log, partition, .. })
+            | Request::AppendInTransaction(AppendInTransaction { log, partition, .. })
+            | Request::FindStableOffset(FindStableOffset { log, partition })
+            | Request::Fetch(Fetch { log, partition, .. })
+            | Request::FindOffset(FindOffset { log, partition, .. })
+            | Request::FindFile(FindFile { log, partition, .. })
+            | Request::AskCoordinator(AskCoordinator { log, partition })
+            | Request::AskSpace(AskSpace { log, partition, .. })
+            | Request::FetchEncrypted(FetchEncrypted { log, partition, .. })
+            | Request::FetchBatch(FetchBatch { log, partition, .. })
+            | Request::FetchKey(FetchKey { log, partition, .. })
+            | Request::TruncateLog(TruncateLog { log, partition, .. })
+            | Request::GetCheckpoint(GetCheckpoint { log, partition })
+            | Request::ProveRecord(ProveRecord { log, partition, .. })
+            | Request::ProveConsistency(ProveConsistency { log, partition, .. })
+            | Request::ReadTree(ReadTree { log, partition, .. })
+            | Request::FollowLeader(FollowLeader { log, partition, .. })
+            | Request::Replicate(Replicate { log, partition, .. })
+            | Request::CommitRecords(CommitRecords { log, partition, .. })
+            | Request::KeepCheckpoint(KeepCheckpoint { log, partition, .. })
+            | Request::CopyTree(CopyTree { log, partition, .. })
+            | Request::ReadReplica(ReadReplica { log, partition, .. })
+            | Request::Scrub(Scrub { log, partition }) => Self::Partition(*log, *partition),
+            Request::GroupHeartbeat(_)
+            | Request::CountMembers(_)
+            | Request::Transact(_)
+            | Request::SnapshotOffsets(_) => Self::Coordinator,
+            Request::CreateCounter(CreateCounter { name, .. })
+            | Request::TakeNumbers(TakeNumbers { name, .. })
+            | Request::DescribeCounter(DescribeCounter { name })
+            | Request::RaiseCounter(RaiseCounter { name, .. }) => Self::Counter(name),
+            Request::CreateLog(_)
+            | Request::CreateLogWith(_)
+            | Request::CreateEncryptedLog(_)
+            | Request::RewrapKey(_)
+            | Request::CreateSpace(_)
+            | Request::AlterSpace(_)
+            | Request::AlterLog(_)
+            | Request::AddPartitions(_)
+            | Request::DeleteLog(_)
+            | Request::ExportCatalog(_)
+            | Request::ChangeAccount(_) => Self::Catalog,
+            Request::Consensus(_)
+            | Request::ReportEpochs(_)
+            | Request::DescribeCluster(_)
+            | Request::DescribeHealth(_)
+            | Request::DescribeEndpoints(_)
+            | Request::ListReplicas(_)
+            | Request::DescribePartition(_)
+            | Request::SetReplicas(_)
+            | Request::MoveLeader(_)
+            | Request::JoinCluster(_)
+            | Request::ChangeMember(_)
+            | Request::RenewToken(_) => Self::Cluster,
+            Request::Hello(_)
+            | Request::Ping(_)
+            | Request::Stats(_)
+            | Request::Health(_)
+            | Request::Login(_)
+            | Request::WhoAmI(_)
+            | Request::ListAccounts(_)
+            | Request::Metadata(_)
+            | Request::DescribeLog(_)
+            | Request::DescribeKey(_)
+            | Request::ListLogs(_)
+            | Request::ListSpaces(_)
+            | Request::MeasureLogs(_)
+            | Request::FindReplicas(_)
+            | Request::DealIds(_)
+            | Request::ListCounters(_)
+            | Request::Beat(_)
+            | Request::Relay(_)
+            | Request::HandOverKey(_)
+            | Request::SealPartitions(_) => Self::Node,
+        }
+    }
+
+    /// Returns which of the `shards` cores executes the request. Returns `None` if any core can execute it, or if the
+    /// core must be looked up in the catalog.
+    pub(crate) fn owner(self, shards: usize) -> Option<usize> {
+        match self {
+            Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
+            Self::Counter(name) => Some(ownership::counter_owner(name, shards)),
+            Self::Catalog | Self::Cluster => Some(CATALOG_SHARD),
+            Self::Node | Self::Coordinator => None,
+        }
+    }
+}
