@@ -118,6 +118,7 @@ impl Client {
             reader,
             positions: BTreeMap::new(),
             rewound: Vec::new(),
+            checked: BTreeSet::new(),
             keys,
             producer,
         };
@@ -377,6 +378,8 @@ pub struct GroupMember {
     /// The committed offset of each partition.
     positions: BTreeMap<PartitionId, Offset>,
     rewound: Vec<(PartitionId, Offset)>,
+    /// The partitions that have passed [`Self::check_for_transaction`] since the offsets were read.
+    checked: BTreeSet<PartitionId>,
     keys: KeyReader,
     producer: Producer,
 }
@@ -519,13 +522,17 @@ impl GroupMember {
     ) -> Result<(), ClientError> {
         self.check().await?;
         for partition in partitions {
-            let Some(&known) = self.positions.get(&partition) else { continue };
+            if self.checked.contains(&partition) {
+                continue;
+            }
+            let known = self.positions.get(&partition).copied();
             let subject = Subject::Position(self.reader.log, partition);
-            if latest(&mut self.keys, &self.group, subject, decode_position).await? != Some(known) {
+            if latest(&mut self.keys, &self.group, subject, decode_position).await? != known {
                 let problem = "another consumer has processed these records: abort, and create the consumer again";
                 return Err(ClientError::Transaction { problem });
             }
             self.positions.remove(&partition);
+            self.checked.insert(partition);
         }
         Ok(())
     }
@@ -545,6 +552,7 @@ impl GroupMember {
     }
 
     async fn read_positions(&mut self) -> Result<(), ClientError> {
+        self.checked.clear();
         for partition in ConsumerConfig::default().partitions_of(&self.log.route) {
             let subject = Subject::Position(self.reader.log, partition);
             let next = latest(&mut self.keys, &self.group, subject, decode_position).await?;

@@ -144,12 +144,8 @@ fn offsets_are_rejected_while_the_group_has_members() {
 fn two_consumers_of_a_group_do_not_both_commit_the_same_input() {
     let (_server, client) = served();
     open(&client, "input", &["a"]).commit().unwrap();
-    let (start, end) = ([(PartitionId::ZERO, Offset::ZERO)], [(PartitionId::ZERO, Offset::new(1))]);
-    let join = || {
-        let mut member = client.join_group("g", "a").unwrap();
-        assert_eq!(member.consumer(ConsumerConfig::default()).unwrap().positions(), start);
-        member
-    };
+    let end = [(PartitionId::ZERO, Offset::new(1))];
+    let join = || client.join_group("g", "a").unwrap();
     let (mut old_member, mut old) = (join(), open(&client, "old", &["b"]));
     old.send_offsets(&mut old_member, end).unwrap();
     let (mut new_member, mut new) = (join(), open(&client, "new", &["b"]));
