@@ -1,6 +1,6 @@
 //! Partition leadership, which is the replicated state of a copyset's Raft group.
 //!
-//! Every partition of the Raft group has an epoch, and each epoch has one leader. A new epoch starts with a command
+//! Every log partition has an epoch, and each epoch has one leader. A new epoch starts with a Raft command
 //! that contains the epoch's number. The command takes effect only if that number directly follows the current epoch.
 //! Even if two nodes both believe that they are the coordinator, only one of them can start the epoch, so no epoch has
 //! two leaders. An epoch's records are not part of this state: the leader sends them directly to the replicas.

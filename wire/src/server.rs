@@ -106,9 +106,7 @@ pub struct NotInFlight;
 
 impl fmt::Display for NotInFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            "the request is not in flight: it already got a reply, or its connection is closed",
-        )
+        f.write_str("the request already got a reply, or its connection is closed")
     }
 }
 

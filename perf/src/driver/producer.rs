@@ -1,4 +1,4 @@
-//! The loop of one producer. It sends arrivals at their scheduled time, and attributes any delay to the server or the
+//! The loop of one producer. It sends records at their scheduled time, and attributes any delay to the server or the
 //! load generator.
 //!
 //! An arrival's latency counts from its scheduled time. If an arrival is sent late because the target had no room

@@ -208,8 +208,8 @@ fn file_size(limit: ProcessLimit, segment_bytes: u64) -> DoctorCheckResult {
     }
     if limit.soft.is_some_and(|soft| soft < STRIDE_MIN) {
         return DoctorCheckResult::new("file size", Level::Fail, found).advice(format!(
-            "ids and counters are stored as the lengths of sparse files of at least {}: raise \
-             `ulimit -f`",
+            "the limit is too low, because ids and counters need sparse files of at least {}: \
+             raise `ulimit -f`",
             size_exact(STRIDE_MIN)
         ));
     }

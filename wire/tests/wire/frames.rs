@@ -197,7 +197,7 @@ fn what_is_too_large_is_not_encoded_and_leaves_the_outbox_alone() {
     let names = vec!["n".repeat(250); 5000];
     let request = Request::from(Metadata { names });
     let error = encode_request(&mut out, Correlation::new(1), &request, 0).unwrap_err();
-    assert!(error.to_string().contains("at most 1048576 fit a frame"), "{error}");
+    assert!(error.to_string().contains("a frame holds at most 1048576"), "{error}");
     let ping = Ping { token: 1 }.into();
     let error = encode_request(&mut out, Correlation::new(1), &ping, 64).unwrap_err();
     assert_eq!(error.to_string(), "the payload has 64 bytes, but the limit for this message is 0");

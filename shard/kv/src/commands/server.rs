@@ -62,7 +62,7 @@ pub fn policy(evict: Eviction) -> &'static str {
     ["noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl"][evict as usize]
 }
 
-/// Writes the reply to `PING` or `ECHO`, or `OK` if `words` is empty.
+/// Writes the reply to `PING` or `ECHO`. An empty command gets the reply `OK`.
 ///
 /// # Errors
 /// Fails if there is more than one argument.

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-/// Lends slices of this core to any thread. Returns one `Bytes` per slice, in order, each pointing to its slice's
+/// Lends this core's buffer slices to any thread. Returns one `Bytes` per slice, in order, each pointing to its slice's
 /// memory. `held` is a value to keep alive during the loan, such as a share of a memory budget. After the last `Bytes`
 /// is dropped, the core drops `held` and the slices.
 ///

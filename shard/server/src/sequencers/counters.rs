@@ -109,7 +109,7 @@ impl Counters {
         let known = CounterEntry { name: name_of, state, used: Cell::new(0), issued: Cell::new(0) };
         let known = Rc::new(known);
         let before = self.known.borrow_mut().insert(name.into(), Rc::clone(&known));
-        assert!(before.is_none(), "counter {name} is registered only once");
+        assert!(before.is_none(), "counter {name} is already registered");
         known
     }
 

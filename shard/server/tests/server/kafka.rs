@@ -414,7 +414,7 @@ fn what_is_no_request_of_kafka_ends_its_connection_only() {
     {
         let mut client = Client::connect(&server);
         client.0.write_all(bytes).unwrap();
-        assert_eq!(client.0.read(&mut [0]).unwrap(), 0, "{bytes:?}");
+        assert_eq!(client.0.read_to_end(&mut Vec::new()).unwrap(), 0, "{bytes:?}");
     }
     // A client with a newer protocol version learns which versions are supported.
     assert_eq!(other.ask_for_versions_in(99), 35);

@@ -182,7 +182,7 @@ fn an_old_server_and_a_wrong_name_are_named() {
         );
         assert_eq!(client.groups().await.unwrap(), []);
         let error = client.join_group("g h", "events").await.unwrap_err();
-        assert!(error.to_string().starts_with("setting `group`: the name holds ' '"), "{error}");
+        assert!(error.to_string().starts_with("setting `group`: the name contains ' '"), "{error}");
         let error = client.join_group("g", "nothing").await.unwrap_err();
         assert!(matches!(error, ClientError::UnknownLog { .. }), "{error}");
     });

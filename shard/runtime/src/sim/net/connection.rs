@@ -147,7 +147,7 @@ impl Connection {
         }
     }
 
-    /// Holds back the segments of a lane because the network cannot deliver them. The sender retransmits until it times
+    /// Delays the segments in one direction, because the network cannot deliver them. The sender retransmits until it times
     /// out.
     pub(super) fn hold(&mut self, medium: &mut NetworkState, side: Side) {
         let (number, (from, to)) = (self.number, self.nodes(side));

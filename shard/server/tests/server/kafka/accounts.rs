@@ -152,7 +152,7 @@ fn a_connection_is_served_from_its_login_until_that_ends() {
     assert!(wrong.try_ask(&SaslHandshakeRequest::default(), 1).is_none(), "one try each");
     let mut large = stranger();
     large.0.write_all(&5000_u32.to_be_bytes()).unwrap();
-    assert_eq!(large.0.read(&mut [0]).unwrap(), 0);
+    assert_eq!(large.0.read_to_end(&mut Vec::new()).unwrap(), 0);
 
     let mut bob = guarded.connect("bob");
     assert!(bob.is_served());
@@ -168,7 +168,7 @@ fn an_unauthenticated_idle_client_is_disconnected() {
     let guarded = ServerWithAccounts::of(start(config));
     let (mut bob, mut stranger) = (guarded.connect("bob"), Client::connect(&guarded.server));
     stranger.0.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    assert_eq!(stranger.0.read(&mut [0]).unwrap(), 0);
+    assert_eq!(stranger.0.read_to_end(&mut Vec::new()).unwrap(), 0);
     assert!(bob.is_served());
 }
 

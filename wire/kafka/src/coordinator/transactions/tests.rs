@@ -50,7 +50,7 @@ impl Server {
                 let route = |name: String| LogRoute {
                     id: ORDERS,
                     name,
-                    config: LogConfig::default(),
+                    config: LogConfig { partitions: 6, ..LogConfig::default() },
                     shards: vec![0],
                 };
                 let logs =
