@@ -321,7 +321,7 @@ mod tests {
             ("read:log", "specify which log"),
             ("read:server:x", "does not accept a name"),
             ("read:group:**", "only at the end"),
-            ("read:log:a b", "holds ' '"),
+            ("read:log:a b", "contains ' '"),
             ("read:group:a\n", "control characters"),
         ] {
             let said = text.parse::<Grant>().unwrap_err();

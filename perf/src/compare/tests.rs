@@ -146,7 +146,7 @@ fn what_only_one_side_has_is_named() {
     assert_eq!(
         warnings,
         [
-            "only in the first: rate-latency-synced, repetition 5",
+            "only in the first result: rate-latency-synced, repetition 5",
             "too few repetitions of rate-latency-synced: run with --repetitions 5 or more"
         ]
     );

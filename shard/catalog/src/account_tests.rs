@@ -61,7 +61,7 @@ fn what_does_not_fit_is_refused_with_the_reason() {
         (ChangeAccount::Grant("bob".into(), Vec::new(), vec!["ann".into()]), "no role called"),
         (ChangeAccount::Grant("staff".into(), Vec::new(), vec!["staff".into()]), "only grants"),
         (ChangeAccount::Revoke("bob".into(), all(), Vec::new()), "was not granted admin:server"),
-        (ChangeAccount::Remove("staff".into()), "bob has the role"),
+        (ChangeAccount::Remove("staff".into()), "bob still has the role"),
         (ChangeAccount::Remove("eve".into()), "no account"),
         (ChangeAccount::Remove("ann".into()), "no admin would be left"),
         (ChangeAccount::Revoke("ann".into(), all(), Vec::new()), "no admin would be left"),

@@ -107,7 +107,7 @@ mod tests {
             lines.push(text);
             assert_eq!(lines.next_line().unwrap(), Some(&b"ok"[..]));
             let error = lines.next_line().unwrap_err();
-            assert_eq!(error, "longer than the maximum record size (4 bytes)");
+            assert_eq!(error, "the line is longer than the maximum record size (4 bytes)");
             assert_eq!(lines.line(), 2);
         }
         let mut lines = Lines::new(4);
