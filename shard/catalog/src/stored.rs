@@ -1,7 +1,7 @@
 //! The storage format of a catalog command: the value of a record in a control batch of the catalog's partition.
 //!
 //! ```text
-//! 0 version u8 = 3 to 7 | 1.. rkyv archive of the command, unaligned, little-endian
+//! 0 version u8 = 3 to 8 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
 //! Versions 4 and 5 mark commands that earlier releases do not support. Without the higher version, those releases
