@@ -2,8 +2,8 @@
 //!
 //! A segment is scanned one write group at a time. Where the chain of groups stops, four facts determine the action:
 //!
-//! - The content at that position ([`ScanStop`]): no valid commit mark, a mark whose group is incomplete, or a group with
-//!   intact headers and corrupt bodies.
+//! - The content at that position ([`ScanStop`]): no valid commit mark, a mark whose group is incomplete, or a group
+//!   with intact headers and corrupt bodies.
 //! - Whether a valid commit mark follows later in the file (`later`).
 //! - Whether a record at or after that position was *promised*: a commit mark, a later segment or the recovery
 //!   checkpoint shows that the record was on stable storage.

@@ -27,7 +27,8 @@ pub trait RemoteStore {
     /// Starts an upload. Once the upload is finished, the new object replaces any existing object with the same key.
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>>;
 
-    /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::ShortRead`] if the object ends earlier.
+    /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::ShortRead`] if the object ends
+    /// earlier.
     fn get<'a>(&'a self, key: &'a str, range: Range<u64>) -> RemoteFuture<'a, Vec<u8>> {
         self.get_into(key, range, Vec::new())
     }

@@ -66,7 +66,8 @@ enum ChunkMemory {
     Full(Buffer),
 }
 
-/// The newest write groups of a partition. Invariants: their offsets are consecutive, and `used_bytes` is their total memory.
+/// The newest write groups of a partition. Invariants: their offsets are consecutive, and `used_bytes` is their total
+/// memory.
 #[derive(Debug)]
 pub(crate) struct Tail {
     groups: VecDeque<TailGroup>,

@@ -3,8 +3,8 @@
 //!
 //! When a partition needs a new leader, the coordinator asks its replicas to seal the current epoch, so that they
 //! accept nothing more from the old leader. Each replica reports how far its log extends. The next epoch starts when
-//! the responses prove that one replica has every record that may be committed; see `has_committed_records`. All partitions that
-//! need a leader are batched, with one request per node and one Raft command.
+//! the responses prove that one replica has every record that may be committed; see `has_committed_records`. All
+//! partitions that need a leader are batched, with one request per node and one Raft command.
 //!
 //! On every call, [`Failover::plan`] compares the actual state with the desired state from scratch. A lost event can
 //! therefore delay a decision, but cannot cause a wrong one. Safety depends only on the seal responses, and on the rule

@@ -14,8 +14,8 @@
 //! ```
 //!
 //! An id slot provides 8192 ids per millisecond, and runs ahead of the clock if demand is higher. Once a slot is
-//! [`SLOT_LEAD_MS`] ahead, the next slot takes over. The caller has to wait only if the next slot is [`AHEAD_MS_MAX`] ahead.
-//! Issuing costs a comparison and an addition, whether for one id or a million.
+//! [`SLOT_LEAD_MS`] ahead, the next slot takes over. The caller has to wait only if the next slot is [`AHEAD_MS_MAX`]
+//! ahead. Issuing costs a comparison and an addition, whether for one id or a million.
 //!
 //! Two alternatives were rejected. A high-water mark per id slot would need a thousand files with nearly the same
 //! value. Persisting the sequence number instead of the timestamp could repeat a sequence number within the same

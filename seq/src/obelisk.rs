@@ -98,8 +98,8 @@ pub enum EnqueueError<W> {
 
 /// The state machine of a counter. `W` is a waiter: the handle that a response is sent to.
 ///
-/// Invariants: `durable <= requested`. In the modes that never repeat a number, `next <= durable`. `waiting_count` is the sum
-/// of the counts in `waiters`, and at least `waiting_count` numbers are left above both `next` and `floor`.
+/// Invariants: `durable <= requested`. In the modes that never repeat a number, `next <= durable`. `waiting_count` is
+/// the sum of the counts in `waiters`, and at least `waiting_count` numbers are left above both `next` and `floor`.
 #[derive(Debug)]
 pub struct Obelisk<W> {
     mode: Mode,
@@ -186,7 +186,8 @@ impl<W> Obelisk<W> {
         self.next > self.refill_at
     }
 
-    /// Queues a request. [`pop_issued`](Self::pop_issued) or [`pop_waiting`](Self::pop_waiting) later returns the waiter.
+    /// Queues a request. [`pop_issued`](Self::pop_issued) or [`pop_waiting`](Self::pop_waiting) later returns the
+    /// waiter.
     ///
     /// # Errors
     /// Returns `waiter` if the queue is full or the numbers are exhausted.

@@ -107,9 +107,9 @@ impl ObeliskFile {
     /// obelisk has ever issued is below it.
     ///
     /// # Errors
-    /// Returns `AlreadyOpen`, `BadName` or `OpenFailed`. Returns `RolledBack`, `Unverifiable` or `NewerVersion` if the files
-    /// were altered since they were last used. Nothing has changed on error, except that a directory may have been
-    /// created.
+    /// Returns `AlreadyOpen`, `BadName` or `OpenFailed`. Returns `RolledBack`, `Unverifiable` or `NewerVersion` if the
+    /// files were altered since they were last used. Nothing has changed on error, except that a directory may have
+    /// been created.
     ///
     /// # Panics
     /// Panics if `options` are out of range, or if called outside a core.

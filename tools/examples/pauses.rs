@@ -112,7 +112,8 @@ impl Drop for Node {
     }
 }
 
-/// The times at which the servers last logged each failover step, in microseconds since the first call of `FailoverSteps::now`.
+/// The times at which the servers last logged each failover step, in microseconds since the first call of
+/// `FailoverSteps::now`.
 #[derive(Default)]
 struct FailoverSteps {
     /// The time at which a node detected that another is unresponsive.

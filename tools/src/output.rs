@@ -1,9 +1,9 @@
 //! Prints the output of commands. Tables, lines and JSON go to standard output. Notes and errors go to standard
 //! error, so that a pipe carries only the requested data.
 //!
-//! Names, keys, paths and server messages are untrusted, so all text passes through [`escape`](fn@visible), [`plain`] or
-//! [`for_terminal`]. Characters that could move the cursor, clear the screen or change the text direction are printed
-//! as numeric escapes. Only the colours of [`TextStyle`] pass through.
+//! Names, keys, paths and server messages are untrusted, so all text passes through [`escape`](fn@visible), [`plain`]
+//! or [`for_terminal`]. Characters that could move the cursor, clear the screen or change the text direction are
+//! printed as numeric escapes. Only the colours of [`TextStyle`] pass through.
 
 mod escape;
 

@@ -1,9 +1,9 @@
 //! A versioned, big-endian encoding of structures. It is Kafka's message encoding, and the coordinators of groups and
 //! transactions also store their state in it.
 //!
-//! Each structure is declared once, with the versions that have each field ([`structures!`](crate::structures)). From the first
-//! *flexible* version on, lengths are varints and every structure ends with tagged fields. Tagged fields are skipped
-//! when reading and never written.
+//! Each structure is declared once, with the versions that have each field ([`structures!`](crate::structures)). From
+//! the first *flexible* version on, lengths are varints and every structure ends with tagged fields. Tagged fields are
+//! skipped when reading and never written.
 
 use std::fmt;
 

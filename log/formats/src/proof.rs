@@ -3,11 +3,11 @@
 //!
 //! A *signed checkpoint* ([`checkpoint`]) states the batch count, record count and root of a partition's Merkle tree.
 //! The tree is defined in `crate::merkle`, and its leaves commit to batch hashes. A batch hash is a BLAKE3 hash, which
-//! is itself a tree over 1 KiB chunks. A *slice* ([`slice`](mod@slice)) discloses some chunks of a batch, together with the data
-//! needed to compute the batch hash. A record proof ([`record`]) combines all three: the chunks that hold the record,
-//! the path from the batch to the root, and the signature. The other modules build on these: [`trust`] decides which
-//! checkpoints a client accepts, [`equivocation`] holds evidence for third parties, [`notary`] verifies receipts, and
-//! [`auditor`] uses the entries of [`audit`] to classify changes.
+//! is itself a tree over 1 KiB chunks. A *slice* ([`slice`](mod@slice)) discloses some chunks of a batch, together with
+//! the data needed to compute the batch hash. A record proof ([`record`]) combines all three: the chunks that hold the
+//! record, the path from the batch to the root, and the signature. The other modules build on these: [`trust`]
+//! decides which checkpoints a client accepts, [`equivocation`] holds evidence for third parties, [`notary`] verifies
+//! receipts, and [`auditor`] uses the entries of [`audit`] to classify changes.
 //!
 //! All functions here are pure: they take bytes and return a value or an error. Verification needs no server, clock or
 //! file. `docs/concepts/proofs.md` describes what is and is not proven.

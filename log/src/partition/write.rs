@@ -50,7 +50,8 @@ pub(crate) enum WriterOperation {
     /// Create the segment that starts at this offset, then call [`PartitionStateMachine::rolled`]. On failure, call
     /// `PartitionStateMachine::handle_no_space` or `PartitionStateMachine::poison`. All earlier records are synced.
     Roll(Offset),
-    /// Sync the active segment while writes continue, then call [`PartitionStateMachine::synced`] or [`PartitionStateMachine::poison`].
+    /// Sync the active segment while writes continue, then call [`PartitionStateMachine::synced`] or
+    /// [`PartitionStateMachine::poison`].
     Sync,
 }
 

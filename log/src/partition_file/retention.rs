@@ -69,8 +69,9 @@ impl Partition {
         self.until_proven(offset).await
     }
 
-    /// Closes the active segment if its first record is older than [`SegmentLifecycle::roll_age`], so that retention and compaction
-    /// can process it. Resolves when the roll has completed or been abandoned. An empty segment is never closed.
+    /// Closes the active segment if its first record is older than [`SegmentLifecycle::roll_age`], so that retention
+    /// and compaction can process it. Resolves when the roll has completed or been abandoned. An empty segment is never
+    /// closed.
     pub async fn roll_if_older(&self, now: Timestamp) {
         let shell = &self.shell;
         let due = shell.machine.borrow_mut().roll_if_older(now);
@@ -97,8 +98,8 @@ impl Partition {
         self.proven_until().map_or(until, |proven| until.min(proven))
     }
 
-    /// Returns the low watermark that [`SegmentLifecycle::retention`] requires, if this replica accepts appends and has records to
-    /// delete.
+    /// Returns the low watermark that [`SegmentLifecycle::retention`] requires, if this replica accepts appends and has
+    /// records to delete.
     #[must_use]
     pub fn overdue(&self, now: Timestamp) -> Option<Offset> {
         let until = self.removable_until();
@@ -108,10 +109,10 @@ impl Partition {
         cut.flatten().filter(|cut| *cut > machine.watermarks().low)
     }
 
-    /// Deletes the oldest segments while [`SegmentLifecycle::retention`] is exceeded, and any segments that truncation left without
-    /// records. Returns the number of deleted records. Does nothing for an in-memory log, which has a memory budget and
-    /// a time to live instead. In a replicated partition, the leader drives retention, and first tells the other
-    /// replicas to delete the [`Self::overdue`] records. The future may be dropped at any time.
+    /// Deletes the oldest segments while [`SegmentLifecycle::retention`] is exceeded, and any segments that truncation
+    /// left without records. Returns the number of deleted records. Does nothing for an in-memory log, which has a
+    /// memory budget and a time to live instead. In a replicated partition, the leader drives retention, and first
+    /// tells the other replicas to delete the [`Self::overdue`] records. The future may be dropped at any time.
     ///
     /// # Errors
     /// Fails if the manifest cannot be written or files cannot be deleted. Leftover files are deleted when the

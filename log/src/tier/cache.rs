@@ -15,8 +15,8 @@ pub(super) struct BlockKey {
     pub(super) end: u64,
 }
 
-/// The block cache. Invariant: `used_bytes` is the total memory of the blocks, and exceeds `bytes_max` only if there is a single
-/// block.
+/// The block cache. Invariant: `used_bytes` is the total memory of the blocks, and exceeds `bytes_max` only if there is
+/// a single block.
 #[derive(Debug)]
 pub(super) struct Cache {
     blocks: BTreeMap<BlockKey, (Block, u64)>,

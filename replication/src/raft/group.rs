@@ -36,8 +36,8 @@ use super::type_config::{Command, Types};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{COMMAND_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 
-/// Proposal timeout, in multiples of [`Timing::election_timeout`]. It allows time for a leader to be elected, fail, and be
-/// replaced.
+/// Proposal timeout, in multiples of [`Timing::election_timeout`]. It allows time for a leader to be elected, fail, and
+/// be replaced.
 const PROPOSAL_TIMEOUT_FACTOR: u32 = 5;
 
 /// Time allowed for a member to store a snapshot chunk and, after the last chunk, to restore its state machine.
@@ -182,7 +182,8 @@ struct Member {
     changed: Event,
 }
 
-// These functions are neither generic nor `async`, so openraft's tasks are compiled in this crate and not in the server.
+// These functions are neither generic nor `async`, so openraft's tasks are compiled in this crate and not in the
+// server.
 impl Member {
     fn open(
         id: GroupId,

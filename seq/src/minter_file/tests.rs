@@ -1,5 +1,5 @@
-//! Tests `IdGenerator` on a simulated node with crashes at every disk call, clock jumps, slots that move between shards, and
-//! disk failures. An oracle checks every issued id.
+//! Tests `IdGenerator` on a simulated node with crashes at every disk call, clock jumps, slots that move between
+//! shards, and disk failures. An oracle checks every issued id.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

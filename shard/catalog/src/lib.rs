@@ -292,8 +292,8 @@ impl Catalog {
     /// Applies the next command. The same commands produce the same state and the same results on every core.
     ///
     /// # Errors
-    /// Returns a [`CatalogError`] if the command is invalid in the current state. In that case only [`Catalog::version`]
-    /// changes.
+    /// Returns a [`CatalogError`] if the command is invalid in the current state. In that case only
+    /// [`Catalog::version`] changes.
     ///
     /// # Panics
     /// Panics only if the catalog's invariant is broken.

@@ -89,8 +89,8 @@ impl<M> Shared<M> {
             return Err(SendError::Closed(message));
         }
         port.lanes[origin].queue.push(message).map_err(SendError::Full)?;
-        // A core that has not joined the mesh yet has no `Doorbell` to ring. It checks its lanes after setting its `Doorbell`,
-        // so it cannot miss this message.
+        // A core that has not joined the mesh yet has no `Doorbell` to ring. It checks its lanes after setting its
+        // `Doorbell`, so it cannot miss this message.
         std::sync::atomic::fence(Ordering::SeqCst);
         if let Some(bell) = port.bell.get() {
             bell.ring();

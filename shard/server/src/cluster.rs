@@ -204,8 +204,8 @@ impl Cluster {
         self.machine.is_new() && self.first.borrow().members.is_empty()
     }
 
-    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node [bootstraps](Self::is_bootstrapping) the
-    /// cluster.
+    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node
+    /// [bootstraps](Self::is_bootstrapping) the cluster.
     pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
         self.broadcast_member_addresses();
         self.global.run();

@@ -215,8 +215,8 @@ impl PendingDataDir {
     /// Locks the directory at `path`, which must be missing or empty.
     ///
     /// # Errors
-    /// Returns [`DataDirError::NotADataDir`] or [`DataDirError::AlreadyExists`] if the directory is not empty. Also fails on an I/O
-    /// error.
+    /// Returns [`DataDirError::NotADataDir`] or [`DataDirError::AlreadyExists`] if the directory is not empty. Also
+    /// fails on an I/O error.
     pub fn prepare_directory(path: &Path) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {

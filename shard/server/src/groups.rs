@@ -333,7 +333,8 @@ fn start_watching(shard: &Rc<Shard>) {
     }
 }
 
-/// Removes expired group members, and wakes the requests whose rebalance has progressed. Runs for as long as any group has members.
+/// Removes expired group members, and wakes the requests whose rebalance has progressed. Runs for as long as any group
+/// has members.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while let Some(term) = coordinator.term.get() {

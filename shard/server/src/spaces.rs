@@ -1,4 +1,5 @@
-//! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`SpacePartition`].
+//! The partitions of key-value spaces that this core leads. This module executes the decisions of an
+//! [`SpacePartition`].
 //!
 //! Commands are executed synchronously when their request arrives. A reply is delayed until the table task has appended
 //! the changes that the reply depends on. If the append fails, or another node becomes the leader, the in-memory table

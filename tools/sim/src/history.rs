@@ -19,15 +19,15 @@
 //! - [`Outcome::Refused`] means that every attempt was rejected. If any attempt has no response, the outcome is
 //!   [`Outcome::Unknown`]. The same rule applies to [`CatalogResponse::Refused`].
 //! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
-//! - [`Kind::Corrupted`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
-//!   the affected process exits.
+//! - [`Kind::Corrupted`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded
+//!   before the affected process exits.
 //! - [`Kind::FinalRead`] is recorded only if the partition's high watermark (`high`) had reached its end offset (`end`)
 //!   before the read's first request.
 //! - The watermarks of a partition that failed to open are placeholders and are not recorded.
 //! - A new log's settings are recorded as the server applies them, not as requested. For example, a diskless node uses
 //!   [`Storage::Memory`].
-//! - [`Kind::CounterRequested`] is recorded before the first byte is sent, and precedes its [`Kind::CounterResponded`]. A
-//!   request without a response may have consumed its numbers, or may still do so.
+//! - [`Kind::CounterRequested`] is recorded before the first byte is sent, and precedes its [`Kind::CounterResponded`].
+//!   A request without a response may have consumed its numbers, or may still do so.
 //! - [`Kind::Keyed`] is recorded between the start of an append and its first attempt. [`Kind::TruncateRequested`] is
 //!   recorded before the first byte is sent.
 //! - A [`Read`] with empty [`Read::ids`] carries no information about ids.

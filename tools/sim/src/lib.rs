@@ -7,8 +7,8 @@
 //! - [`oracle`]: the properties that every history must satisfy.
 //! - [`scenario`]: the configuration derived from a seed. [`shrink`] minimizes a failing scenario, and [`repro`]
 //!   returns the command that reproduces it.
-//! - [`server`], [`files`], [`sequencer_files`]: the server under test, the guarantees of its files, and external changes
-//!   to those files.
+//! - [`server`], [`files`], [`sequencer_files`]: the server under test, the guarantees of its files, and external
+//!   changes to those files.
 //! - [`store`]: the simulated object store. `stored` reads partitions directly from a node's disk.
 //! - `replicas`: the replicas of one partition with scripted elections. `groups`: the members of one Raft group.
 //! - [`nemesis`]: fault injection. [`workload`]: client behavior. [`run`]: one simulation, from setup to the final

@@ -12,7 +12,8 @@ use pyralog_client::{
     ProducerConfig, Record, RecordMetadata, Stop,
 };
 
-/// The time after which a wait fails its test. It exceeds the delivery timeout, so that a writer reports its own error first.
+/// The time after which a wait fails its test. It exceeds the delivery timeout, so that a writer reports its own error
+/// first.
 pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
 
 /// The maximum number of records that a writer has in flight.

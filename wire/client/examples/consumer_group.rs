@@ -1,8 +1,8 @@
 //! Uses the blocking API to print the records of the log `events` that the consumer group `report` has not processed
 //! yet.
 //!
-//! Run the example `produce_consume` first, then `cargo run -p pyralog-client --example consumer_group [HOST:PORT]`. A second run
-//! prints only the records that were appended in between.
+//! Run the example `produce_consume` first, then `cargo run -p pyralog-client --example consumer_group [HOST:PORT]`. A
+//! second run prints only the records that were appended in between.
 
 use std::error::Error;
 

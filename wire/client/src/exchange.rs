@@ -136,7 +136,8 @@ impl Outbox {
     }
 }
 
-/// The state machine of one connection. Invariant: every accepted request without a response is in `awaiting_credit` or `pending`.
+/// The state machine of one connection. Invariant: every accepted request without a response is in `awaiting_credit` or
+/// `pending`.
 #[derive(Debug)]
 pub struct Exchange<R> {
     machine: ClientConnection,

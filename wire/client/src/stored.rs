@@ -105,8 +105,8 @@ impl Client {
 
 impl Client {
     /// Atomically appends batches at the offsets that they specify, for mirroring another log. Prepare the batches with
-    /// [`Placer`](pyralog_formats::batch::MirrorBatchBuilder). Returns the new end offset of the partition. Batches that already
-    /// exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
+    /// [`Placer`](pyralog_formats::batch::MirrorBatchBuilder). Returns the new end offset of the partition. Batches
+    /// that already exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
     /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch

@@ -155,8 +155,8 @@ impl Client {
         let until = self.host().now() + self.config().request_timeout;
         let (backoff, mut rng, mut failures) = (self.config().backoff(), self.rng(), 0);
         loop {
-            // With `NotIdempotent`, `call` returns an unknown outcome as an error instead of retrying, so this loop sees
-            // every such attempt.
+            // With `NotIdempotent`, `call` returns an unknown outcome as an error instead of retrying, so this loop
+            // sees every such attempt.
             let error = match self.call(request.clone(), RetrySafety::NotIdempotent).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -185,7 +185,8 @@ impl TransactionalProducer {
     ///
     /// # Errors
     /// Fails with [`ErrorCode::SessionFenced`] if a newer producer has the transactional id, with
-    /// [`ClientError::Transaction`] if a transaction is open or its commit is in doubt, or with a connection, timeout or server error.
+    /// [`ClientError::Transaction`] if a transaction is open or its commit is in doubt, or with a connection, timeout
+    /// or server error.
     pub async fn begin(&mut self) -> Result<(), ClientError> {
         match self.state {
             State::Fresh => {}
@@ -213,8 +214,8 @@ impl TransactionalProducer {
     /// call waits only if buffered records must be appended first.
     ///
     /// # Errors
-    /// Fails if no transaction is open, the log or partition does not exist, the record is too large, or earlier records
-    /// cannot be appended. The transaction can then only be aborted.
+    /// Fails if no transaction is open, the log or partition does not exist, the record is too large, or earlier
+    /// records cannot be appended. The transaction can then only be aborted.
     pub async fn send(&mut self, log: &str, record: Record<'_>) -> Result<(), ClientError> {
         self.start_step()?;
         let routed = self.route(log).await?;
@@ -268,8 +269,9 @@ impl TransactionalProducer {
     /// [`Consumer::positions`](crate::Consumer::positions) of the consumer from [`GroupMember::consumer`].
     ///
     /// # Errors
-    /// Fails with [`ClientError::GroupTaken`] if another consumer has joined the group, with [`ErrorCode::GroupRefused`]
-    /// if the group has members whose partitions the server assigns, and otherwise like [`Self::send`].
+    /// Fails with [`ClientError::GroupTaken`] if another consumer has joined the group, with
+    /// [`ErrorCode::GroupRefused`] if the group has members whose partitions the server assigns, and otherwise like
+    /// [`Self::send`].
     pub async fn send_offsets(
         &mut self,
         member: &mut GroupMember,
@@ -326,8 +328,8 @@ impl TransactionalProducer {
     ///
     /// # Errors
     /// Fails with [`ErrorCode::SessionFenced`] if a newer producer has the transactional id, with
-    /// [`ErrorCode::InvalidRequest`] if a commit with an unknown outcome has succeeded, or with a connection, timeout or
-    /// server error.
+    /// [`ErrorCode::InvalidRequest`] if a commit with an unknown outcome has succeeded, or with a connection, timeout
+    /// or server error.
     pub async fn abort(&mut self) -> Result<(), ClientError> {
         match self.state {
             State::Fresh | State::Ended => return Ok(()),

@@ -109,7 +109,8 @@ pub(crate) async fn log_dirs(
     DescribeLogDirsResponse { error_code, results: vec![directory], ..Default::default() }
 }
 
-/// Returns the broker to which clients send administrative requests. Every broker forwards them, so any available one will do.
+/// Returns the broker to which clients send administrative requests. Every broker forwards them, so any available one
+/// will do.
 pub(crate) fn controller(brokers: &[BrokerInfo]) -> i32 {
     brokers.iter().find(|it| it.is_available).map_or(-1, |it| it.id)
 }

@@ -432,8 +432,8 @@ impl Group {
         RequestHead::encode_internal_request(&api::OFFSET_COMMIT, &request).1
     }
 
-    /// Decodes the response to [`Self::encode_offset_commit`]. Returns `true` if the offsets were committed, and `false` if
-    /// the group has members on that server.
+    /// Decodes the response to [`Self::encode_offset_commit`]. Returns `true` if the offsets were committed, and
+    /// `false` if the group has members on that server.
     ///
     /// # Errors
     /// Fails if the response is malformed, or if the commit failed for another reason.

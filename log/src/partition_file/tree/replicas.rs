@@ -346,9 +346,9 @@ impl Partition {
         Ok((kept.stated(), nodes))
     }
 
-    /// Copies the tree nodes that this replica [lacks](Self::is_missing_nodes) from another replica, and returns whether the
-    /// tree has resumed. The callback `read` fetches the nodes starting at a given number, together with the other
-    /// replica's newest checkpoint. If the future is dropped, nothing has changed.
+    /// Copies the tree nodes that this replica [lacks](Self::is_missing_nodes) from another replica, and returns
+    /// whether the tree has resumed. The callback `read` fetches the nodes starting at a given number, together with
+    /// the other replica's newest checkpoint. If the future is dropped, nothing has changed.
     ///
     /// # Errors
     /// Fails if the nodes do not match the signed checkpoint, or cannot be written.

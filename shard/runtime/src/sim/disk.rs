@@ -16,8 +16,8 @@
 //! | a sync fails | reads see the writes that it covered, but no later sync makes them durable |
 //! | a directory sync fails | nothing changes; a later sync makes the entries durable |
 //!
-//! A rename is atomic: the old or the new name always exists. [`power_failure`] randomly chooses which unsynced versions
-//! survive.
+//! A rename is atomic: the old or the new name always exists. [`power_failure`] randomly chooses which unsynced
+//! versions survive.
 //!
 //! | module | purpose |
 //! |---|---|

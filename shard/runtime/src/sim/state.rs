@@ -1,8 +1,8 @@
 //! The state of one simulation: its time, tasks, scheduled events and nodes.
 //!
-//! Each thread has at most one [`SimulationState`], stored in a thread-local. A step polls one task, chosen at random from the
-//! runnable tasks of nodes that are not paused. Every poll takes a little virtual time. If no task is runnable, time
-//! jumps to the next timer, completed operation or network arrival.
+//! Each thread has at most one [`SimulationState`], stored in a thread-local. A step polls one task, chosen at random
+//! from the runnable tasks of nodes that are not paused. Every poll takes a little virtual time. If no task is
+//! runnable, time jumps to the next timer, completed operation or network arrival.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -95,7 +95,8 @@ impl Cluster {
         view
     }
 
-    /// Merges the disk clocks of the latest heartbeats. Returns whether enough members have confirmed the clock of this node.
+    /// Merges the disk clocks of the latest heartbeats. Returns whether enough members have confirmed the clock of this
+    /// node.
     fn check_clocks(&self, voters: &BTreeSet<NodeId>) -> bool {
         let others = self.other_nodes();
         {

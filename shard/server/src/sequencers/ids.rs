@@ -1,8 +1,8 @@
 //! The id generator of a core, which issues ids for appended records and for clients of the id service.
 //!
-//! Each core has its own `IdGenerator` (id generator) for its share of the node's id slots, so issuing an id needs no message
-//! between cores. Records get their ids synchronously during the append. If ids are briefly unavailable, the append and
-//! its connection wait as they do when buffers are full.
+//! Each core has its own `IdGenerator` (id generator) for its share of the node's id slots, so issuing an id needs no
+//! message between cores. Records get their ids synchronously during the append. If ids are briefly unavailable, the
+//! append and its connection wait as they do when buffers are full.
 //!
 //! The id generator cannot be opened if its high-water mark cannot be trusted or the clock was never set. In that case
 //! the node still serves reads, and reports the problem to clients that need ids. A request for ids makes the core try

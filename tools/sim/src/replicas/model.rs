@@ -11,8 +11,8 @@ use crate::oracle::Violation;
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) violations: Vec<Violation>,
-    /// The number of epochs that had a leader. `served` counts the leaders that began to serve, and `truncations` counts
-    /// truncations.
+    /// The number of epochs that had a leader. `served` counts the leaders that began to serve, and `truncations`
+    /// counts truncations.
     pub(super) epochs: u64,
     pub(super) served: u64,
     pub(super) truncations: u64,

@@ -30,9 +30,9 @@ use crate::workload::Shared;
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// `CONVERGENCE_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the virtual time
-/// after which corrupt replicas count as permanently corrupt. `REPAIR_WAIT` is longer, because a node requests its
-/// corrupt ranges from another node only once a minute.
+/// `CONVERGENCE_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the
+/// virtual time after which corrupt replicas count as permanently corrupt. `REPAIR_WAIT` is longer, because a node
+/// requests its corrupt ranges from another node only once a minute.
 const CONVERGENCE_WAIT: Duration = Duration::from_secs(30);
 const REPAIR_WAIT: Duration = Duration::from_mins(2);
 /// The administrator's client number in the history.

@@ -100,8 +100,8 @@ impl Broker {
     }
 
     /// Returns whether the coordinator confirms that no producer will end a session's open transaction in a partition.
-    /// The request also makes a coordinator load its state if it has not yet done so. A coordinator of release 0.2 aborts
-    /// the transaction itself.
+    /// The request also makes a coordinator load its state if it has not yet done so. A coordinator of release 0.2
+    /// aborts the transaction itself.
     pub async fn is_transaction_hanging(
         &self,
         session: SessionId,

@@ -142,7 +142,8 @@ impl RustlsSocket {
 }
 
 impl State {
-    /// Passes some unread bytes to rustls, and lets it process the complete records. Returns the number of bytes passed.
+    /// Passes some unread bytes to rustls, and lets it process the complete records. Returns the number of bytes
+    /// passed.
     fn process(&mut self) -> io::Result<usize> {
         let mut count = 0;
         // Skip empty input, because rustls would interpret it as the end of the stream.

@@ -2,9 +2,9 @@
 //! them.
 //!
 //! Every directory change stays in one pending list until the affected directories are synced. A power failure keeps a
-//! subset of the list. [`DirectoryTree::close_over`] defines the dependencies between changes: changes to one name keep their
-//! order, a rename is atomic, a moved entry stays reachable, and removing a directory requires the earlier removal of
-//! its entries.
+//! subset of the list. [`DirectoryTree::close_over`] defines the dependencies between changes: changes to one name keep
+//! their order, a rename is atomic, a moved entry stays reachable, and removing a directory requires the earlier
+//! removal of its entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -147,8 +147,8 @@ impl Connection {
         }
     }
 
-    /// Delays the segments in one direction, because the network cannot deliver them. The sender retransmits until it times
-    /// out.
+    /// Delays the segments in one direction, because the network cannot deliver them. The sender retransmits until it
+    /// times out.
     pub(super) fn hold(&mut self, medium: &mut NetworkState, side: Side) {
         let (number, (from, to)) = (self.number, self.nodes(side));
         let lane = self.lane_mut(side);

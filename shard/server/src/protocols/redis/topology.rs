@@ -3,8 +3,8 @@
 //! These clients send `DBSIZE`, `KEYS` and `SCAN` to every master and combine the replies, and their slot map may be
 //! outdated. The result is correct only if a node's reply does not depend on the current leaders. As in Redis Cluster,
 //! the nodes therefore form *shards* with fixed hash slots: shard i consists of core i of every server, and has the
-//! partitions that this core owns. If the cores share a port, there is one shard. The master of a shard is on the server
-//! that leads the shard's first partition.
+//! partitions that this core owns. If the cores share a port, there is one shard. The master of a shard is on the
+//! server that leads the shard's first partition.
 
 use std::net::SocketAddr;
 

@@ -9,8 +9,8 @@
 //! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
 //!   an acknowledged append, so such an append cannot have been removed and stored again in between.
 //!
-//! That bound is [`RecoveryBound::must_survive`]. The loss of an append is valid if and only if three conditions hold. First,
-//! a process exit occurred after the append was last seen and before it was found missing. Second, the append's
+//! That bound is [`RecoveryBound::must_survive`]. The loss of an append is valid if and only if three conditions hold.
+//! First, a process exit occurred after the append was last seen and before it was found missing. Second, the append's
 //! guarantee does not cover that kind of exit. Third, the recovery from that exit keeps nothing after the append. Each
 //! loss can be checked separately, because one assumption satisfies the conditions of all valid losses: that every
 //! recovery truncated at the lowest possible offset.

@@ -1,4 +1,5 @@
-//! A Kafka transaction's records and its offset become visible together or not at all, so each input is processed exactly once.
+//! A Kafka transaction's records and its offset become visible together or not at all, so each input is processed
+//! exactly once.
 
 use std::collections::BTreeSet;
 
