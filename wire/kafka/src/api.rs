@@ -32,7 +32,7 @@ apis! {
     PRODUCE = 0, 3..=13, 9;
     FETCH = 1, 4..=16, 12;
     LIST_OFFSETS = 2, 1..=6, 6;
-    METADATA = 3, 1..=13, 9;
+    METADATA = 3, 0..=13, 9;
     OFFSET_COMMIT = 8, 2..=9, 8;
     OFFSET_FETCH = 9, 1..=9, 6;
     FIND_COORDINATOR = 10, 0..=4, 3;

@@ -214,7 +214,9 @@ impl Broker {
             0 => produce::produce(self, head, reader).await,
             1 => self.answer(head, reader, fetch::fetch),
             2 => self.answer(head, reader, offsets::list),
-            3 => self.answer(head, reader, topics::metadata),
+            3 => {
+                self.answer(head, reader, |it, request| topics::metadata(it, request, head.version))
+            }
             8 | 11..=14 | 24..=26 | 28 | 68 | 76 => Ok(self.coordinate_or_redirect(frame)),
             27 | 47 | 65 | 69 | 91 | 92 => Ok(self.coordinate(frame)),
             9 => {
@@ -362,7 +364,8 @@ fn close() -> Pending {
 fn versions(error_code: i16) -> ApiVersionsResponse {
     let api_keys = api::ALL.iter().map(|api| ApiVersion {
         api_key: api.key,
-        min_version: *api.versions.start(),
+        // Like Kafka 4, list versions of `Produce` that are rejected. librdkafka before 2.11 compresses only then.
+        min_version: if *api == api::PRODUCE { 0 } else { *api.versions.start() },
         max_version: *api.versions.end(),
     });
     ApiVersionsResponse { error_code, api_keys: api_keys.collect(), throttle_time_ms: 0 }

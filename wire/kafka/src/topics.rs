@@ -29,6 +29,9 @@ use crate::{acls, brokers, configs, error};
 /// The offset that means the end of the partition in a [`DeleteRecordsRequest`].
 const END: i64 = -1;
 
+/// Kafka's internal topics. They are never created, because monitoring tools would mistake an empty one for the truth.
+const KAFKA_INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
+
 /// The properties of a log that are reported to Kafka clients.
 pub(crate) struct Topic {
     pub(crate) log: LogId,
@@ -72,7 +75,7 @@ impl Broker {
 
     async fn describe(&self, name: String, may_create: bool) -> MetadataResponseTopic {
         let mut found = self.topic(&name).await;
-        if may_create && matches!(found, Ok(None)) {
+        if may_create && matches!(found, Ok(None)) && !KAFKA_INTERNAL_TOPICS.contains(&&*name) {
             let create = CreateLogWith { name: name.clone(), options: LogOptions::default() };
             found = match ask!(self, CreateLogWith, create) {
                 Err(refused) if error::of(&refused) != error::TOPIC_ALREADY_EXISTS => Err(refused),
@@ -118,7 +121,13 @@ impl Broker {
 
 /// Handles `Metadata`, which returns the brokers, the partitions of topics, and the client's authorized operations on
 /// them.
-pub(crate) async fn metadata(broker: Broker, request: MetadataRequest) -> MetadataResponse {
+pub(crate) async fn metadata(
+    broker: Broker,
+    mut request: MetadataRequest,
+    version: i16,
+) -> MetadataResponse {
+    // In version 0, an empty list requests all topics.
+    request.topics.take_if(|topics| version == 0 && topics.is_empty());
     let rights = broker.core.rights().ok().filter(|_| request.include_topic_authorized_operations);
     let mut answer = find(&broker, request).await;
     let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
@@ -175,6 +184,9 @@ async fn find(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
 
 /// Converts the parameters of a `CreateTopics` entry into log options.
 fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (i16, String)> {
+    if KAFKA_INTERNAL_TOPICS.contains(&&*topic.name) {
+        return Err((error::INVALID_TOPIC, "this server has no such internal topic".to_owned()));
+    }
     if !topic.assignments.is_empty() {
         let text =
             "manual replica assignment is not supported: specify a replication factor instead";

@@ -128,6 +128,24 @@ fn kafka_clients_read_only_committed_native_transactions() {
 }
 
 #[test]
+fn old_clients_get_the_versions_that_they_probe_for() {
+    let server = serve(1);
+    Peer::connect(&server).create("orders", log_config(1));
+    let mut client = Client::connect(&server);
+    assert_eq!(client.ask(&ApiVersionsRequest::default(), 0).api_keys[0].min_version, 0);
+    let empty = MetadataRequest::default().with_topics(Some(Vec::new()));
+    assert_eq!([0, 1].map(|version| client.ask(&empty, version).topics.len()), [1, 0]);
+}
+
+#[test]
+fn a_request_for_the_offsets_topic_does_not_create_it() {
+    let server = serve(1);
+    let topic = MetadataRequestTopic::default().with_name(Some(name("__consumer_offsets")));
+    let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+    assert_eq!(Client::connect(&server).ask(&request, 9).topics[0].error_code, 3);
+}
+
+#[test]
 fn both_protocols_read_what_the_other_has_written() {
     let server = serve(2);
     let mut peer = Peer::connect(&server);
