@@ -156,8 +156,9 @@ impl Groups {
             Some(_) if is_same && group.state == State::Stable && group.leader != id => {
                 responses.push((ticket, Ok(group.join_view(&id))));
             }
-            // The member is retrying because the previous response was lost.
-            Some(_) if is_same && group.state == State::Assigning => {
+            // The member is retrying because the previous response was lost. A static member with a new id needs another
+            // rebalance instead, because the leader is assigning partitions to its former id.
+            Some((former, _)) if is_same && former == id && group.state == State::Assigning => {
                 responses.push((ticket, Ok(group.join_view(&id))));
             }
             _ => {

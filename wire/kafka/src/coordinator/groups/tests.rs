@@ -365,6 +365,20 @@ fn a_member_with_a_name_of_its_own_goes_on_after_a_restart() {
 }
 
 #[test]
+fn a_static_member_that_restarts_during_the_assignment_starts_another_rebalance() {
+    let mut room = CoordinatorHarness::default();
+    let (leader, _) = room.enter();
+    room.join("", Some("web-1"));
+    let ticket = room.join(&leader, None);
+    assert_eq!(room.joined(ticket).unwrap().members.len(), 2);
+    let restarted = room.join("", Some("web-1"));
+    assert_eq!(room.beat(&leader, 2), error::REBALANCE_IN_PROGRESS);
+    let ticket = room.join(&leader, None);
+    let id = room.joined(restarted).unwrap().member_id;
+    assert!(room.joined(ticket).unwrap().members.iter().any(|it| it.member_id == id));
+}
+
+#[test]
 fn other_programs_read_who_is_in_a_group() {
     let (mut room, [first, _]) = CoordinatorHarness::of_two();
     // The assignment has version 0, topic `orders`, and partitions 1 and 2.
