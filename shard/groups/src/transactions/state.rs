@@ -102,7 +102,7 @@ pyralog_wire::structures! {
         group: String [0..],
         /// The partition that the group has read.
         partition: TransactionPartition [0..],
-        /// The offset of the next record to read.
+        /// The offset of the next record to read. A negative value deletes the committed offset.
         next: i64 [0..],
         /// The client's metadata for the offset.
         metadata: String [0..],
@@ -130,8 +130,8 @@ impl PendingOffset {
     /// Builds the record that commits this offset, in the same format as a non-transactional commit.
     pub(super) fn record(&self) -> StateRecord {
         let key = offset_key(&self.group, self.partition.0);
-        let next = Offset::new(self.next.unsigned_abs());
-        let value = Some(encode_position(next).to_vec());
+        let next = u64::try_from(self.next).ok().map(Offset::new);
+        let value = next.map(|next| encode_position(next).to_vec());
         let header = (!self.metadata.is_empty()).then(|| (METADATA, self.metadata.clone().into()));
         StateRecord { key: key.encode(), value, header }
     }

@@ -146,6 +146,28 @@ fn a_request_for_the_offsets_topic_does_not_create_it() {
 }
 
 #[test]
+fn a_committed_offset_of_minus_one_is_read_back() {
+    use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+    let server = serve(1);
+    Peer::connect(&server).create("orders", log_config(1));
+    let (mut client, group) = (Client::connect(&server), GroupId(text("g")));
+    for offset in [90, -1] {
+        let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let topic = OffsetCommitRequestTopic::default().with_name(name("orders"));
+        let topics = vec![topic.with_partitions(vec![partition])];
+        client.ask(
+            &OffsetCommitRequest::default().with_group_id(group.clone()).with_topics(topics),
+            7,
+        );
+        let topic = OffsetFetchRequestTopic::default().with_name(name("orders"));
+        let topics = Some(vec![topic.with_partition_indexes(vec![0])]);
+        let request =
+            OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(topics);
+        assert_eq!(client.ask(&request, 5).topics[0].partitions[0].committed_offset, offset);
+    }
+}
+
+#[test]
 fn both_protocols_read_what_the_other_has_written() {
     let server = serve(2);
     let mut peer = Peer::connect(&server);

@@ -172,7 +172,10 @@ impl GroupRequest<'_> {
         let OffsetCommitRequest { group_id, member_id, group_instance_id, topics, .. } = request;
         let offsets = topics.iter().flat_map(|topic| {
             topic.partitions.iter().filter_map(|it| {
-                Some((self.partition(&topic.name, it.partition_index).ok()?, next_offset(it)))
+                Some((
+                    self.partition(&topic.name, it.partition_index).ok()?,
+                    next_offset(it).unwrap_or_default(),
+                ))
             })
         });
         let offsets: Vec<_> = offsets.collect();
@@ -204,7 +207,7 @@ impl GroupRequest<'_> {
             let partitions = topic.partitions.iter().map(|it| {
                 let partition_index = it.partition_index;
                 let offset =
-                    Some((next_offset(it), it.committed_metadata.as_deref().unwrap_or_default()));
+                    next_offset(it).zip(Some(it.committed_metadata.as_deref().unwrap_or_default()));
                 let partition =
                     allowed.map_err(error::code).and(self.partition(&topic.name, partition_index));
                 let pushed = partition.map(|it| batch.push(&offset_key(group_id, it), offset));
@@ -320,8 +323,9 @@ pub(super) fn member(group: String, id: String, instance: Option<String>, epoch:
     MemberRef { group, id, instance, epoch }
 }
 
-fn next_offset(partition: &OffsetCommitRequestPartition) -> Offset {
-    Offset::new(partition.committed_offset.max(0).unsigned_abs())
+/// Returns the offset to commit. A negative offset means that the group has none, and deletes the committed one.
+fn next_offset(partition: &OffsetCommitRequestPartition) -> Option<Offset> {
+    u64::try_from(partition.committed_offset).ok().map(Offset::new)
 }
 
 /// Converts a timeout, which is negative if the request has none.

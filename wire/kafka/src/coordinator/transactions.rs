@@ -229,7 +229,7 @@ impl TransactionRequest<'_> {
                         error::OFFSET_METADATA_TOO_LARGE
                     }
                     Ok(partition) => {
-                        let (group, next) = (request.group_id.clone(), it.committed_offset.max(0));
+                        let (group, next) = (request.group_id.clone(), it.committed_offset);
                         offsets.push(PendingOffset { group, partition, next, metadata });
                         error::NONE
                     }
