@@ -1,7 +1,7 @@
 //! The `Fetch` API.
 //!
 //! All partitions are first read concurrently, without waiting. If they return fewer bytes than the client's minimum,
-//! they are read again. The second read waits until any partition has new records.
+//! they are read again, and each read waits for its part of that minimum.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use pyralog_wire::Response;
 use pyralog_wire::message::{Fetch, FetchFrom, Fetched, FindOffset, ReadLevel};
 
 use crate::broker::{Broker, ask, partition};
+use crate::codec::Pieces;
 use crate::error;
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, WAIT_MAX};
 use crate::messages::{
@@ -31,7 +32,37 @@ struct PartitionFetch {
     log: Result<LogId, i16>,
     index: i32,
     offset: i64,
+    /// The size for which a read that may wait does wait.
+    bytes_min: u32,
     bytes_max: u32,
+}
+
+/// A response that is being filled.
+struct PartialResponse {
+    response: FetchResponse,
+    bytes: usize,
+    bytes_min: usize,
+    bytes_max: usize,
+    /// Whether a partition has failed or its records did not fit, so that waiting would only delay the client.
+    is_final: bool,
+}
+
+impl PartialResponse {
+    /// Sets or replaces a partition's result. Only the first records may exceed the response's size limit (KIP-74).
+    fn put(&mut self, (topic, partition): (usize, usize), mut data: PartitionData) {
+        let entry = &mut self.response.responses[topic].partitions[partition];
+        self.bytes -= entry.records.len();
+        if self.bytes > 0 && self.bytes + data.records.len() > self.bytes_max {
+            (data.records, self.is_final) = (Pieces::default(), true);
+        }
+        self.bytes += data.records.len();
+        self.is_final |= data.error_code != error::NONE;
+        *entry = data;
+    }
+
+    fn is_ready(&self) -> bool {
+        self.is_final || self.bytes >= self.bytes_min
+    }
 }
 
 /// Handles a `Fetch` request.
@@ -44,17 +75,26 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     }
     let count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
     let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(ANSWER_BYTES_MAX);
-    let share = (bytes / count.max(1)).max(PART_BYTES_MIN);
+    let share = (bytes / count.max(1)).max(PART_BYTES_MIN).min(bytes);
+    let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
     let mut wanted = Vec::new();
     for topic in request.topics {
         let log = broker.log(&topic.topic, topic.topic_id).await;
         let response_index = answer.responses.len();
         wanted.extend(topic.partitions.iter().enumerate().map(|(at, it)| {
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
-            let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share);
-            let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
+            let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share).max(1);
+            let [bytes_min, bytes_max] = [enough.div_ceil(count).min(most), most]
+                .map(|it| u32::try_from(it).unwrap_or(u32::MAX));
             let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
-            PartitionFetch { response_index: (response_index, at), log, index, offset, bytes_max }
+            PartitionFetch {
+                response_index: (response_index, at),
+                log,
+                index,
+                offset,
+                bytes_min,
+                bytes_max,
+            }
         }));
         answer.responses.push(FetchableTopicResponse {
             topic: topic.topic,
@@ -62,15 +102,13 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
             partitions: vec![PartitionData::default(); topic.partitions.len()],
         });
     }
-    let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
-    let (mut total, mut has_failed) = (0, false);
-    let mut put = |PartitionFetch { response_index, .. }: PartitionFetch, data: PartitionData| {
-        total += data.records.len();
-        has_failed |= data.error_code != error::NONE;
-        answer.responses[response_index.0].partitions[response_index.1] = data;
-        total >= enough || has_failed
+    let mut partial = PartialResponse {
+        response: answer,
+        bytes: 0,
+        bytes_min: enough,
+        bytes_max: bytes,
+        is_final: false,
     };
-    let mut is_enough = enough == 0 || wanted.is_empty();
     // Each partition returns at least one whole batch, so the per-partition byte limits alone do not bound the
     // response. Once the total reaches `ANSWER_BYTES_MAX`, skip the remaining partitions. Clients put the skipped
     // partitions first in their next fetch.
@@ -90,21 +128,39 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         })
         .buffered(PARTITIONS_AT_ONCE);
     while let Some((wanted, data)) = reading.next().await {
-        is_enough |= put(wanted, data);
+        partial.put(wanted.response_index, data);
     }
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let wait_ms = u32::try_from(wait.min(WAIT_MAX).as_millis()).unwrap_or(u32::MAX);
-    if !is_enough && wait_ms > 0 {
-        let waiting =
-            wanted.iter().map(|wanted| async { (*wanted, read(&broker, *wanted, wait_ms).await) });
-        let mut waiting: FuturesUnordered<_> = waiting.collect();
-        while let Some((wanted, data)) = waiting.next().await {
-            if put(wanted, data) {
-                break;
-            }
+    if !partial.is_ready() && wait_ms > 0 {
+        wait_for_records(&broker, &wanted, wait_ms, &mut partial).await;
+    }
+    partial.response
+}
+
+/// Reads the partitions again until the response is ready, or `wait_ms` has passed.
+async fn wait_for_records(
+    broker: &Broker,
+    partitions: &[PartitionFetch],
+    wait_ms: u32,
+    partial: &mut PartialResponse,
+) {
+    let deadline_ms = broker.host.now_ms() + i64::from(wait_ms);
+    let reread = async |wanted, wait_ms| (wanted, read(broker, wanted, wait_ms).await);
+    let mut waiting: FuturesUnordered<_> =
+        partitions.iter().map(|it| reread(*it, wait_ms)).collect();
+    while let Some((wanted, data)) = waiting.next().await {
+        partial.put(wanted.response_index, data);
+        if partial.is_ready() {
+            return;
+        }
+        // The other partitions may stay empty. Doubling the minimum bounds the number of reads.
+        let left_ms = u32::try_from(deadline_ms - broker.host.now_ms()).unwrap_or(0).min(wait_ms);
+        if left_ms > 0 && wanted.bytes_min < wanted.bytes_max {
+            let bytes_min = wanted.bytes_min.saturating_mul(2).min(wanted.bytes_max);
+            waiting.push(reread(PartitionFetch { bytes_min, ..wanted }, left_ms));
         }
     }
-    answer
 }
 
 /// Calls [`read`] for the handlers of other requests.
@@ -117,7 +173,14 @@ pub(crate) async fn read_from(
 ) -> PartitionData {
     read(
         broker,
-        PartitionFetch { response_index: (0, 0), log: Ok(log), index, offset, bytes_max },
+        PartitionFetch {
+            response_index: (0, 0),
+            log: Ok(log),
+            index,
+            offset,
+            bytes_min: 1,
+            bytes_max,
+        },
         wait_ms,
     )
     .await
@@ -141,7 +204,7 @@ async fn try_read(
     let (log, partition) = (wanted.log?, partition(wanted.index)?);
     let offset = u64::try_from(wanted.offset).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     let (from, level) = (FetchFrom::Offset(Offset::new(offset)), ReadLevel::default());
-    let bytes_min = u32::from(wait_ms > 0);
+    let bytes_min = if wait_ms > 0 { wanted.bytes_min } else { 0 };
     let fetch =
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };
     let (Fetched { low, high, .. }, ours) = match broker.ask(fetch.into(), Vec::new()).await.await {
@@ -169,7 +232,7 @@ async fn try_read(
             });
         }
     };
-    let records = to_kafka_batches(&ours).map_err(|problem| {
+    let records = to_kafka_batches(&ours, wanted.bytes_max as usize).map_err(|problem| {
         tracing::warn!(%problem, "cannot read records for a Kafka client");
         error::CORRUPT_MESSAGE
     })?;

@@ -19,18 +19,33 @@ use crate::codec::{COPY_BYTES_MAX, Pieces};
 const MARKER_ATTRIBUTES: i16 = 16 | 32;
 
 /// Converts the verified batches in `ours` to Kafka's format. No buffer of `ours` may end in the middle of a batch.
+/// Only the first batch may make the result longer than `bytes_max`. Conversion decompresses records, so the size of
+/// `ours` does not bound the result.
 ///
 /// # Errors
 /// Fails if a batch cannot be decoded.
-pub(crate) fn to_kafka_batches(ours: &Pieces) -> Result<Pieces, BatchError> {
+pub(crate) fn to_kafka_batches(ours: &Pieces, bytes_max: usize) -> Result<Pieces, BatchError> {
     let (mut pieces, mut out, mut decoder) = (Vec::new(), Vec::new(), Decoder::new());
-    for piece in &ours.0 {
+    let mut total = 0;
+    let mut fits = |len: usize| {
+        total += len;
+        total == len || total <= bytes_max
+    };
+    'all: for piece in &ours.0 {
         for batch in Items::new(piece).batches() {
             let batch = batch?;
             let (header, body) = (batch.header(), batch.stored_body());
             if header.body_kind != BodyKind::Kafka || header.flags.contains(Flags::CONTROL) {
+                let start = out.len();
                 convert(&batch, &mut decoder, &mut out)?;
-                continue;
+                if fits(out.len() - start) {
+                    continue;
+                }
+                out.truncate(start);
+                break 'all;
+            }
+            if !fits(body.len()) {
+                break 'all;
             }
             let found = header.body_kind.code();
             KafkaBatch::parse(body).map_err(|_| BatchError::BodyKind { found })?;

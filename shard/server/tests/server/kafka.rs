@@ -168,6 +168,36 @@ fn a_committed_offset_of_minus_one_is_read_back() {
 }
 
 #[test]
+fn a_fetch_respects_the_minimum_and_maximum_size_of_its_response() {
+    let server = serve(2);
+    let mut peer = Peer::connect(&server);
+    let log = peer.create("orders", log_config(3)).id;
+    for partition in 0..3 {
+        peer.append(log, partition, &batch(&[&[7; 1000]])).unwrap();
+    }
+    let partition =
+        |it| FetchPartition::default().with_partition(it).with_partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default().with_topic(name("orders"));
+    let request = FetchRequest::default()
+        .with_topics(vec![topic.with_partitions((0..3).map(partition).collect())]);
+    let kilobytes = |client: &mut Client, request| {
+        let partitions = client.ask::<FetchRequest>(&request, 11).responses.remove(0).partitions;
+        partitions.into_iter().map(|it| it.records.unwrap().len() / 1000).collect::<Vec<_>>()
+    };
+    let client = &mut Client::connect(&server);
+    assert_eq!(kilobytes(client, request.clone().with_max_bytes(2500)), [1, 1, 0]);
+    assert_eq!(kilobytes(client, request.clone().with_max_bytes(10)), [1, 0, 0]);
+    std::thread::scope(|scope| {
+        let request = request.with_min_bytes(12_000).with_max_wait_ms(30_000);
+        let waiting = scope.spawn(|| kilobytes(client, request));
+        for _ in 0..30 {
+            peer.append(log, 1, &batch(&[&[7; 1000]])).unwrap();
+        }
+        assert!(waiting.join().unwrap().iter().sum::<usize>() >= 11);
+    });
+}
+
+#[test]
 fn both_protocols_read_what_the_other_has_written() {
     let server = serve(2);
     let mut peer = Peer::connect(&server);
