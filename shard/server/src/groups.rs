@@ -20,7 +20,9 @@ use pyralog_groups::membership::{
 use pyralog_groups::shares::Shares;
 use pyralog_groups::transactions::Transactions;
 use pyralog_kafka::Malformed;
-use pyralog_kafka::coordinator::{Destination, GroupDecision, GroupRequest};
+use pyralog_kafka::coordinator::{
+    Destination, GroupDecision, GroupRequest, commit_connection_opened_ms,
+};
 use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_runtime::channel::{Event, FairLock, OnceSender, oneshot};
 use pyralog_runtime::time::Monotonic;
@@ -59,6 +61,8 @@ pub(crate) struct Coordinator {
     /// The number of times that the coordinator's cached state was dropped. A request uses this count to detect whether
     /// the state that it saw is still loaded.
     unloads: Cell<u64>,
+    /// The Unix time in milliseconds at which this core last stopped being the coordinator of groups with members.
+    deposed_ms: Cell<i64>,
     /// Wakes the expiry task, because its next deadline may have moved earlier.
     changed: Event,
     is_watched: Cell<bool>,
@@ -265,9 +269,17 @@ impl ActiveCoordinator {
     }
 
     async fn kafka_group_request(&self, frame: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
+        let frame = frame.into();
+        let deposed_ms = self.shard.coordinator.deposed_ms.get();
+        if commit_connection_opened_ms(&frame).is_some_and(|opened_ms| opened_ms < deposed_ms) {
+            // The client may have made later commits on another coordinator. This error closes the connection, so only
+            // a client that still wants the commit sends it again.
+            let text = "the connection is from an earlier term of this coordinator";
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
+        }
         let (cluster, time) = (self.shard.identity.cluster_id, Timestamp::new(time::unix_us()));
         let decision = self.with_groups(|groups, context| {
-            GroupRequest { groups, context, cluster, time }.decide(frame.into())
+            GroupRequest { groups, context, cluster, time }.decide(frame)
         })?;
         let frame = match decision.map_err(malformed)? {
             GroupDecision::Respond(frame) => frame,
@@ -342,6 +354,7 @@ async fn watch(shard: Rc<Shard>) {
         if CoordinatorTerm::current(&shard, term.positions) != term
             || shard.phase() >= Phase::Quiesced
         {
+            coordinator.deposed_ms.set(shard.wall().get() / 1000);
             coordinator.unload();
             break;
         }

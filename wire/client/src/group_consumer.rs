@@ -70,6 +70,8 @@ struct Heartbeats {
     client: Client,
     log: RoutedLog,
     request: GroupHeartbeat,
+    /// The highest position that the member has had in each of its partitions.
+    highest: Positions,
     interval: Duration,
 }
 
@@ -118,7 +120,13 @@ impl Client {
             client: format!("{}, process {}", self.config().name, std::process::id()),
             positions: Vec::new(),
         };
-        let mut task = Heartbeats { client: self.clone(), log, request, interval: RETRY_BACKOFF };
+        let mut task = Heartbeats {
+            client: self.clone(),
+            log,
+            request,
+            highest: Positions::new(),
+            interval: RETRY_BACKOFF,
+        };
         let assigned = task.send_heartbeat(MemberIntent::Read).await?;
         let (commands, receiver) = mpsc::channel(1);
         self.host().spawn(Box::pin(task.run(receiver)));
@@ -260,18 +268,14 @@ impl Heartbeats {
             // interval, so that this task sends no extra heartbeats in between.
             match host.within(2 * self.interval, orders.recv()).await {
                 Some(Some(HeartbeatCommand { intent, positions, reply })) => {
-                    let is_rewound = |sent: &GroupPosition| {
-                        positions.get(&sent.partition).is_some_and(|next| *next < sent.next)
-                    };
-                    if self.request.positions.iter().any(is_rewound) {
-                        self.request.from = FetchFrom::Earliest; // Lets the server move the offsets back.
-                    }
+                    self.choose_direction(&positions);
                     self.request.positions = listed(&positions);
                     let answer = self.send_heartbeat(intent).await;
                     match &answer {
                         Err(error) if error.code() == Some(ErrorCode::MemberFenced) => {
                             (self.request.member, self.request.epoch) = (host.entropy().max(1), 0);
                             self.request.from = FetchFrom::Earliest;
+                            self.highest.clear();
                         }
                         Err(_) => host.sleep(RETRY_BACKOFF).await,
                         Ok(_) => {}
@@ -289,6 +293,20 @@ impl Heartbeats {
         if self.request.epoch != 0 {
             self.request.positions.clear();
             self.send_heartbeat(MemberIntent::Leave).await.ok(); // If this heartbeat fails, the server still removes the member once its heartbeats stop.
+        }
+    }
+
+    /// Lets the server move offsets back only while a position is below one that was sent earlier. A delayed heartbeat
+    /// can then never leave the group with a wrong offset for longer than until the next heartbeat.
+    fn choose_direction(&mut self, positions: &Positions) {
+        self.highest.retain(|partition, _| positions.contains_key(partition));
+        for (partition, next) in positions {
+            let highest = self.highest.entry(*partition).or_default();
+            *highest = (*highest).max(*next);
+        }
+        if self.request.epoch != 0 {
+            let is_rewound = self.highest != *positions;
+            self.request.from = if is_rewound { FetchFrom::Earliest } else { FetchFrom::Latest };
         }
     }
 
@@ -313,7 +331,7 @@ impl Heartbeats {
                 return Err(error);
             }
         };
-        (self.request.epoch, self.request.from) = (answer.epoch, FetchFrom::Latest);
+        self.request.epoch = answer.epoch;
         self.interval = Duration::from_millis(answer.interval_ms.max(1).into());
         let mut positions: Positions =
             answer.positions.iter().map(|it| (it.partition, it.next)).collect();
@@ -324,6 +342,7 @@ impl Heartbeats {
             positions.retain(|partition, _| self.log.check(*partition).is_ok());
         }
         if intent != MemberIntent::Hold {
+            self.choose_direction(&positions);
             self.request.positions = listed(&positions);
         }
         let (log, at) = (self.log.clone(), self.client.host().now());

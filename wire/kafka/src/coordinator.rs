@@ -11,8 +11,10 @@ mod transactions;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use pyralog_formats::ids::LogId;
 use pyralog_groups::PartitionKey;
+use pyralog_groups::transactions::Connection;
 
 pub use groups::{GroupDecision, GroupRequest, RebalanceEncoder};
 pub use transactions::MayCommit;
@@ -45,6 +47,12 @@ impl Destination {
 #[must_use]
 pub fn is_offset_fetch(frame: &[u8]) -> bool {
     matches!(frame, [0, 9, ..])
+}
+
+/// If the request is an `OffsetCommit`, returns the Unix time in milliseconds at which its connection was opened.
+#[must_use]
+pub fn commit_connection_opened_ms(frame: &Bytes) -> Option<i64> {
+    matches!(frame[..], [0, 8, ..]).then(|| Connection(frame.clone()).opened_ms())?
 }
 
 /// Groups partitions by topic.

@@ -35,11 +35,11 @@ pub(super) struct LastCommit {
 
 impl LastCommit {
     fn is_later_than(&self, member: &str, next: Offset, source: CommitSource) -> bool {
-        let may_be_delayed = match (source, self.source) {
+        let is_late = match (source, self.source) {
             (CommitSource::Connection(opened), CommitSource::Connection(last)) => opened < last,
-            _ => source == CommitSource::Advancing,
+            _ => source == CommitSource::Advancing && next < self.next,
         };
-        may_be_delayed && member == self.member && next < self.next
+        is_late && member == self.member
     }
 }
 
@@ -65,5 +65,18 @@ impl Groups {
             commits.extend(offsets.iter().map(|(partition, next)| (*partition, commit(*next))));
         }
         !is_late
+    }
+
+    /// Returns whether this coordinator knows the last commit of a group's partition.
+    #[must_use]
+    pub fn knows_commit(&self, group: &str, partition: PartitionKey) -> bool {
+        self.last_commits.get(group).is_some_and(|it| it.contains_key(&partition))
+    }
+
+    /// Treats an offset that an earlier coordinator stored as the member's last commit, unless a later one is known.
+    pub fn restore_commit(&mut self, member: &MemberRef, partition: PartitionKey, next: Offset) {
+        let commits = self.last_commits.entry(member.group.clone()).or_default();
+        let (member, source) = (member.id.clone(), CommitSource::Advancing);
+        commits.entry(partition).or_insert(LastCommit { member, next, source });
     }
 }

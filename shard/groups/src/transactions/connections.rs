@@ -25,7 +25,8 @@ impl Connection {
     /// no timestamp.
     #[must_use]
     pub fn opened_ms(&self) -> Option<i64> {
-        str::from_utf8(&self.0).ok()?.rsplit_once('@')?.1.parse().ok()
+        let at = self.0.iter().rposition(|byte| *byte == b'@')?;
+        str::from_utf8(&self.0[at + 1..]).ok()?.parse().ok()
     }
 
     /// Returns whether the connection is known to have been opened before `time_ms`.

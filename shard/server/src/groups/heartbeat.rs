@@ -28,6 +28,8 @@ use crate::service::busy;
 /// The number of committed offsets that one heartbeat looks up concurrently.
 const CONCURRENT_LOOKUPS: usize = 64;
 
+const UNAVAILABLE: &str = "the offsets cannot be committed now";
+
 /// A heartbeat that is being processed.
 struct MemberRequest<'a> {
     coordinator: &'a ActiveCoordinator,
@@ -105,15 +107,22 @@ impl MemberRequest<'_> {
         let is_advancing = self.request.epoch != 0 && self.request.from == FetchFrom::Latest;
         let source = if is_advancing { CommitSource::Advancing } else { CommitSource::Rewinding };
         let member = self.member(epoch);
+        let mut unknown = if is_advancing { partitions.clone() } else { Vec::new() };
+        self.coordinator.with_groups(|groups, _| {
+            unknown.retain(|it| !groups.knows_commit(&member.group, *it))
+        })?;
+        let stored = self.committed(unknown).await.map_err(|_error| busy(UNAVAILABLE))?;
         let is_in_order = self.coordinator.with_groups(|groups, context| {
             groups.may_commit(&member, &partitions, context.now)?;
+            for (partition, next) in stored {
+                groups.restore_commit(&member, partition, next.unwrap_or_default());
+            }
             Ok(groups.record_commit(&member, &offsets, source))
         })?;
         if !is_in_order.map_err(|error| self.explain((error, String::new())))? {
             return Ok(());
         }
-        let text = "the offsets cannot be committed now: try again";
-        term.append(shard, records).await.map_err(|_error| ErrorReply::new(ErrorCode::Busy, text))
+        term.append(shard, records).await.map_err(|_error| busy(UNAVAILABLE))
     }
 
     /// Applies a heartbeat with all fields set, so that the result includes the member's assignment.

@@ -48,6 +48,26 @@ fn a_delayed_heartbeat_does_not_undo_a_later_commit_but_a_seek_does() {
 }
 
 #[test]
+fn a_delayed_heartbeat_does_not_undo_a_commit_of_the_previous_coordinator() {
+    let data = tempfile::tempdir().unwrap();
+    let server = start(durable_config(1, data.path()));
+    let peer = &mut Peer::connect(&server);
+    let first = join(peer.create("a", log_config(1)).id, 1, FetchFrom::Earliest);
+    let epoch = send(peer, first.clone()).epoch;
+    let commit = |next| {
+        let positions =
+            vec![GroupPosition { partition: PartitionId::ZERO, next: Offset::new(next) }];
+        GroupHeartbeat { epoch, from: FetchFrom::Latest, positions, ..first.clone() }
+    };
+    send(peer, commit(9));
+    server.shutdown().unwrap();
+    let server = start(durable_config(1, data.path()));
+    send(&mut Peer::connect(&server), commit(5));
+    let client = Client::connect([server.addresses().listen.to_string()], ClientConfig::default());
+    assert_eq!(client.unwrap().groups().unwrap()[0].positions[0].next.get(), 9);
+}
+
+#[test]
 fn a_member_that_joins_at_the_end_reads_an_added_partition_from_its_start() {
     let server = start(memory_config(2));
     let (peer, address) = (&mut Peer::connect(&server), server.addresses().listen.to_string());

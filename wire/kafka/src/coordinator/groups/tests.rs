@@ -300,7 +300,7 @@ fn members_share_partitions_and_those_of_before_commit_nothing() {
 }
 
 #[test]
-fn a_commit_on_an_abandoned_connection_cannot_move_an_offset_back() {
+fn a_commit_on_an_abandoned_connection_cannot_undo_a_later_one() {
     let (mut room, [first, second]) = CoordinatorHarness::of_two();
     let mut commit = |member: &str, opened_ms, offset| {
         room.connection = Connection::new("client", opened_ms);
@@ -308,7 +308,7 @@ fn a_commit_on_an_abandoned_connection_cannot_move_an_offset_back() {
     };
     assert_eq!([commit(&first, 1, 10), commit(&first, 2, 20), commit(&first, 2, 30)], [0; 3]);
     assert_eq!(
-        [commit(&first, 1, 20), commit(&first, 1, 20)],
+        [commit(&first, 1, 20), commit(&first, 1, 50)],
         [error::COORDINATOR_NOT_AVAILABLE; 2]
     );
     assert_eq!([commit(&first, 2, 25), commit(&first, 3, 15)], [0; 2], "deliberate rewinds");
