@@ -442,6 +442,14 @@ impl SpacePartition {
         self.table.journal.take()
     }
 
+    /// Sets the seed of the key hashes in a new partition. A `SCAN` cursor is a hash, so it stays valid after a failover
+    /// or restart only if every leader uses the same seed. Clients must not know the seed, or they could force collisions.
+    #[must_use]
+    pub fn with_hash_seed(mut self, seed: u64) -> Self {
+        self.table.set_hash_seed(seed);
+        self
+    }
+
     /// Returns the version of the latest change.
     #[must_use]
     pub fn version(&self) -> u64 {

@@ -406,6 +406,12 @@ impl Table {
         (places.into_iter().map(|place| (self.store.key(place), kind(place))).collect(), next)
     }
 
+    /// Sets the seed of the key hashes, which determines the order of [`Self::scan`]. The table must be empty.
+    pub(crate) fn set_hash_seed(&mut self, seed: u64) {
+        assert_eq!(self.len(), 0, "the index has no hashes of another seed");
+        self.store.seed = seed;
+    }
+
     /// Returns a random key, or `None` if the table is empty or all sampled keys have expired.
     pub(crate) fn any_key(&mut self) -> Option<&[u8]> {
         let len = Some(self.len()).filter(|len| *len > 0)?;

@@ -103,6 +103,9 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
     let place =
         PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
     let state = SpacePartition::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
+    // All nodes of a cluster have the same signing key, and signatures are deterministic. This one is never published.
+    let secret = shard.key().sign(b"pyralog key-value hash seed");
+    let state = state.with_hash_seed(pyralog_log::layout::u64_at(&secret, 0));
     let (pending, next_ticket, held, start, is_flushed, end) = Default::default();
     let (changed, due, loaded) = (Event::new(), Event::new(), Event::new());
     let kept = Cell::new(if is_lasting { state.version() } else { u64::MAX });

@@ -124,10 +124,17 @@ def moved_slots(program: str) -> None:
         client: Any = redis.RedisCluster(host="127.0.0.1", port=first.port)
         eventually(lambda: client.set("key", "value") and client.dbsize(target_nodes=client.PRIMARIES) == 1)
         before = plain.execute_command("cluster", "slots")[0][2]
+        keys = {b"key"} | {f"{key}".encode() for key in range(99)}
+        assert plain.mset(dict.fromkeys(keys, "value"))
+        cursor, scanned = plain.scan(0, count=50)
         first.run("partition", "transfer", "s", "0")
         eventually(lambda: plain.execute_command("cluster", "slots")[0][2] != before)
         client.disconnect_connection_pools()  # The client keeps its outdated slot map.
-        assert client.dbsize(target_nodes=client.PRIMARIES) == 1
+        assert client.dbsize(target_nodes=client.PRIMARIES) == len(keys)
+        while cursor:
+            cursor, page = plain.scan(cursor)
+            scanned += page
+        assert sorted(scanned) == sorted(keys)
 
 
 def accounts(served: Served) -> None:

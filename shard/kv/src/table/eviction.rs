@@ -127,7 +127,8 @@ impl Table {
     pub(crate) fn flush(&mut self) {
         self.seen = self.journal.flush();
         self.last_removal = self.seen;
-        let store = std::mem::replace(&mut self.store, Store::new(self.random.u64(..)));
+        let empty = Store::new(self.store.seed);
+        let store = std::mem::replace(&mut self.store, empty);
         match &mut self.undo {
             Some(undo) if undo.flushed.is_none() => undo.flushed = Some(store),
             _ => self.discard_store(store),

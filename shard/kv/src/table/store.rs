@@ -24,7 +24,7 @@ pub(super) enum NewValue<'n> {
 /// The keys and values of a table. Invariant: the index refers to every cell, and exactly one cell refers to each
 /// object.
 pub(super) struct Store {
-    seed: u64,
+    pub(super) seed: u64,
     pub(super) cells: Cells,
     pub(super) index: Index,
     objects: Vec<Option<Box<Object>>>,
