@@ -518,10 +518,10 @@ impl GroupMember {
     /// this member read them. Forgets those offsets, because a transaction is about to change them.
     pub(crate) async fn check_for_transaction(
         &mut self,
-        partitions: Vec<PartitionId>,
+        partitions: &[PartitionId],
     ) -> Result<(), ClientError> {
         self.check().await?;
-        for partition in partitions {
+        for &partition in partitions {
             if self.checked.contains(&partition) {
                 continue;
             }

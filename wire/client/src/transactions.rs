@@ -284,7 +284,14 @@ impl TransactionalProducer {
         let partitions: Vec<_> = offsets.iter().map(|it| it.partition).collect();
         self.call(Transact { group, offsets, ..self.request(TransactionStep::Add) }).await?;
         // The check must follow the request, which waits for other transactions of the group and then excludes them.
-        member.check_for_transaction(partitions).await?;
+        let (host, config) = (self.client.host(), self.client.config());
+        let until = host.now() + config.request_timeout;
+        while let Err(error) = member.check_for_transaction(&partitions).await {
+            if !is_transient(&error) || host.now() >= until {
+                return Err(error);
+            }
+            host.sleep(config.backoff().delay(3, &mut self.client.rng())).await;
+        }
         self.state = State::Open;
         Ok(())
     }
