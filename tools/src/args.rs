@@ -85,7 +85,7 @@ const STYLES: Styles = Styles::styled()
     .literal(AnsiColor::Cyan.on_default().bold())
     .placeholder(AnsiColor::Cyan.on_default());
 
-/// A distributed log database: one binary, one executor per core, durable by default.
+/// A distributed log database: one executor per core, durable by default.
 #[derive(Debug, Parser)]
 #[command(
     name = "pyralog",
@@ -164,7 +164,7 @@ pub(crate) enum Command {
     /// Manage consumer groups and their committed offsets
     #[command(subcommand)]
     Group(GroupCommand),
-    /// List and abort open transactions of Kafka clients
+    /// List and abort open transactions
     #[command(subcommand)]
     Txn(TxnCommand),
     /// Add, list, limit and remove users, or recover access without a password
@@ -242,11 +242,16 @@ impl Command {
                 command,
                 LogCommand::Truncate(_) | LogCommand::Scrub(_) | LogCommand::Delete(_)
             ),
-            Self::Kv(command) => {
-                !matches!(command, KvCommand::Put(_) | KvCommand::Scan(_) | KvCommand::Watch(_))
-            }
+            Self::Kv(KvCommand::Put(put)) => put.value.is_some(),
+            Self::Kv(command) => !matches!(command, KvCommand::Scan(_) | KvCommand::Watch(_)),
+            Self::Obelisk(ObeliskCommand::Next(next)) => next.count == 1,
+            Self::User(command) => !matches!(
+                command,
+                UserCommand::Add(_) | UserCommand::Password(_) | UserCommand::Recover(_)
+            ),
             Self::Status(_)
             | Self::Cluster(ClusterCommand::Status(_))
+            | Self::Obelisk(_)
             | Self::Partition(_)
             | Self::Group(_)
             | Self::Txn(_)

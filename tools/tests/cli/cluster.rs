@@ -253,6 +253,7 @@ fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
     let leader =
         run_on_node(first, &["partition", "describe", "two", "0", "--json"]).json()["leader"]
             .clone();
+    run_on_node(first, &["partition", "transfer", "two", "0", "--to", &leader.to_string()]).text();
     let at = cluster.nodes.iter().position(|node| node.ready["node"] == leader).unwrap();
     cluster.nodes.remove(at).kill();
     let first = &cluster.nodes[0];

@@ -316,7 +316,11 @@ impl Cluster {
         };
         let copyset = self.copysets.borrow().get(&group).cloned();
         let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
-        let before = self.shard.directory().leadership(key).map(|it| it.epoch);
+        let current = self.shard.directory().leadership(key).map(|it| (it.leader, it.epoch));
+        if to.is_some() && to == current.map(|(leader, _)| leader) {
+            return self.replicas(&moving.name, is_from_node).await;
+        }
+        let before = current.map(|(_, epoch)| epoch);
         match copyset.group.status().leader {
             Some(leader) if leader == self.host.node => {
                 copyset.failover.borrow_mut().move_leader(key, to);
