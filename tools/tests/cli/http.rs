@@ -310,7 +310,6 @@ fn mistakes_are_answered_with_what_to_do() {
         (post(&served, "/logs/a/records?partition=7", b"{}"), 404, "partition 7 does not exist"),
         (post(&served, "/logs/a/records?key=a..b", b"{}"), 400, "joined by dots"),
         (post(&served, "/logs/a/records", b"{}\n\xff\n"), 400, "line 2: not UTF-8; nothing"),
-        // This is the content type that `curl --data-binary` sends by default.
         (request(&served, "POST /logs/a/records HTTP/1.1", b"{}"), 415, "application/x-ndjson"),
         (
             request(&served, "GET /logs HTTP/1.1\r\nOrigin: http://a.example", b""),

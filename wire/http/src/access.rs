@@ -9,8 +9,9 @@
 //! | `Origin` | absent, or the same host and port | a page of another site sends records |
 //! | `Sec-Fetch-Site` | absent, `same-origin` or `none` | a page of another site sends a request without `Origin` |
 //!
-//! An append also requires a content type that a page cannot send without a CORS preflight request. This server
-//! approves no preflight requests, so the browser blocks the append.
+//! Browsers send `Origin` with every `POST`. Very old browsers omit it from forms, which can send plain text without a
+//! CORS preflight request. Such content types are therefore rejected if a request without `Origin` comes from a browser.
+//! Other content types require a preflight request, which this server never approves.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -82,31 +83,16 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// Checks that the request body is uncompressed and has one of the common content types for newline-delimited JSON.
-pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), ApiError> {
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
-    let known =
-        ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/json"];
-    if !known.iter().any(|known| known.eq_ignore_ascii_case(kind)) {
-        let text = format!(
-            "unsupported content type {kind:?}: send one JSON document per line, with the header \
-             Content-Type: application/x-ndjson"
-        );
-        return Err(ApiError::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "UnsupportedMediaType",
-            text,
-        ));
+/// Rejects a browser's request without `Origin`. Call this for content types that need no CORS preflight request.
+pub(crate) fn check_simple_request(headers: &HeaderMap) -> Result<(), ApiError> {
+    let agent = text(headers, header::USER_AGENT.as_str()).unwrap_or_default();
+    let is_browser = agent.starts_with("Mozilla/") || headers.contains_key(header::REFERER);
+    if is_browser && !headers.contains_key(header::ORIGIN) {
+        let text = "possible cross-site request rejected: send JSON, or send plain text without a \
+                    Referer header and without a browser's User-Agent";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "ForeignPage", text));
     }
-    match headers.get(header::CONTENT_ENCODING) {
-        Some(encoding) if encoding != "identity" => {
-            let text =
-                format!("unsupported content encoding {encoding:?}: send the body uncompressed");
-            Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding", text))
-        }
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -169,23 +155,5 @@ mod tests {
                 "an image or a script of a page, {site}"
             );
         }
-    }
-
-    #[test]
-    fn a_body_is_json_and_says_so() {
-        let checked = |kind: Option<&str>| {
-            let kind = kind.map(|kind| (header::CONTENT_TYPE, kind.parse().unwrap()));
-            check_content(&kind.into_iter().collect()).is_ok()
-        };
-        assert!(checked(Some("application/x-ndjson")));
-        assert!(checked(Some("Application/JSON; charset=utf-8")));
-        // A page can send these content types to any site without a preflight request. The last type is also the
-        // default of `curl`.
-        for kind in
-            ["text/plain", "multipart/form-data; boundary=x", "application/x-www-form-urlencoded"]
-        {
-            assert!(!checked(Some(kind)), "{kind}");
-        }
-        assert!(!checked(None));
     }
 }

@@ -1,40 +1,106 @@
 //! A listener that limits the number of concurrent connections and closes idle ones.
 //!
-//! Each connection holds a permit until it closes. When no permit is left, `accept` waits and new connections queue in
-//! the kernel's backlog, which is also bounded. A connection is closed if its peer neither sends nor receives data for
-//! [`IDLE_MAX`].
+//! At the connection limit, a new connection replaces the connection that has been without a request for the longest
+//! time. HTTP clients reconnect when they find an idle connection closed. If no connection has been idle for
+//! [`EVICTION_IDLE_MIN`], new connections queue in the kernel's backlog. A connection is also closed if its peer neither
+//! sends nor receives data for [`IDLE_MAX`].
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request};
+use axum::middleware::Next;
+use axum::response::Response;
 use axum::serve::{IncomingStream, Listener};
+use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::limits::{CONNECTIONS_MAX, IDLE_MAX};
+use crate::limits::{
+    APPEND_LINGER, CONNECTIONS_MAX, EVICTION_IDLE_MIN, IDLE_MAX, RECORD_CALLS_MAX,
+};
 use crate::tls::{self, Peer};
 
-/// A listener with [`CONNECTIONS_MAX`] permits.
+/// The time at which a connection was accepted or produced its last response, or `None` while it handles a request.
+type IdleSince = watch::Sender<Option<Instant>>;
+
+/// A listener that keeps at most [`connection_limit`] connections open.
 pub(crate) struct Admission {
     listener: tls::Listener,
-    permits: Arc<Semaphore>,
+    limit: usize,
+    connections: Vec<OpenConnection>,
 }
 
-/// A connection that releases its permit when it is dropped.
+/// The listener's handle to a connection.
+struct OpenConnection {
+    idle_since: IdleSince,
+    eviction: oneshot::Sender<()>,
+}
+
+/// A connection whose reads and writes fail after it is evicted or times out.
 pub(crate) struct Admitted {
     stream: Box<dyn tls::Stream>,
     idle_timer: Pin<Box<Sleep>>,
-    _permit: OwnedSemaphorePermit,
+    idle_since: IdleSince,
+    /// Receives a message on eviction. At shutdown the sender is dropped instead, and responses can still be sent.
+    eviction: oneshot::Receiver<()>,
+    is_evicted: bool,
+}
+
+/// The connection on which a request arrived.
+#[derive(Clone)]
+pub(crate) struct RequestConnection {
+    peer: Peer,
+    idle_since: IdleSince,
+}
+
+/// Returns the maximum number of open connections. Most of the process's file descriptors remain for the partitions.
+pub(crate) fn connection_limit() -> usize {
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+    (files.unwrap_or(usize::MAX) / 8).clamp(2 * RECORD_CALLS_MAX, CONNECTIONS_MAX)
+}
+
+/// The outermost middleware, which protects a connection from eviction while it handles a request. It also provides
+/// `ConnectInfo<Peer>` to the other layers.
+pub(crate) async fn track_request(
+    ConnectInfo(connection): ConnectInfo<RequestConnection>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    request.extensions_mut().insert(ConnectInfo(connection.peer));
+    connection.idle_since.send_replace(None);
+    // This future is cancelled only when its connection closes.
+    let response = next.run(request).await;
+    connection.idle_since.send_replace(Some(Instant::now()));
+    response
 }
 
 impl Admission {
     pub(crate) fn new(listener: tls::Listener) -> Self {
-        Self { listener, permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+        Self { listener, limit: connection_limit(), connections: Vec::new() }
+    }
+
+    /// Returns whether another connection may be opened, after evicting an idle connection if necessary.
+    fn make_room(&mut self) -> bool {
+        if self.connections.len() >= self.limit {
+            self.connections.retain(|connection| !connection.eviction.is_closed());
+        }
+        if self.connections.len() >= self.limit {
+            let idle = self.connections.iter().enumerate();
+            let idle = idle.filter_map(|(index, it)| Some(((*it.idle_since.borrow())?, index)));
+            match idle.min() {
+                Some((since, index)) if since.elapsed() >= EVICTION_IDLE_MIN => {
+                    // The send fails only if the connection has already closed.
+                    self.connections.swap_remove(index).eviction.send(()).ok();
+                }
+                _ => return false,
+            }
+        }
+        true
     }
 }
 
@@ -43,10 +109,15 @@ impl Listener for Admission {
     type Addr = Peer;
 
     async fn accept(&mut self) -> (Admitted, Peer) {
-        let permits = Arc::clone(&self.permits);
-        let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
         let (stream, peer) = Listener::accept(&mut self.listener).await;
-        (Admitted { stream, idle_timer: Box::pin(sleep(IDLE_MAX)), _permit: permit }, peer)
+        while !self.make_room() {
+            sleep(APPEND_LINGER).await;
+        }
+        let idle_since = IdleSince::new(Some(Instant::now()));
+        let (sender, eviction) = oneshot::channel();
+        self.connections.push(OpenConnection { idle_since: idle_since.clone(), eviction: sender });
+        let idle_timer = Box::pin(sleep(IDLE_MAX));
+        (Admitted { stream, idle_timer, idle_since, eviction, is_evicted: false }, peer)
     }
 
     fn local_addr(&self) -> io::Result<Peer> {
@@ -54,9 +125,36 @@ impl Listener for Admission {
     }
 }
 
-impl Connected<IncomingStream<'_, Admission>> for Peer {
+impl Connected<IncomingStream<'_, Admission>> for RequestConnection {
     fn connect_info(stream: IncomingStream<'_, Admission>) -> Self {
-        stream.remote_addr().clone()
+        Self { peer: stream.remote_addr().clone(), idle_since: stream.io().idle_since.clone() }
+    }
+}
+
+impl Admitted {
+    /// Restarts the idle timer if an operation has completed. Fails a pending operation if the timer has expired.
+    fn apply_idle_timeout<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        operation: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if operation.is_ready() {
+            self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
+            return operation;
+        }
+        self.idle_timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Fails if the connection was evicted.
+    fn check_eviction(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.is_evicted
+            || !self.eviction.is_terminated()
+                && Pin::new(&mut self.eviction).poll(context) == Poll::Ready(Ok(()))
+        {
+            self.is_evicted = true;
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(())
     }
 }
 
@@ -66,15 +164,9 @@ impl AsyncRead for Admitted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_eviction(context)?;
         let received = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if received.is_ready() {
-            self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
-            return received;
-        }
-        match self.idle_timer.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
-        }
+        self.apply_idle_timeout(context, received)
     }
 }
 
@@ -84,18 +176,18 @@ impl AsyncWrite for Admitted {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_eviction(context)?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        if written.is_ready() {
-            self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
-        }
-        written
+        self.apply_idle_timeout(context, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_eviction(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_eviction(context)?;
         // A TLS shutdown sends a closing alert. If the peer does not read, that send would block forever, so apply the
         // idle timeout.
         if self.idle_timer.as_mut().poll(context).is_ready() {

@@ -43,6 +43,14 @@ impl ApiError {
         (self.status, self.message)
     }
 
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
     #[cfg(test)]
     pub(crate) fn code(&self) -> &str {
         &self.code

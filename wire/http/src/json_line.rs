@@ -12,6 +12,8 @@ use serde::de::{Deserializer, IgnoredAny};
 
 use crate::limits::KEY_PATH_DEPTH_MAX;
 
+pub(crate) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// A path of field names such as `user.id`. Invariant: 1 to [`KEY_PATH_DEPTH_MAX`] names, none empty.
 ///
 /// The path `user.id` selects the field `id` of the object `user`. If there is no such field, it selects a field that
@@ -103,7 +105,7 @@ pub fn record<'l>(
 ) -> Result<Option<JsonRecord<'l>>, KeyError> {
     // Any line can start with a byte order mark, because the input may be several concatenated files that each have
     // one.
-    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     let value = line.strip_suffix(b"\r").unwrap_or(line);
     if value.trim_ascii().is_empty() {
         return Ok(None);
@@ -136,7 +138,7 @@ impl KeyPath {
 ///
 /// # Errors
 /// Returns `KeyError::NotJson` if `document` is invalid or has trailing data.
-fn validate_json(document: &[u8]) -> Result<(), KeyError> {
+pub(crate) fn validate_json(document: &[u8]) -> Result<(), KeyError> {
     let mut reader = serde_json::Deserializer::from_slice(document);
     reader.deserialize_ignored_any(IgnoredAny).map_err(KeyError::NotJson)?;
     reader.end().map_err(KeyError::NotJson)
@@ -165,10 +167,10 @@ fn find_field_value<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
 }
 
 /// Consumes the next value or field name from `rest`, along with the separators before it. Returns `None` at the end of
-/// the object.
+/// the object or array.
 ///
 /// Uses plain byte loops, because it runs once per field of every document.
-fn next_value<'d>(rest: &mut &'d [u8]) -> Option<&'d [u8]> {
+pub(crate) fn next_value<'d>(rest: &mut &'d [u8]) -> Option<&'d [u8]> {
     let text = *rest;
     let mut start = 0;
     while start < text.len() && matches!(text[start], b',' | b':' | b' ' | b'\t' | b'\r' | b'\n') {
@@ -209,7 +211,7 @@ fn string_length(text: &[u8]) -> usize {
 }
 
 /// Returns the unescaped content of a quoted JSON string.
-fn unquoted(text: &[u8]) -> Result<Cow<'_, [u8]>, KeyError> {
+pub(crate) fn unquoted(text: &[u8]) -> Result<Cow<'_, [u8]>, KeyError> {
     if text.contains(&b'\\') {
         let text: String = serde_json::from_slice(text).map_err(KeyError::NotJson)?;
         return Ok(Cow::Owned(text.into_bytes()));

@@ -165,7 +165,7 @@ pub fn bytes_field(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     }
 }
 
-fn json_text(text: &str, out: &mut Vec<u8>) {
+pub(crate) fn json_text(text: &str, out: &mut Vec<u8>) {
     serde_json::to_writer(out, text).expect("serializing a string into a Vec cannot fail");
 }
 

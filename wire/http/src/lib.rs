@@ -13,6 +13,7 @@
 //! | `/readyz` | `200` if the node is fully ready, else `503` with one reason per line |
 //! | `/status` | the node's status as one JSON object |
 //! | `/logs`, `/logs/{log}/records` | records as JSON lines, for clients that [`HttpConfig`] admits |
+//! | `/v1/logs`, `/v1/traces`, `/v1/metrics` | OTLP exports from OpenTelemetry, with the same access checks |
 //! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry for Kafka clients, with the same access checks |
 //!
 //! The text formats of records and start positions are public, because the command line uses them too.
@@ -22,12 +23,15 @@
 mod access;
 mod admission;
 mod api_error;
+mod body;
+mod capacity;
 mod exposition;
 mod guard;
 pub mod json_line;
 pub mod json_record;
 pub mod limits;
 pub mod lines;
+mod otlp;
 mod records;
 mod registry;
 mod routes;

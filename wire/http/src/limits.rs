@@ -8,10 +8,14 @@ declare_limits! {
     /// Returns all limits, in the order in which they are printed.
     pub fn limits();
 
-    /// Maximum number of connections served at once. Two Prometheus servers, a health probe and a few users need fewer
-    /// than ten connections; a hundred more would indicate a connection leak in a client. Further connections wait in
-    /// the kernel's backlog.
-    pub const CONNECTIONS_MAX: usize = 64, "connections";
+    /// Maximum number of open connections. It allows for a fleet of log shippers and schema registry clients that keep
+    /// their connections open. At the limit, a new connection replaces the connection that has been idle the longest.
+    /// The limit is also at most an eighth of the process's file descriptor limit.
+    pub const CONNECTIONS_MAX: usize = 1024, "connections";
+
+    /// Minimum time that a connection must be idle, or in its handshake, before it is closed to admit another
+    /// connection. It allows for two round trips between continents.
+    pub const EVICTION_IDLE_MIN: Duration = Duration::from_secs(1), "ms";
 
     /// Idle time after which a connection is closed. It is twice the usual scrape interval of 15 s, so that keep-alive
     /// works.
@@ -32,9 +36,41 @@ declare_limits! {
     /// Maximum time that shutdown waits for in-flight responses.
     pub const STOP_GRACE: Duration = Duration::from_secs(1), "ms";
 
-    /// Maximum number of concurrent record requests. It is half of the connection limit, so that connections remain for
-    /// metrics and health checks.
-    pub const RECORD_CALLS_MAX: usize = CONNECTIONS_MAX / 2, "requests";
+    /// Maximum number of record requests that execute at once, each of which may allocate a few batches. Requests that
+    /// wait for new records or for their client do not count.
+    pub const RECORD_CALLS_MAX: usize = 32, "requests";
+
+    /// Maximum time that a record request waits for its turn before it fails with `503`. It is well below the usual
+    /// client timeout of 10 s.
+    pub const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(2), "ms";
+
+    /// Maximum number of partitions that all long polls together wait on. It is half of the requests that the cores
+    /// accept from the listener. Waiting requests also occupy at most half of the connections.
+    pub const WAIT_FETCHES_MAX: usize = 2048, "partitions";
+
+    /// Maximum size of a body that must be received completely, both before and after decompression. By default, Vector
+    /// sends batches of up to 10 MB, and the OpenTelemetry Collector accepts 20 MiB.
+    pub const BODY_BYTES_MAX: usize = 64 << 20, "bytes";
+
+    /// Maximum time to receive such a body. It is twice Vector's request timeout.
+    pub const BODY_RECEIVE_MAX: Duration = Duration::from_mins(2), "ms";
+
+    /// Maximum size of the JSON records that are converted from one OTLP or `MessagePack` body. Each OTLP record repeats
+    /// its resource, so 100,000 records of 1 KiB must fit.
+    pub const CONVERTED_BYTES_MAX: usize = 128 << 20, "bytes";
+
+    /// Maximum total size of the complete bodies in memory. It holds two converted bodies of the maximum size.
+    pub const BUFFERED_BYTES_MAX: usize = 2 * CONVERTED_BYTES_MAX, "bytes";
+
+    /// Maximum number of bodies that are decompressed or converted at once, each on its own thread. With two threads,
+    /// one large body does not delay all others.
+    pub const DECODERS_MAX: usize = 2, "threads";
+
+    /// Maximum nesting depth of an OTLP or `MessagePack` value. It equals the depth to which SQL infers columns.
+    pub const VALUE_DEPTH_MAX: usize = 32, "levels";
+
+    /// Maximum length of an `Idempotency-Key`. It is several times the length of a UUID.
+    pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255, "bytes";
 
     /// Maximum number of request body lines that are appended together. If this many lines fail, the response that
     /// lists them is 200 KB long.
@@ -69,4 +105,5 @@ declare_limits! {
 
 const _: () = assert!(STOP_GRACE.as_millis() < ANSWER_MAX.as_millis());
 const _: () = assert!(WAIT_MAX.as_millis() < IDLE_MAX.as_millis());
+const _: () = assert!(WAIT_PARTITIONS_MAX <= WAIT_FETCHES_MAX);
 const _: () = assert!(BUSY_MAX.as_millis() < IDLE_MAX.as_millis());

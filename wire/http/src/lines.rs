@@ -34,6 +34,13 @@ impl Lines {
         self.buffer.extend_from_slice(piece);
     }
 
+    /// Frees the memory of the lines that were returned, and returns the number of bytes that remain buffered.
+    pub(crate) fn shrink(&mut self) -> usize {
+        self.push(&[]);
+        self.buffer.shrink_to_fit();
+        self.buffer.len()
+    }
+
     /// Returns the next complete line, or `None` if more input is needed.
     ///
     /// # Errors

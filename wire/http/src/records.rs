@@ -3,11 +3,14 @@
 //! | request | action |
 //! |---|---|
 //! | `GET /logs` | lists the log names |
-//! | `POST /logs/{log}/records` | appends the lines of the body, see [`append`] |
+//! | `POST /logs/{log}/records` | appends the records of the body, see [`append`] |
+//! | `POST /v1/{signal}`, `POST /logs/{log}/v1/{signal}` | appends OpenTelemetry data, see [`export`] |
 //! | `GET /logs/{log}/records` | reads records as lines, see [`read`] |
 //! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads records as a member of a consumer group, see [`read::group`] |
 
 mod append;
+mod export;
+mod idempotency;
 mod read;
 
 use std::borrow::Cow;
@@ -24,11 +27,10 @@ use pyralog_wire::message::{ListLogs, LogRoute, Metadata, Ping};
 use pyralog_wire::rights::Rights;
 use pyralog_wire::{ErrorCode, ErrorReply, Service};
 use serde_json::json;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::api_error::{ApiError, answer, json_line};
-use crate::limits::RECORD_CALLS_MAX;
+use crate::capacity::{RequestCapacity, RequestSlot};
 use crate::registry;
 
 /// Sends a request to the service, and returns the response of the same kind with its payload.
@@ -53,7 +55,7 @@ pub(crate) use ask;
 pub(crate) struct RecordsContext {
     pub(crate) service: Arc<dyn Service>,
     pub(crate) rights: Rights,
-    calls: Arc<Semaphore>,
+    capacity: Arc<RequestCapacity>,
     /// The round-robin counter that picks the partition for the keyless records of each append request.
     turn: Arc<AtomicU32>,
 }
@@ -79,19 +81,17 @@ impl NodeClock {
 
 impl RecordsContext {
     pub(crate) fn new(service: Arc<dyn Service>) -> Self {
-        let (calls, turn) = (Arc::new(Semaphore::new(RECORD_CALLS_MAX)), Arc::default());
-        Self { service, rights: Rights::of_everybody(), calls, turn }
+        let (capacity, turn) = (Arc::new(RequestCapacity::new()), Arc::default());
+        Self { service, rights: Rights::of_everybody(), capacity, turn }
     }
 
     pub(crate) fn for_guest(&self, service: Arc<dyn Service>, rights: Rights) -> Self {
-        Self { service, rights, calls: Arc::clone(&self.calls), turn: Arc::clone(&self.turn) }
+        Self { service, rights, capacity: Arc::clone(&self.capacity), turn: Arc::clone(&self.turn) }
     }
 
-    /// Admits a request, which counts against the concurrency limit until the permit is dropped.
-    pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        self.calls
-            .try_acquire()
-            .map_err(|_| ApiError::busy("too many concurrent record requests: try again"))
+    /// Admits a request, which counts against the concurrency limit until the slot is dropped.
+    pub(crate) async fn admit(&self) -> Result<RequestSlot<'_>, ApiError> {
+        self.capacity.admit().await
     }
 
     /// Looks up a log by name.
@@ -112,6 +112,7 @@ pub(crate) fn router(own: Arc<RecordsContext>) -> Router {
         .route("/logs", get(list))
         .route("/logs/{log}/records", get(read::read).post(append::append))
         .route("/logs/{log}/groups/{group}", post(read::group::read).delete(read::group::read))
+        .merge(export::router())
         .merge(registry::router(own))
 }
 
@@ -119,7 +120,7 @@ async fn list(
     Extension(records): Extension<Arc<RecordsContext>>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let _permit = records.admit()?;
+    let _slot = records.admit().await?;
     let mut after = String::new();
     for (name, value) in parameters(request.uri()) {
         match &*name {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{Extension, Request, State as Extracted};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use percent_encoding::percent_decode_str;
@@ -27,6 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::api_error::{ApiError, answer, json_line};
+use crate::body::media_type;
 use crate::limits::{APPEND_LINGER, BUSY_MAX};
 use crate::records::{RecordsContext, parameters};
 use store::SchemasLog;
@@ -83,7 +84,7 @@ async fn handle(
     Extension(guest): Extension<Arc<RecordsContext>>,
     request: Request,
 ) -> Result<Response, ErrorResponse> {
-    let _permit = guest.admit()?;
+    let _slot = guest.admit().await?;
     let asked = read_request(request).await?;
     let (permission, subject) = asked.required_permission();
     guest.rights.require(permission, Scope::Schema, subject)?;
@@ -166,10 +167,9 @@ async fn read_request(request: Request) -> Result<RegistryRequest, ErrorResponse
     if !matches!(head.method, Method::POST | Method::PUT) {
         return Ok(asked);
     }
-    let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    let kind = kind.unwrap_or_default().split(';').next().unwrap_or_default().trim();
+    let kind = media_type(&head.headers);
     // A cross-site page cannot send a JSON content type without a CORS preflight.
-    if !kind.to_ascii_lowercase().ends_with("json") {
+    if !kind.ends_with("json") {
         let text =
             format!("expected Content-Type: application/vnd.schemaregistry.v1+json, got {kind:?}");
         return Err(RegistryError::new(415, 415, text).into());

@@ -72,7 +72,8 @@ async fn index(headers: HeaderMap) -> Response {
     }
     plain(
         StatusCode::OK,
-        "pyralog: /metrics /healthz /readyz /status\nrecords: /logs /logs/{log}/records\nschemas: /subjects /schemas\n\
+        "pyralog: /metrics /healthz /readyz /status\nrecords: /logs /logs/{log}/records\nOTLP: /v1/logs /v1/traces /v1/metrics\n\
+         schemas: /subjects /schemas\n\
          console: http://127.0.0.1:7490/ once `pyralog sql --serve` runs\n"
             .into(),
     )

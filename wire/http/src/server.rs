@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use pyralog_auth::tls::Certificates;
 use pyralog_wire::Service;
 use tokio::sync::oneshot;
 
 use crate::access::HttpConfig;
-use crate::admission::Admission;
+use crate::admission::{Admission, RequestConnection, track_request};
 use crate::guard::guard;
 use crate::limits::STOP_GRACE;
 use crate::records::{self, RecordsContext};
 use crate::routes::{AdminSource, router};
-use crate::tls::{self, Peer};
+use crate::tls;
 
 /// The HTTP listener could not start.
 #[derive(Debug)]
@@ -91,6 +91,7 @@ impl HttpServer {
         let routes = router(Arc::new(source)).merge(records::router(Arc::clone(&own)));
         let routes = routes.layer(from_fn_with_state((own, Arc::new(config)), guard));
         let routes = routes.layer(from_fn_with_state(required, tls::refuse_plain));
+        let routes = routes.layer(from_fn(track_request));
         let thread = std::thread::Builder::new()
             .name("pyralog-http".into())
             .spawn(move || {
@@ -143,7 +144,7 @@ async fn serve(
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let listener = Admission::new(tls::Listener::new(listener, certificates));
-    let routes = routes.into_make_service_with_connect_info::<Peer>();
+    let routes = routes.into_make_service_with_connect_info::<RequestConnection>();
     let (drain, draining) = oneshot::channel::<()>();
     let serving = axum::serve(listener, routes).with_graceful_shutdown(async {
         // Both results can be ignored. If the sender of `stopped` was dropped, that is also a request to stop. If

@@ -1,5 +1,6 @@
 //! A Tokio listener that accepts TLS and plaintext connections on the same port.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -14,12 +15,13 @@ use futures_util::future::{Either, select};
 use pyralog_auth::tls::{Certificates, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
+use crate::admission::connection_limit;
 use crate::api_error::ApiError;
-use crate::limits::{HANDSHAKE_MAX, HANDSHAKES_MAX};
+use crate::limits::{EVICTION_IDLE_MIN, HANDSHAKE_MAX, HANDSHAKES_MAX};
 
 /// The first byte of every TLS connection. No HTTP request or `psql` startup message starts with this byte.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -77,19 +79,35 @@ pub async fn accept(
 }
 
 /// A listener for `axum::serve` that accepts TLS and plaintext. Up to [`HANDSHAKES_MAX`] handshakes run concurrently,
-/// so a slow client does not block the others. To reject plaintext, use [`refuse_plain`].
+/// and at that limit the oldest is aborted, so slow clients do not block the others. To reject plaintext, use [`refuse_plain`].
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
     certificates: Certificates,
     handshakes: JoinSet<Option<Accepted>>,
+    /// The start time and task of each handshake, oldest first. Some of the tasks may have finished.
+    started: VecDeque<(Instant, AbortHandle)>,
+    handshakes_max: usize,
 }
 
 impl Listener {
     /// Creates a listener on `socket`. Each connection uses the certificate that is current when it is accepted.
     #[must_use]
     pub fn new(socket: TcpListener, certificates: Certificates) -> Self {
-        Self { socket, certificates, handshakes: JoinSet::new() }
+        let (handshakes, started) = (JoinSet::new(), VecDeque::new());
+        let handshakes_max = connection_limit().min(HANDSHAKES_MAX);
+        Self { socket, certificates, handshakes, started, handshakes_max }
+    }
+
+    /// Waits until a handshake ends. Aborts the oldest handshake once it has lasted [`EVICTION_IDLE_MIN`].
+    async fn end_one_handshake(&mut self) -> Option<Accepted> {
+        if let Some((since, oldest)) = self.started.front() {
+            match timeout_at(*since + EVICTION_IDLE_MIN, self.handshakes.join_next()).await {
+                Ok(ended) => return ended?.ok()?,
+                Err(_elapsed) => oldest.abort(),
+            }
+        }
+        self.handshakes.join_next().await?.ok()?
     }
 }
 
@@ -100,13 +118,19 @@ impl axum::serve::Listener for Listener {
     /// Accepts the next connection. Cancelling the future does not lose a connection.
     async fn accept(&mut self) -> Accepted {
         loop {
+            self.started.retain(|(_, task)| !task.is_finished());
             let pending = self.handshakes.len();
+            if pending >= self.handshakes_max {
+                match self.end_one_handshake().await {
+                    Some(accepted) => return accepted,
+                    None => continue,
+                }
+            }
             let next = {
                 let ended = pin!(self.handshakes.join_next());
                 let connected = pin!(axum::serve::Listener::accept(&mut self.socket));
                 match pending {
                     0 => Either::Right(connected.await),
-                    HANDSHAKES_MAX.. => Either::Left(ended.await),
                     _ => match select(ended, connected).await {
                         Either::Left((ended, _)) => Either::Left(ended),
                         Either::Right((connected, _)) => Either::Right(connected),
@@ -118,10 +142,11 @@ impl axum::serve::Listener for Listener {
                 Either::Left(_) => {}
                 Either::Right((stream, peer)) => {
                     let certificates = self.certificates.clone();
-                    self.handshakes.spawn(async move {
+                    let task = self.handshakes.spawn(async move {
                         let failed = |error| tracing::debug!(%peer, %error, "TLS handshake failed");
                         accept(&certificates, stream).await.map_err(failed).ok()
                     });
+                    self.started.push_back((Instant::now(), task));
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Tests of HTTP appends against a mock node that injects failures. The success cases are tested with the full server.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
 use pyralog_auth::tls::Certificates;
-use pyralog_formats::batch::Batch;
+use pyralog_formats::batch::{Batch, Session};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_http::limits::{APPEND_LINES_MAX, RECORD_CALLS_MAX};
 use pyralog_http::{AdminSource, HttpConfig, HttpServer, Readiness, Unavailable};
@@ -192,4 +193,37 @@ fn requests_about_records_leave_connections_for_metrics() {
     probe.read_to_string(&mut text).unwrap();
     assert!(text.starts_with("HTTP/1.1 200"), "{text}");
     drop(waiting);
+}
+
+/// A mock node that reports the partition and the producer session of each batch.
+struct RecordingNode(Node, Sender<(u32, Option<Session>)>);
+
+impl Answers for RecordingNode {
+    fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
+        if let Request::Append(append) = &request {
+            let session = Batch::parse(&payload).unwrap().header().session;
+            self.1.send((append.partition.get(), session)).unwrap();
+        }
+        self.0.call(request, payload)
+    }
+}
+
+#[test]
+fn only_a_repetition_of_both_key_and_body_reuses_producer_sessions() {
+    let batches = |key: &str, body: &str| {
+        let (sender, batches) = channel();
+        let node =
+            Node { refuse: |_, _| None, appends: AtomicU64::new(0), records: AtomicU64::new(0) };
+        let server = start(RecordingNode(node, sender));
+        let target = format!("/logs/a/records HTTP/1.1\r\nIdempotency-Key: {key}\r\nIgnored:");
+        assert_eq!(answer(send(&server, &target, body)).0, 200);
+        batches.try_iter().collect::<Vec<_>>()
+    };
+    // The first two batches of this body have identical records.
+    let body = "1\n".repeat(2 * APPEND_LINES_MAX + 1);
+    let first = batches("a", &body);
+    assert_eq!(batches("a", &body), first);
+    let all = [first, batches("b", &body), batches("a", &(body + "2"))].concat();
+    let ids: BTreeSet<_> = all.iter().map(|(_, session)| session.unwrap().id).collect();
+    assert_eq!((all.len(), ids.len()), (9, 9));
 }

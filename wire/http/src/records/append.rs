@@ -5,35 +5,41 @@
 //! stay in order. An invalid line stops the upload, and the lines buffered with it are not appended. As a result, a
 //! body that is smaller than a batch and does not stall is rejected entirely if any line is invalid.
 //!
-//! With `if_end`, the whole body is buffered and becomes one conditional append.
+//! With `if_end`, the whole body is buffered and becomes one conditional append. Other formats are first
+//! [converted to lines](crate::body). With an [idempotency key](super::idempotency), the whole body is received first,
+//! so that every attempt is split into the same batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use axum::body::BodyDataStream;
 use axum::extract::{Extension, Path, Request};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::StreamExt;
 use futures_util::future::join_all;
-use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder};
+use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder, Session};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use pyralog_formats::partitioner::partition_of_key;
 use pyralog_wire::message::{Acks, Append, AppendIf, Appended, LogRoute};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogStorage, Retry};
 use serde_json::{Map, Value, json};
-use tokio::sync::SemaphorePermit;
-use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
+use tokio::task::yield_now;
+use tokio::time::{Duration, Instant, sleep, timeout_at};
 
+use super::idempotency::{RequestDigest, batch_session};
 use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
-use crate::access::check_content;
 use crate::api_error::{ApiError, answer, json_line};
+use crate::body::{BodyFormat, ContentEncoding, RequestBody};
+use crate::capacity::{BodyBuffer, RequestSlot};
 use crate::json_line::{self, JsonRecord, KeyPath};
-use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, REFUSED_BODY_MAX};
+use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX};
 use crate::lines::Lines;
+
+/// The longest incomplete line with which a stalled upload releases its execution slot. Hundreds of uploads may be
+/// paused, so each must hold little memory.
+const PAUSED_LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Handles an append request. The response summarizes the appended records, or explains why some records were not
 /// appended.
@@ -43,35 +49,82 @@ pub(super) async fn append(
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    let mut body = body.into_data_stream();
-    match Upload::start(&records, &log, &head).await {
-        Ok((mut upload, _permit)) => match upload.run(&mut body).await {
-            Ok(()) => {
-                let summary = json_line(&upload.summary().into());
-                answer(StatusCode::OK, "application/json", summary)
-            }
-            Err(refusal) => {
-                discard(&mut body).await;
-                upload.add_progress_to_error(refusal).into_response()
-            }
-        },
+    let mut body = RequestBody::new(&head.headers, body);
+    match append_body(&records, &log, &head, &mut body).await {
+        Ok(summary) => answer(StatusCode::OK, "application/json", json_line(&summary.into())),
         Err(refusal) => {
-            // Drain the body, unless the client is waiting for `100 Continue`. Such a client has not sent its body, and
-            // will not send it after this error.
-            if !head.headers.contains_key(header::EXPECT) {
-                discard(&mut body).await;
-            }
+            body.discard().await;
             refusal.into_response()
         }
     }
 }
 
-/// Reads and discards the rest of the body. Otherwise a client that is still sending would lose the response when the
-/// connection closes.
-async fn discard(body: &mut BodyDataStream) {
-    let rest = async { while let Some(Ok(_)) = body.next().await {} };
-    // On a timeout, the connection is closed with the body unread.
-    timeout(REFUSED_BODY_MAX, rest).await.ok();
+async fn append_body(
+    records: &RecordsContext,
+    log: &str,
+    head: &Parts,
+    body: &mut RequestBody,
+) -> Result<Map<String, Value>, ApiError> {
+    let mut slot = records.admit().await?;
+    let (format, encoding) = (BodyFormat::of(&head.headers)?, ContentEncoding::of(&head.headers)?);
+    let options = AppendOptions::of(head)?;
+    let may_stream = encoding == ContentEncoding::Identity && options.digest.is_none();
+    let content = match format {
+        BodyFormat::Text | BodyFormat::Undeclared => LineContent::Text,
+        _ => LineContent::Json,
+    };
+    let mut upload = Upload::start(records, records.log(log).await?, options, content).await?;
+    let appended = async {
+        let mut buffer = records.capacity.buffer(Vec::new())?;
+        if may_stream && body.is_line_delimited(format, &mut buffer, &mut slot).await? {
+            return upload.append_stream(buffer, body, &mut slot).await;
+        }
+        body.read_to_end(&mut buffer, &mut slot).await?;
+        let convert = move |body| Ok((format.convert(encoding.decompress(body)?)?, ()));
+        upload.append_converted(buffer, convert).await
+    };
+    match appended.await {
+        Ok(()) => Ok(upload.summary()),
+        Err(refusal) => Err(upload.add_progress_to_error(refusal)),
+    }
+}
+
+/// The query parameters and the idempotency key of an append request.
+#[derive(Default)]
+pub(super) struct AppendOptions {
+    key_field: Option<KeyPath>,
+    partition: Option<u32>,
+    expected_end: Option<Offset>,
+    digest: Option<RequestDigest>,
+}
+
+impl AppendOptions {
+    pub(super) fn of(request: &Parts) -> Result<Self, ApiError> {
+        let mut options = Self { digest: RequestDigest::of(&request.headers)?, ..Self::default() };
+        for (name, value) in parameters(&request.uri) {
+            match &*name {
+                "key" => {
+                    let path = value
+                        .parse()
+                        .map_err(|error| ApiError::invalid(format!("key={value}: {error}")))?;
+                    options.key_field = Some(path);
+                }
+                "partition" => options.partition = Some(number(&name, &value)?),
+                "if_end" => options.expected_end = Some(Offset::new(number(&name, &value)?)),
+                _ => return Err(unknown_parameter(&name, "key, partition or if_end")),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// The validation that each line needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LineContent {
+    /// Each line must be a JSON document.
+    Json,
+    /// A line is parsed only if its key must be extracted.
+    Text,
 }
 
 /// The number and offset range of the records that an upload appended to one partition.
@@ -86,11 +139,14 @@ struct PartitionAppendSummary {
 type LineRanges = Vec<[u64; 2]>;
 
 /// The state of a request body that is being appended to a log.
-struct Upload<'r> {
+pub(super) struct Upload<'r> {
     records: &'r RecordsContext,
     log: LogRoute,
     clock: NodeClock,
+    content: LineContent,
     key_field: Option<KeyPath>,
+    /// The digest of the request, if it has an idempotency key.
+    digest: Option<RequestDigest>,
     /// The partition for all records if `is_fixed`, otherwise for records without a key.
     partition: u32,
     is_fixed: bool,
@@ -107,6 +163,8 @@ struct Upload<'r> {
     /// The number of lines that precede the buffered ones.
     lines: u64,
     blank: u64,
+    /// The number of records that an earlier attempt had already appended.
+    duplicates: usize,
     shares: BTreeMap<u32, PartitionAppendSummary>,
     in_log: LineRanges,
     /// The lines whose append had an unknown outcome.
@@ -114,28 +172,14 @@ struct Upload<'r> {
 }
 
 impl<'r> Upload<'r> {
-    async fn start(
+    pub(super) async fn start(
         records: &'r RecordsContext,
-        name: &str,
-        request: &Parts,
-    ) -> Result<(Self, SemaphorePermit<'r>), ApiError> {
-        let permit = records.admit()?;
-        check_content(&request.headers)?;
-        let (mut key_field, mut partition, mut expected_end) = (None, None, None);
-        for (name, value) in parameters(&request.uri) {
-            match &*name {
-                "key" => {
-                    let path = value
-                        .parse()
-                        .map_err(|error| ApiError::invalid(format!("key={value}: {error}")))?;
-                    key_field = Some(path);
-                }
-                "partition" => partition = Some(number(&name, &value)?),
-                "if_end" => expected_end = Some(Offset::new(number(&name, &value)?)),
-                _ => return Err(unknown_parameter(&name, "key, partition or if_end")),
-            }
-        }
-        let log = records.log(name).await?;
+        log: LogRoute,
+        options: AppendOptions,
+        content: LineContent,
+    ) -> Result<Self, ApiError> {
+        let AppendOptions { key_field, partition, expected_end, digest } = options;
+        let name = &log.name;
         let partitions = log.config.partitions;
         if let Some(partition) = partition.filter(|partition| *partition >= partitions) {
             return Err(no_partition(&log, partition));
@@ -153,11 +197,22 @@ impl<'r> Upload<'r> {
             LogStorage::Memory => usize::try_from(log.config.memory_bytes_max / 4)
                 .map_or(BATCH_BYTES_MAX, |bytes| bytes.min(BATCH_BYTES_MAX)),
         };
-        let turn = || records.turn.fetch_add(1, Ordering::Relaxed) % partitions;
-        let upload = Self {
+        let digest = digest.map(|digest| {
+            let key_field = key_field.as_ref().map(KeyPath::to_string).unwrap_or_default();
+            let condition = expected_end.map(|end| end.get().to_string()).unwrap_or_default();
+            let parts = [&records.rights.account, &key_field, &condition];
+            parts.iter().fold(digest, |digest, part| digest.with(part.as_bytes()))
+        });
+        let turn = || match digest {
+            Some(digest) => digest.partition(partitions),
+            None => records.turn.fetch_add(1, Ordering::Relaxed) % partitions,
+        };
+        Ok(Self {
             records,
             clock: NodeClock::from_service(&*records.service).await?,
+            content: if key_field.is_some() { LineContent::Json } else { content },
             key_field,
+            digest,
             partition: partition.unwrap_or_else(turn),
             is_fixed: partition.is_some(),
             expected_end,
@@ -170,42 +225,85 @@ impl<'r> Upload<'r> {
             builder: BuilderConfig { batch_bytes_max, ..BuilderConfig::default() },
             lines: 0,
             blank: 0,
+            duplicates: 0,
             shares: BTreeMap::new(),
             in_log: Vec::new(),
             uncertain: Vec::new(),
             log,
-        };
-        Ok((upload, permit))
+        })
     }
 
-    /// Appends the whole body.
-    async fn run(&mut self, body: &mut BodyDataStream) -> Result<(), ApiError> {
+    /// Appends the lines of `prefix` and of the rest of the body, while the body arrives.
+    async fn append_stream(
+        &mut self,
+        prefix: BodyBuffer,
+        body: &mut RequestBody,
+        slot: &mut RequestSlot<'_>,
+    ) -> Result<(), ApiError> {
         let mut lines = Lines::new(RECORD_BYTES_MAX);
+        lines.push(prefix.bytes());
+        drop(prefix);
         loop {
-            let piece = if self.buffered.is_empty() || self.expected_end.is_some() {
-                body.next().await
-            } else if let Ok(piece) = timeout_at(self.due, body.next()).await {
-                piece
-            } else {
-                self.flush().await?;
-                continue;
-            };
-            match piece {
-                Some(Ok(piece)) => lines.push(&piece),
-                Some(Err(error)) => {
-                    return Err(ApiError::invalid(format!(
-                        "failed to read the request body: {error}"
-                    )));
-                }
-                None => break,
-            }
             while let Some(line) = lines.next_line().map_err(|problem| self.bad_line(&problem))? {
                 self.buffer_line(line).await?;
             }
+            if self.buffered.is_empty() {
+                self.due = Instant::now() + APPEND_LINGER;
+            }
+            let piece = match timeout_at(self.due, body.next()).await {
+                Ok(piece) => piece,
+                Err(_elapsed) => {
+                    if self.expected_end.is_none() {
+                        self.flush().await?;
+                        self.batches.clear();
+                    }
+                    if self.buffered.is_empty() && lines.shrink() <= PAUSED_LINE_BYTES_MAX {
+                        body.next_or_pause(slot).await
+                    } else {
+                        body.next().await
+                    }
+                }
+            };
+            let Some(piece) = piece? else { break };
+            lines.push(&piece);
         }
         if let Some(line) = lines.last_line() {
             self.buffer_line(line).await?;
         }
+        self.finish().await
+    }
+
+    /// Converts a complete body to lines on another thread, and appends the lines. Returns the second result of
+    /// `convert`.
+    pub(super) async fn append_converted<T: Send + 'static>(
+        &mut self,
+        body: BodyBuffer,
+        convert: impl FnOnce(Vec<u8>) -> Result<(Vec<u8>, T), ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let digest = self.digest;
+        let convert = move |body| {
+            let (text, summary) = convert(body)?;
+            let digest = digest.map(|digest| digest.with(&text));
+            Ok((text, (summary, digest)))
+        };
+        let (text, (summary, digest)) = self.records.capacity.convert(body, convert).await?;
+        self.digest = digest;
+        let mut rest = text.bytes();
+        while !rest.is_empty() {
+            let (line, others) = rest.split_at(memchr::memchr(b'\n', rest).unwrap_or(rest.len()));
+            if line.len() > RECORD_BYTES_MAX {
+                let text =
+                    format!("longer than the maximum record size ({RECORD_BYTES_MAX} bytes)");
+                return Err(self.bad_line(&text));
+            }
+            self.buffer_line(line).await?;
+            rest = others.get(1..).unwrap_or_default();
+        }
+        self.finish().await.map(|()| summary)
+    }
+
+    /// Appends the remaining records at the end of the body.
+    async fn finish(&mut self) -> Result<(), ApiError> {
         if self.expected_end.is_some() && self.batches.is_empty() {
             return Err(ApiError::invalid("if_end requires a body with at least one record"));
         }
@@ -216,6 +314,7 @@ impl<'r> Upload<'r> {
     /// must then fit in one batch.
     async fn make_room(&mut self) -> Result<(), ApiError> {
         if self.expected_end.is_none() {
+            yield_now().await; // Blank lines cause no append, during which other requests could run.
             return self.flush().await;
         }
         let text = format!(
@@ -233,12 +332,7 @@ impl<'r> Upload<'r> {
         if self.buffered.is_empty() {
             self.due = Instant::now() + APPEND_LINGER;
         }
-        if std::str::from_utf8(line).is_err() {
-            return Err(self.bad_line("not UTF-8"));
-        }
-        let record = json_line::record(line, self.key_field.as_ref());
-        let record = record.map_err(|error| self.bad_line(&error.to_string()))?;
-        let Some(JsonRecord { key, value }) = record else {
+        let Some(JsonRecord { key, value }) = self.parse_line(line)? else {
             self.blank += 1;
             self.buffered.push(None);
             return Ok(());
@@ -262,14 +356,41 @@ impl<'r> Upload<'r> {
         Ok(())
     }
 
+    /// Returns the record on a line, or `None` if the line is blank.
+    fn parse_line<'l>(&self, line: &'l [u8]) -> Result<Option<JsonRecord<'l>>, ApiError> {
+        if self.content == LineContent::Text {
+            let value = line.strip_suffix(b"\r").unwrap_or(line);
+            return Ok((!value.trim_ascii().is_empty()).then_some(JsonRecord { key: None, value }));
+        }
+        if std::str::from_utf8(line).is_err() {
+            return Err(self.bad_line("not UTF-8"));
+        }
+        let record = json_line::record(line, self.key_field.as_ref());
+        record.map_err(|error| self.bad_line(&error.to_string()))
+    }
+
+    /// Returns the producer session of each buffered batch by partition, if the request has an idempotency key.
+    fn sessions(&self) -> BTreeMap<u32, Session> {
+        let Some(digest) = self.digest else { return BTreeMap::new() };
+        let mut hashers = BTreeMap::new();
+        for (line, partition) in (self.lines..).zip(&self.buffered) {
+            if let Some(partition) = *partition {
+                let hasher = hashers.entry(partition).or_insert_with(|| digest.batch_hasher());
+                hasher.update(&line.to_le_bytes());
+            }
+        }
+        hashers.iter().map(|(partition, hasher)| (*partition, batch_session(hasher))).collect()
+    }
+
     /// Appends the buffered records to all their partitions concurrently.
     async fn flush(&mut self) -> Result<(), ApiError> {
         let (records, log, expected_end) = (self.records, self.log.id, self.expected_end);
+        let sessions = self.sessions();
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
         let appends = filled.map(|(&partition, batch)| {
             let count = batch.len();
-            let batch =
-                batch.finish(None).expect("the batch is not empty and has no producer session");
+            let batch = batch.finish(sessions.get(&partition).copied());
+            let batch = batch.expect("the batch is not empty, and its session id is not zero");
             async move {
                 let appended = append_with_retry(records, (log, partition), expected_end, batch);
                 (partition, count, appended.await)
@@ -312,6 +433,7 @@ impl<'r> Upload<'r> {
         });
         share.records += records;
         share.next = next;
+        self.duplicates += if appended.duplicate { records } else { 0 };
     }
 
     fn bad_line(&self, problem: &str) -> ApiError {
@@ -335,6 +457,9 @@ impl<'r> Upload<'r> {
         summary.insert("log".to_owned(), (&*self.log.name).into());
         summary.insert("records".to_owned(), records.into());
         summary.insert("blank_lines".to_owned(), self.blank.into());
+        if self.digest.is_some() {
+            summary.insert("duplicates".to_owned(), self.duplicates.into());
+        }
         summary.insert("partitions".to_owned(), partitions.into());
         summary
     }
@@ -343,6 +468,9 @@ impl<'r> Upload<'r> {
     fn add_progress_to_error(&self, refusal: ApiError) -> ApiError {
         let next = match (&*self.in_log, &*self.uncertain) {
             ([], []) => "nothing was appended".to_owned(),
+            _ if self.digest.is_some() && refusal.status().is_server_error() => {
+                "repeat the whole request with the same Idempotency-Key".to_owned()
+            }
             ([[1, last]], []) => {
                 format!(
                     "lines 1 to {last} are in the log: resend the rest, starting at line {}",

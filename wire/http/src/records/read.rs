@@ -32,6 +32,7 @@ use tokio::time::{Duration, Instant, sleep_until};
 
 use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
 use crate::api_error::{ApiError, answer};
+use crate::capacity::RequestSlot;
 use crate::json_record::{JsonValue, OutRecord, write_record};
 use crate::limits::{ANSWER_BYTES, LAST_RECORDS_MAX, WAIT_MAX, WAIT_PARTITIONS_MAX};
 use crate::start::Start;
@@ -45,11 +46,11 @@ pub(super) async fn read(
     Path(log): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let _permit = records.admit()?;
+    let slot = records.admit().await?;
     let question = ReadParameters::of(&request)?;
     let log = records.log(&log).await?;
     let reader = Reader::start(&*records.service, log, &question).await?;
-    reader.read_response(question.wait, question.max).await
+    reader.read_response(slot, question.wait, question.max).await
 }
 
 /// The parsed `from` parameter, which is the start position of a read.
@@ -221,14 +222,27 @@ impl<'s> Reader<'s> {
 
     /// Builds a response with at most `left` records and a cursor that points after them. Waits up to `wait` for the
     /// first record.
-    async fn read_response(mut self, wait: Duration, mut left: u64) -> Result<Response, ApiError> {
+    async fn read_response(
+        mut self,
+        mut slot: RequestSlot<'_>,
+        wait: Duration,
+        mut left: u64,
+    ) -> Result<Response, ApiError> {
         let deadline = Instant::now() + wait;
         let mut text = Vec::new();
         loop {
             self.fill(&mut left, &mut text).await?;
-            if !text.is_empty() || left == 0 || !self.wait(deadline).await? {
+            if !text.is_empty() || left == 0 || Instant::now() >= deadline {
                 break;
             }
+            if !slot.try_pause(self.partitions.len().min(WAIT_PARTITIONS_MAX)) {
+                return Err(ApiError::busy("too many requests are waiting for records: try again"));
+            }
+            self.decoder = Decoder::new(); // A waiting request must not keep the buffers of a large batch.
+            if !self.wait(deadline).await? {
+                break;
+            }
+            slot.resume().await;
         }
         let next = HeaderValue::from_str(&self.next(&self.next_offsets))
             .expect("a cursor is printable ASCII");

@@ -62,7 +62,7 @@ pub(in crate::records) async fn read(
     Path((log, group)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let _permit = records.admit()?;
+    let slot = records.admit().await?;
     let question = ReadParameters::of(&request)?;
     let leaves = request.method() == Method::DELETE;
     let log = records.log(&log).await?;
@@ -116,5 +116,5 @@ pub(in crate::records) async fn read(
     let reader = Reader { service, log, only: None, member, partitions, next_offsets, decoder };
     // Stop waiting for records when the next heartbeat is due.
     let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
-    reader.read_response(wait, question.max).await
+    reader.read_response(slot, wait, question.max).await
 }
