@@ -76,6 +76,9 @@ const SECTIONS: [Section; 8] = [
         "Records over HTTP",
         &[
             ("Requests at once", "http", "RECORD_CALLS_MAX"),
+            ("Compressed body, JSON array or OTLP request", "http", "BODY_BYTES_MAX"),
+            ("Records of one OTLP request, as JSON", "http", "CONVERTED_BYTES_MAX"),
+            ("Nesting depth of an OTLP value", "http", "VALUE_DEPTH_MAX"),
             ("Size at which a response ends", "http", "ANSWER_BYTES"),
             ("Time that a request waits for records", "http", "WAIT_MAX"),
             ("Partitions that one request waits for", "http", "WAIT_PARTITIONS_MAX"),

@@ -48,6 +48,10 @@ declare_limits! {
     /// accept from the listener. Waiting requests also occupy at most half of the connections.
     pub const WAIT_FETCHES_MAX: usize = 2048, "partitions";
 
+    /// Maximum length of the incomplete line with which a stalled upload may release its execution slot. The 512
+    /// requests that may wait then hold at most 32 MiB of lines.
+    pub const PAUSED_LINE_BYTES_MAX: usize = 64 << 10, "bytes";
+
     /// Maximum size of a body that must be received completely, both before and after decompression. By default, Vector
     /// sends batches of up to 10 MB, and the OpenTelemetry Collector accepts 20 MiB.
     pub const BODY_BYTES_MAX: usize = 64 << 20, "bytes";

@@ -34,12 +34,8 @@ use crate::api_error::{ApiError, answer, json_line};
 use crate::body::{BodyFormat, ContentEncoding, RequestBody};
 use crate::capacity::{BodyBuffer, RequestSlot};
 use crate::json_line::{self, JsonRecord, KeyPath};
-use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX};
+use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, PAUSED_LINE_BYTES_MAX};
 use crate::lines::Lines;
-
-/// The longest incomplete line with which a stalled upload releases its execution slot. Hundreds of uploads may be
-/// paused, so each must hold little memory.
-const PAUSED_LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Handles an append request. The response summarizes the appended records, or explains why some records were not
 /// appended.
