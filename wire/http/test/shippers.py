@@ -1,0 +1,107 @@
+"""Runs the manual's recipes for Debian's shippers, and sends the formats of other shippers: `wire/http/test/run`."""
+
+import gzip
+import json
+import struct
+import subprocess
+import sys
+import tempfile
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+
+import cramjam
+import msgpack  # type: ignore[import-untyped,unused-ignore]
+from server import DEADLINE, Server, standalone, wait
+
+MESSAGES = [f'message {number} with "quotes", [brackets] and \u00e4' for number in range(2500)]
+
+
+def ship(root: Path, command: list[str], is_done: Callable[[], bool]) -> None:
+    """Runs a shipper that was unpacked to `root`, until its records have arrived."""
+    libraries = [root / "usr/lib/syslog-ng", *root.glob("usr/lib/*-linux-gnu"), *root.glob("lib/*-linux-gnu")]
+    environment = {"LD_LIBRARY_PATH": ":".join(map(str, libraries)), "LANG": "C.UTF-8"}
+    with subprocess.Popen([root / "usr/sbin" / command[0], *command[1:]], env=environment) as process:
+        try:
+            wait(command[0], lambda: process.poll() is not None or is_done())
+            assert process.poll() is None, f"{command[0]} has exited"
+        finally:
+            process.terminate()
+            process.wait(DEADLINE)
+
+
+def syslog_ng(server: Server, root: Path, scratch: Path) -> None:
+    (scratch / "syslog-ng.conf").write_text(f"""@version: current
+        options {{ use-dns(no); dns-cache(no); }};
+        source s_src {{ file("{scratch}/input" flags(no-parse) log-iw-size(5000)); }};
+        {server.recipe("syslog-ng", "text")}
+        destination plain {{ http(url("http://{server.addresses["http"]}/logs/plain/records")); }};
+        log {{ source(s_src); filter {{ message("^message . "); }}; destination(plain); }};
+    """)
+    [modules] = root.glob("usr/lib/syslog-ng/[0-9]*")
+    files = [f"--{name}={scratch}/syslog-ng.{name}" for name in ("persist-file", "pidfile", "control")]
+    command = ["syslog-ng", "-F", "--no-caps", f"--module-path={modules}", f"--cfgfile={scratch}/syslog-ng.conf"]
+    ship(root, command + files, lambda: len(server.values("syslog")) >= 2500 and len(server.values("plain")) >= 10)
+    assert [record["message"] for record in server.records("syslog")] == MESSAGES
+    assert server.values("plain") == MESSAGES[:10]
+
+
+def rsyslog(server: Server, root: Path, scratch: Path) -> None:
+    (scratch / "rsyslog.conf").write_text(f"""global(workDirectory="{scratch}" net.enableDNS="off")
+        module(load="imfile")
+        input(type="imfile" file="{scratch}/input" tag="test")
+        if $programname != "test" then stop
+        {server.recipe("rsyslog", "text")}
+    """)
+    [modules] = root.glob("usr/lib/*/rsyslog")
+    command = ["rsyslogd", "-n", f"-M{modules}/", f"-f{scratch}/rsyslog.conf", "-iNONE"]
+    ship(root, command, lambda: len(server.values("rsyslog")) >= len(MESSAGES))
+    assert [record["message"] for record in server.records("rsyslog")] == MESSAGES
+
+
+def collectd(server: Server, root: Path, scratch: Path) -> None:
+    (scratch / "collectd.conf").write_text(f"""Hostname "test"
+        Interval 0.05
+        BaseDir "{scratch}"
+        PluginDir "{root}/usr/lib/collectd"
+        TypesDB "{root}/usr/share/collectd/types.db"
+        LoadPlugin memory
+        {server.recipe("collectd", "text")}""")
+    ship(root, ["collectd", "-f", "-C", f"{scratch}/collectd.conf"], lambda: len(server.values("collectd")) > 10)
+    assert {(record["host"], record["plugin"]) for record in server.records("collectd")} == {("test", "memory")}
+
+
+def formats_of_other_shippers(server: Server) -> None:
+    documents = [json.dumps({"date": 7.5, "log": message}) for message in MESSAGES[:3]]
+    time = msgpack.ExtType(0, struct.pack(">II", 7, 500_000_000))
+    bodies = [
+        ("application/json", f"[{','.join(documents)}]".encode()),
+        ("application/json", "".join(documents).encode()),
+        ("application/x-ndjson", "\n".join(documents).encode()),
+        ("text/plain; charset=utf-8", "\r\n".join(documents).encode()),
+        ("application/msgpack", b"".join(msgpack.packb([[time, {}], {"log": it}]) for it in MESSAGES[:3])),
+    ]
+    encodings: dict[str, Callable[[bytes], bytes]] = {
+        "identity": bytes,
+        "gzip": gzip.compress,
+        "deflate": zlib.compress,
+        "zstd": lambda body: bytes(cramjam.zstd.compress(body)),
+        "snappy": lambda body: bytes(cramjam.snappy.compress_raw(body)),
+    }
+    for kind, body in bodies:
+        assert server.post("/logs/other/records", body, kind, Origin="http://a.example")[0] == 403
+        for encoding, compress in encodings.items():
+            status, response = server.post("/logs/other/records", compress(body), kind, Content_Encoding=encoding)
+            assert status == 200, (kind, encoding, response)
+    assert server.records("other") == [json.loads(it) for it in documents] * len(bodies) * len(encodings)
+
+
+if __name__ == "__main__":
+    with standalone(sys.argv[1]) as running, tempfile.TemporaryDirectory() as directory:
+        (Path(directory) / "input").write_text("\n".join(MESSAGES) + "\n")
+        for log in ("syslog", "plain", "rsyslog", "collectd", "other"):
+            running.run("log", "create", log)
+        formats_of_other_shippers(running)
+        for shipper in (syslog_ng, rsyslog, collectd):
+            shipper(running, Path(sys.argv[2]), Path(directory))
+    print("shippers: ok")
