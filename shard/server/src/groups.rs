@@ -272,10 +272,7 @@ impl ActiveCoordinator {
         let frame = frame.into();
         let deposed_ms = self.shard.coordinator.deposed_ms.get();
         if commit_connection_opened_ms(&frame).is_some_and(|opened_ms| opened_ms < deposed_ms) {
-            // The client may have made later commits on another coordinator. This error closes the connection, so only
-            // a client that still wants the commit sends it again.
-            let text = "the connection is from an earlier term of this coordinator";
-            return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
+            return Err(late_commit()); // The client may have made later commits on another coordinator.
         }
         let (cluster, time) = (self.shard.identity.cluster_id, Timestamp::new(time::unix_us()));
         let decision = self.with_groups(|groups, context| {
@@ -290,6 +287,7 @@ impl ActiveCoordinator {
                     .await
                     .map_or(failed, |()| stored));
             }
+            GroupDecision::Disconnect => return Err(late_commit()),
             GroupDecision::Wait(ticket, encoder) => {
                 let (sender, receiver) = oneshot();
                 self.shard.coordinator.waiting.borrow_mut().insert(ticket, sender);
@@ -298,6 +296,11 @@ impl ActiveCoordinator {
         };
         self.settle().await.map(|()| frame)
     }
+}
+
+/// Returns an error that is not transient, so that the broker closes the client's connection.
+fn late_commit() -> ErrorReply {
+    ErrorReply::new(ErrorCode::InvalidRequest, "the client may have abandoned this connection")
 }
 
 fn malformed(error: Malformed) -> ErrorReply {

@@ -385,7 +385,8 @@ pub struct GroupMember {
 }
 
 impl GroupMember {
-    /// Returns the committed offsets, ordered by partition. Each is the offset of the next record to read.
+    /// Returns the committed offsets, ordered by partition. Each is the offset of the next record to read. Omits
+    /// the partitions whose offsets were passed to a transaction.
     #[must_use]
     pub fn positions(&self) -> Vec<(PartitionId, Offset)> {
         self.positions.iter().map(|(partition, next)| (*partition, *next)).collect()

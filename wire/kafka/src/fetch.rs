@@ -37,26 +37,34 @@ struct PartitionFetch {
     bytes_max: u32,
 }
 
+/// The result of reading one partition.
+struct PartitionRead {
+    data: PartitionData,
+    /// Whether the partition has more records than the read returned.
+    has_more: bool,
+}
+
 /// A response that is being filled.
 struct PartialResponse {
     response: FetchResponse,
     bytes: usize,
     bytes_min: usize,
     bytes_max: usize,
-    /// Whether a partition has failed or its records did not fit, so that waiting would only delay the client.
+    /// Whether a partition has failed or has records that did not fit, so that waiting would only delay the client.
     is_final: bool,
 }
 
 impl PartialResponse {
     /// Sets or replaces a partition's result. Only the first records may exceed the response's size limit (KIP-74).
-    fn put(&mut self, (topic, partition): (usize, usize), mut data: PartitionData) {
+    fn put(&mut self, (topic, partition): (usize, usize), read: PartitionRead) {
+        let PartitionRead { mut data, has_more } = read;
         let entry = &mut self.response.responses[topic].partitions[partition];
         self.bytes -= entry.records.len();
         if self.bytes > 0 && self.bytes + data.records.len() > self.bytes_max {
             (data.records, self.is_final) = (Pieces::default(), true);
         }
         self.bytes += data.records.len();
-        self.is_final |= data.error_code != error::NONE;
+        self.is_final |= has_more || data.error_code != error::NONE;
         *entry = data;
     }
 
@@ -119,11 +127,12 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
             async move {
                 if read_bytes.get() >= ANSWER_BYTES_MAX {
                     let partition_index = wanted.index;
-                    return (wanted, PartitionData { partition_index, ..Default::default() });
+                    let data = PartitionData { partition_index, ..Default::default() };
+                    return (wanted, PartitionRead { data, has_more: true });
                 }
-                let data = read(broker, wanted, 0).await;
-                read_bytes.set(read_bytes.get() + data.records.len());
-                (wanted, data)
+                let read = read(broker, wanted, 0).await;
+                read_bytes.set(read_bytes.get() + read.data.records.len());
+                (wanted, read)
             }
         })
         .buffered(PARTITIONS_AT_ONCE);
@@ -184,63 +193,65 @@ pub(crate) async fn read_from(
         wait_ms,
     )
     .await
+    .data
 }
 
 /// Reads a partition from an offset, and waits up to `wait_ms` for records.
-async fn read(broker: &Broker, wanted: PartitionFetch, wait_ms: u32) -> PartitionData {
-    match try_read(broker, wanted, wait_ms).await {
-        Ok(data) => PartitionData { partition_index: wanted.index, ..data },
-        Err(error_code) => {
-            PartitionData { partition_index: wanted.index, error_code, ..Default::default() }
-        }
-    }
+async fn read(broker: &Broker, wanted: PartitionFetch, wait_ms: u32) -> PartitionRead {
+    let failed = |error_code| (PartitionData { error_code, ..Default::default() }, false);
+    let (data, has_more) = try_read(broker, wanted, wait_ms).await.unwrap_or_else(failed);
+    PartitionRead { data: PartitionData { partition_index: wanted.index, ..data }, has_more }
 }
 
 async fn try_read(
     broker: &Broker,
     wanted: PartitionFetch,
     wait_ms: u32,
-) -> Result<PartitionData, i16> {
+) -> Result<(PartitionData, bool), i16> {
     let (log, partition) = (wanted.log?, partition(wanted.index)?);
     let offset = u64::try_from(wanted.offset).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     let (from, level) = (FetchFrom::Offset(Offset::new(offset)), ReadLevel::default());
     let bytes_min = if wait_ms > 0 { wanted.bytes_min } else { 0 };
     let fetch =
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };
-    let (Fetched { low, high, .. }, ours) = match broker.ask(fetch.into(), Vec::new()).await.await {
-        Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
-        Ok((other, _)) => unreachable!("unexpected response kind {} for a fetch", other.kind()),
-        Err(refused) => {
-            let code = error::of_read(&refused);
-            if code != error::OFFSET_OUT_OF_RANGE {
-                tracing::debug!(%refused, "a Kafka fetch failed");
-                return Err(code);
+    let (Fetched { low, high, next_offset, .. }, ours) =
+        match broker.ask(fetch.into(), Vec::new()).await.await {
+            Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
+            Ok((other, _)) => unreachable!("unexpected response kind {} for a fetch", other.kind()),
+            Err(refused) => {
+                let code = error::of_read(&refused);
+                if code != error::OFFSET_OUT_OF_RANGE {
+                    tracing::debug!(%refused, "a Kafka fetch failed");
+                    return Err(code);
+                }
+                // `OFFSET_OUT_OF_RANGE` makes the consumer reset its offset, so a deposed leader that merely lacks the
+                // records must not send that code. Confirm the range with a linearizable read first.
+                let level = ReadLevel::Linearizable;
+                let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
+                let (found, _) =
+                    ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;
+                if (found.low..=found.high).contains(&Offset::new(offset)) {
+                    return Err(error::NOT_LEADER);
+                }
+                let data = PartitionData {
+                    error_code: code,
+                    high_watermark: found.high.get().cast_signed(),
+                    log_start_offset: found.low.get().cast_signed(),
+                    ..Default::default()
+                };
+                return Ok((data, false));
             }
-            // `OFFSET_OUT_OF_RANGE` makes the consumer reset its offset, so a deposed leader that merely lacks the
-            // records must not send that code. Confirm the range with a linearizable read first.
-            let level = ReadLevel::Linearizable;
-            let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
-            let (found, _) = ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;
-            if (found.low..=found.high).contains(&Offset::new(offset)) {
-                return Err(error::NOT_LEADER);
-            }
-            return Ok(PartitionData {
-                error_code: code,
-                high_watermark: found.high.get().cast_signed(),
-                log_start_offset: found.low.get().cast_signed(),
-                ..Default::default()
-            });
-        }
-    };
+        };
     let records = to_kafka_batches(&ours, wanted.bytes_max as usize).map_err(|problem| {
         tracing::warn!(%problem, "cannot read records for a Kafka client");
         error::CORRUPT_MESSAGE
     })?;
-    Ok(PartitionData {
+    let data = PartitionData {
         high_watermark: high.get().cast_signed(),
         last_stable_offset: high.get().cast_signed(),
         log_start_offset: low.get().cast_signed(),
         records,
         ..Default::default()
-    })
+    };
+    Ok((data, next_offset < high))
 }

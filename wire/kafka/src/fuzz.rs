@@ -319,7 +319,7 @@ impl Server {
             Ok(GroupDecision::Wait(ticket, encoder)) => {
                 responses.find(|it| it.0 == ticket).map(|it| Ok(encoder.encode(it.1)))
             }
-            Err(_) => Some(Err(ErrorCode::InvalidRequest.into())),
+            Ok(GroupDecision::Disconnect) | Err(_) => Some(Err(ErrorCode::InvalidRequest.into())),
         }
     }
 }

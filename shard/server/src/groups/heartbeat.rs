@@ -155,8 +155,7 @@ impl MemberRequest<'_> {
         let is_new = |it: &PartitionKey| it.0 == self.request.log && !known.contains_key(it);
         let new: Vec<_> = assigned.into_iter().filter(is_new).collect();
         if !new.is_empty() && self.request.epoch == 0 && self.request.from == FetchFrom::Latest {
-            let started = self.start_at_end(epoch).await;
-            started.map_err(|error| busy(&format!("the group cannot start yet ({error})")))?;
+            self.start_at_end_or_leave(epoch).await?;
         }
         let is_pending = async |it: &Transactions| {
             it.has_pending_offsets(|name| name == self.request.group).await
@@ -175,6 +174,13 @@ impl MemberRequest<'_> {
             next,
         };
         Ok(known.into_iter().map(position).collect())
+    }
+
+    async fn start_at_end_or_leave(&self, epoch: i32) -> Result<(), ErrorReply> {
+        let Err(error) = self.start_at_end(epoch).await else { return Ok(()) };
+        // The client may retry with a new member id. That member must again be the first in the group.
+        self.update_group(LEAVE_EPOCH).await?.ok();
+        Err(busy(&format!("the group cannot start yet ({error})")))
     }
 
     /// Commits the end offsets of all partitions, if the group has no committed offset in any of them. A partition that

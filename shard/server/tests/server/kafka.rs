@@ -151,7 +151,7 @@ fn a_committed_offset_of_minus_one_is_read_back() {
     let server = serve(1);
     Peer::connect(&server).create("orders", log_config(1));
     let (mut client, group) = (Client::connect(&server), GroupId(text("g")));
-    for offset in [90, -1] {
+    for (offset, stored) in [(90, 90), (-1, -1), (-2, 0)] {
         let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = OffsetCommitRequestTopic::default().with_name(name("orders"));
         let topics = vec![topic.with_partitions(vec![partition])];
@@ -163,7 +163,7 @@ fn a_committed_offset_of_minus_one_is_read_back() {
         let topics = Some(vec![topic.with_partition_indexes(vec![0])]);
         let request =
             OffsetFetchRequest::default().with_group_id(group.clone()).with_topics(topics);
-        assert_eq!(client.ask(&request, 5).topics[0].partitions[0].committed_offset, offset);
+        assert_eq!(client.ask(&request, 5).topics[0].partitions[0].committed_offset, stored);
     }
 }
 

@@ -308,7 +308,10 @@ impl<'s> Reader<'s> {
             ErrorDetail::DataDamaged { next, .. } => next,
             _ => return refusal,
         };
-        let next = self.next(&places);
+        let mut next = self.next(&places);
+        if self.member.is_some() && places < self.next_offsets {
+            next.push_str(group::REWIND);
+        }
         refusal
             .append_message("to skip these records, continue with the value of `next` as `from`")
             .with("next", next)

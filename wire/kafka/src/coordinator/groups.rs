@@ -22,9 +22,9 @@ use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, HeartbeatRequest,
     HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse, OffsetCommitRequest,
-    OffsetCommitRequestPartition, OffsetCommitResponse, OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic, OffsetDeleteRequest, OffsetDeleteResponse,
-    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, SyncGroupRequest, SyncGroupResponse,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
+    OffsetDeleteResponseTopic, SyncGroupRequest, SyncGroupResponse,
 };
 
 /// The action that the caller must take to respond to a group request.
@@ -35,6 +35,8 @@ pub enum GroupDecision {
     /// Append these records to the offsets log. Send the first response frame if the append is durable, and the second
     /// if it fails.
     Commit(Vec<u8>, [Vec<u8>; 2]),
+    /// Close the client's connection. A client that still wants a response sends the request again on a new one.
+    Disconnect,
     /// Encode and send the result for this ticket, once [`Groups::take_responses`] returns it.
     Wait(Ticket, RebalanceEncoder),
 }
@@ -163,18 +165,18 @@ impl GroupRequest<'_> {
         answer
     }
 
-    /// Checks that the sender of a commit may change the offsets, and that the commit has not been overtaken.
+    /// Checks that the sender of a commit may change the offsets. Returns `false` if a later commit has overtaken it.
     fn admit_commit(
         &mut self,
         request: &OffsetCommitRequest,
         connection: &Connection,
-    ) -> Result<(), CoordinatorError> {
+    ) -> Result<bool, CoordinatorError> {
         let OffsetCommitRequest { group_id, member_id, group_instance_id, topics, .. } = request;
         let offsets = topics.iter().flat_map(|topic| {
             topic.partitions.iter().filter_map(|it| {
                 Some((
                     self.partition(&topic.name, it.partition_index).ok()?,
-                    next_offset(it).unwrap_or_default(),
+                    stored_offset(it.committed_offset).unwrap_or_default(),
                 ))
             })
         });
@@ -189,8 +191,7 @@ impl GroupRequest<'_> {
         self.groups.may_commit(&member, &partitions, self.context.now)?;
         let source =
             connection.opened_ms().map_or(CommitSource::Rewinding, CommitSource::Connection);
-        let is_in_order = self.groups.record_commit(&member, &offsets, source);
-        if is_in_order { Ok(()) } else { Err(CoordinatorError::Unavailable) }
+        Ok(self.groups.record_commit(&member, &offsets, source))
     }
 
     fn commit(
@@ -201,13 +202,16 @@ impl GroupRequest<'_> {
     ) -> GroupDecision {
         let OffsetCommitRequest { group_id, topics, .. } = request;
         let allowed = self.admit_commit(request, connection);
+        if allowed == Ok(false) {
+            return GroupDecision::Disconnect;
+        }
         let (mut batch, mut stored) =
             (OffsetBatch::new(self.time), OffsetCommitResponse::default());
         for topic in topics {
             let partitions = topic.partitions.iter().map(|it| {
                 let partition_index = it.partition_index;
-                let offset =
-                    next_offset(it).zip(Some(it.committed_metadata.as_deref().unwrap_or_default()));
+                let offset = stored_offset(it.committed_offset)
+                    .zip(Some(it.committed_metadata.as_deref().unwrap_or_default()));
                 let partition =
                     allowed.map_err(error::code).and(self.partition(&topic.name, partition_index));
                 let pushed = partition.map(|it| batch.push(&offset_key(group_id, it), offset));
@@ -323,9 +327,10 @@ pub(super) fn member(group: String, id: String, instance: Option<String>, epoch:
     MemberRef { group, id, instance, epoch }
 }
 
-/// Returns the offset to commit. A negative offset means that the group has none, and deletes the committed one.
-fn next_offset(partition: &OffsetCommitRequestPartition) -> Option<Offset> {
-    u64::try_from(partition.committed_offset).ok().map(Offset::new)
+/// Returns the offset to store for a committed one. -1 means that the group has none. `KafkaJS` commits -2 for the
+/// start of the partition.
+pub(super) fn stored_offset(committed: i64) -> Option<Offset> {
+    (committed != -1).then(|| Offset::new(committed.max(0).unsigned_abs()))
 }
 
 /// Converts a timeout, which is negative if the request has none.

@@ -12,7 +12,7 @@ use pyralog_groups::transactions::{
 use pyralog_groups::{CoordinatorError, PartitionKey, producer_id};
 
 use super::by_topic;
-use super::groups::member;
+use super::groups::{member, stored_offset};
 use crate::api::{self, RequestHead};
 use crate::broker::{Broker, partition_key};
 use crate::codec::{Field, Malformed, Reader};
@@ -229,7 +229,11 @@ impl TransactionRequest<'_> {
                         error::OFFSET_METADATA_TOO_LARGE
                     }
                     Ok(partition) => {
-                        let (group, next) = (request.group_id.clone(), it.committed_offset);
+                        let (group, next) = (
+                            request.group_id.clone(),
+                            stored_offset(it.committed_offset)
+                                .map_or(-1, |it| it.get().cast_signed()),
+                        );
                         offsets.push(PendingOffset { group, partition, next, metadata });
                         error::NONE
                     }

@@ -190,7 +190,7 @@ impl Server {
         {
             GroupDecision::Respond(frame) => Ok(frame),
             GroupDecision::Commit(records, [stored, _]) => self.append(records).map(|_| stored),
-            GroupDecision::Wait(..) => Err(ErrorCode::Busy.into()),
+            GroupDecision::Wait(..) | GroupDecision::Disconnect => Err(ErrorCode::Busy.into()),
         }
     }
 

@@ -22,20 +22,25 @@ use crate::api_error::ApiError;
 use crate::records::{RecordsContext, ask};
 use crate::start::Start;
 
+/// Marks a cursor that moves an offset back. Without it, the server treats such a request as a delayed one.
+pub(super) const REWIND: &str = ":rewind";
+
 /// A consumer group member's state, as encoded in the `Pyralog-Next` header:
-/// `member:NUMBER:EPOCH:LOG:PARTITION-OFFSET,…`.
+/// `member:NUMBER:EPOCH:LOG:PARTITION-OFFSET,…`, optionally followed by [`REWIND`].
 #[derive(Default)]
 pub(super) struct Member {
     number: u64,
     epoch: u32,
     log: LogId,
     positions: Vec<GroupPosition>,
+    is_rewind: bool,
 }
 
 impl Member {
     /// Parses the text after `member:`.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(4, ':');
+        let is_rewind = text.ends_with(REWIND);
+        let mut parts = text.trim_end_matches(REWIND).splitn(4, ':');
         let number = u64::from_str_radix(parts.next()?, 16).ok()?;
         let (epoch, log) = (parts.next()?.parse().ok()?, LogId::new(parts.next()?.parse().ok()?));
         let positions = parts.next()?.split_terminator(',').map(|position| {
@@ -43,7 +48,7 @@ impl Member {
             let partition = PartitionId::new(partition.parse().ok()?);
             Some(GroupPosition { partition, next: Offset::new(next.parse().ok()?) })
         });
-        Some(Self { number, epoch, log, positions: positions.collect::<Option<_>>()? })
+        Some(Self { number, epoch, log, positions: positions.collect::<Option<_>>()?, is_rewind })
     }
 
     /// Formats the `from` value for the member's next request. `places` holds the offset up to which the member has
@@ -75,6 +80,7 @@ pub(in crate::records) async fn read(
             ));
         }
         ReadStart::Member(member) if member.log != log.id => return Err(log_replaced_error(&log)),
+        ReadStart::Member(member) if member.is_rewind => (member, FetchFrom::Earliest),
         ReadStart::Member(member) => (member, FetchFrom::Latest),
         ReadStart::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
         ReadStart::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
@@ -111,7 +117,7 @@ pub(in crate::records) async fn read(
     let (partitions, next_offsets) =
         assigned.positions.iter().map(|it| (it.partition.get(), it.next)).unzip();
     let (number, epoch) = (assigned.member, assigned.epoch);
-    let member = Some(Member { number, epoch, log: log.id, positions: Vec::new() });
+    let member = Some(Member { number, epoch, log: log.id, ..Member::default() });
     let (service, decoder) = (&*records.service, Decoder::new());
     let reader = Reader { service, log, only: None, member, partitions, next_offsets, decoder };
     // Stop waiting for records when the next heartbeat is due.

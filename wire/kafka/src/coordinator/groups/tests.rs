@@ -93,6 +93,7 @@ impl CoordinatorHarness {
             GroupDecision::Respond(frame) | GroupDecision::Commit(_, [frame, _]) => {
                 drop(self.responses.insert(self.tickets, frame));
             }
+            GroupDecision::Disconnect => {}
             GroupDecision::Wait(ticket, encoder) => {
                 drop(self.waiting.insert(ticket, (self.tickets, encoder)));
             }
@@ -199,10 +200,15 @@ impl CoordinatorHarness {
     }
 
     pub(in crate::coordinator) fn commit(&mut self, id: &str, generation_id: i32) -> i16 {
-        self.commit_offset(id, generation_id, 9)
+        self.commit_offset(id, generation_id, 9).unwrap()
     }
 
-    fn commit_offset(&mut self, id: &str, generation_id: i32, committed_offset: i64) -> i16 {
+    fn commit_offset(
+        &mut self,
+        id: &str,
+        generation_id: i32,
+        committed_offset: i64,
+    ) -> Option<i16> {
         let partition = OffsetCommitRequestPartition { committed_offset, ..Default::default() };
         let topic =
             OffsetCommitRequestTopic { name: "orders".to_owned(), partitions: vec![partition] };
@@ -214,8 +220,8 @@ impl CoordinatorHarness {
             ..Default::default()
         };
         let ticket = self.ask(&api::OFFSET_COMMIT, &request);
-        let answer: OffsetCommitResponse = self.answer(&api::OFFSET_COMMIT, ticket).unwrap();
-        answer.topics[0].partitions[0].error_code
+        let answer: OffsetCommitResponse = self.answer(&api::OFFSET_COMMIT, ticket)?;
+        Some(answer.topics[0].partitions[0].error_code)
     }
 
     /// Deletes the group's committed offset for a topic.
@@ -306,13 +312,10 @@ fn a_commit_on_an_abandoned_connection_cannot_undo_a_later_one() {
         room.connection = Connection::new("client", opened_ms);
         room.commit_offset(member, 2, offset)
     };
-    assert_eq!([commit(&first, 1, 10), commit(&first, 2, 20), commit(&first, 2, 30)], [0; 3]);
-    assert_eq!(
-        [commit(&first, 1, 20), commit(&first, 1, 50)],
-        [error::COORDINATOR_NOT_AVAILABLE; 2]
-    );
-    assert_eq!([commit(&first, 2, 25), commit(&first, 3, 15)], [0; 2], "deliberate rewinds");
-    assert_eq!(commit(&second, 1, 5), 0, "another member has its own connections");
+    assert_eq!([commit(&first, 1, 10), commit(&first, 2, 20), commit(&first, 2, 30)], [Some(0); 3]);
+    assert_eq!([commit(&first, 1, 20), commit(&first, 1, 50)], [None; 2]);
+    assert_eq!([commit(&first, 2, 25), commit(&first, 3, 15)], [Some(0); 2], "deliberate rewinds");
+    assert_eq!(commit(&second, 1, 5), Some(0), "another member has its own connections");
 }
 
 #[test]
