@@ -3,7 +3,8 @@
 //! At the connection limit, a new connection replaces the connection that has been without a request for the longest
 //! time. HTTP clients reconnect when they find an idle connection closed. If no connection has been idle for
 //! [`EVICTION_IDLE_MIN`], new connections queue in the kernel's backlog. A connection is also closed if its peer neither
-//! sends nor receives data for [`IDLE_MAX`].
+//! sends nor receives data for [`IDLE_MAX`]. That timer is suspended while a request is handled, because closing the
+//! connection would cancel an append halfway. Handlers that read a body therefore need their own timeout.
 
 use std::future::Future;
 use std::io;
@@ -132,13 +133,14 @@ impl Connected<IncomingStream<'_, Admission>> for RequestConnection {
 }
 
 impl Admitted {
-    /// Restarts the idle timer if an operation has completed. Fails a pending operation if the timer has expired.
+    /// Restarts the idle timer if an operation has completed or a request is being handled. Otherwise fails the
+    /// operation if the timer has expired.
     fn apply_idle_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
         operation: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if operation.is_ready() {
+        if operation.is_ready() || self.idle_since.borrow().is_none() {
             self.idle_timer.as_mut().reset(Instant::now() + IDLE_MAX);
             return operation;
         }
@@ -194,5 +196,30 @@ impl AsyncWrite for Admitted {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, duplex};
+    use tokio::time::{Duration, timeout};
+
+    use super::*;
+
+    #[test]
+    fn the_idle_timer_expires_only_between_requests() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(async {
+            for since in [None, Some(Instant::now())] {
+                let ((stream, _peer), (_sender, eviction)) = (duplex(1), oneshot::channel());
+                let mut idle_timer = Box::pin(sleep(Duration::ZERO));
+                idle_timer.as_mut().await;
+                let (stream, idle_since) = (Box::new(stream), IdleSince::new(since));
+                let mut connection =
+                    Admitted { stream, idle_timer, idle_since, eviction, is_evicted: false };
+                let read = timeout(Duration::ZERO, connection.read_u8()).await;
+                assert_eq!(matches!(read, Ok(Err(_))), since.is_some());
+            }
+        });
     }
 }

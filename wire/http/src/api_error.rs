@@ -38,6 +38,26 @@ impl ApiError {
         ErrorReply::new(ErrorCode::Busy, message).into()
     }
 
+    /// Creates the error for a request body that did not arrive within `limit`.
+    pub(crate) fn body_timeout(limit: Duration) -> Self {
+        let text = format!("timed out after {} s waiting for the request body", limit.as_secs());
+        Self::new(StatusCode::REQUEST_TIMEOUT, ErrorCode::TimedOut.name(), text)
+    }
+
+    /// Replaces `421` with `503`. A partition without a leader is temporary, but shippers discard their data after `421`.
+    pub(crate) fn misdirected_as_unavailable(mut self) -> Self {
+        if self.status == StatusCode::MISDIRECTED_REQUEST {
+            self.status = StatusCode::SERVICE_UNAVAILABLE;
+            self.retry_after = Some(Duration::ZERO);
+        }
+        self
+    }
+
+    /// Returns whether the same request may succeed later.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.status.as_u16(), 408 | 421 | 429 | 500..)
+    }
+
     /// Returns the status and the message.
     pub(crate) fn into_parts(self) -> (StatusCode, String) {
         (self.status, self.message)

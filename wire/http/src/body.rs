@@ -1,7 +1,7 @@
 //! The body of an append request: its format and encoding, and its conversion to one record per line.
 //!
-//! Uncompressed lines are appended while they arrive. Every other body is received completely and converted on another
-//! thread. A truncated array or a wrong checksum is therefore detected before any record is appended.
+//! Uncompressed lines are appended while they arrive. Every other body is received completely and then
+//! converted. A truncated array or a wrong checksum is therefore detected before any record is appended.
 
 mod documents;
 mod encoding;
@@ -14,13 +14,14 @@ use axum::http::{HeaderMap, StatusCode, header};
 use futures_util::StreamExt;
 use pyralog_formats::limits::RECORD_BYTES_MAX;
 use pyralog_wire::{ErrorCode, ErrorReply};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::access::check_simple_request;
 use crate::api_error::ApiError;
 use crate::capacity::{BodyBuffer, RequestSlot};
 use crate::limits::{
-    APPEND_LINGER, BODY_BYTES_MAX, BODY_RECEIVE_MAX, CONVERTED_BYTES_MAX, REFUSED_BODY_MAX,
+    APPEND_LINGER, BODY_BYTES_MAX, BODY_RECEIVE_MAX, CONVERTED_BYTES_MAX, IDLE_MAX,
+    REFUSED_BODY_MAX,
 };
 pub(crate) use encoding::ContentEncoding;
 
@@ -44,6 +45,8 @@ pub(crate) struct RequestBody {
     stream: BodyDataStream,
     /// Whether the client sends nothing until the first read triggers `100 Continue`.
     awaits_continue: bool,
+    /// The time by which the body must have arrived, unless it is appended while it arrives.
+    deadline: Instant,
 }
 
 impl BodyFormat {
@@ -80,14 +83,20 @@ impl BodyFormat {
 impl RequestBody {
     pub(crate) fn new(headers: &HeaderMap, body: Body) -> Self {
         let awaits_continue = headers.contains_key(header::EXPECT);
-        Self { stream: body.into_data_stream(), awaits_continue }
+        Self {
+            stream: body.into_data_stream(),
+            awaits_continue,
+            deadline: Instant::now() + BODY_RECEIVE_MAX,
+        }
     }
 
     /// Returns the next chunk, or `None` at the end of the body. Cancelling the future loses no data.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         self.awaits_continue = false;
-        let piece = self.stream.next().await.transpose();
+        let piece = timeout(IDLE_MAX, self.stream.next()).await;
         piece
+            .map_err(|_elapsed| ApiError::body_timeout(IDLE_MAX))?
+            .transpose()
             .map_err(|error| ApiError::invalid(format!("failed to read the request body: {error}")))
     }
 
@@ -105,6 +114,15 @@ impl RequestBody {
         piece
     }
 
+    /// Returns the next chunk like [`Self::next_or_pause`], but fails after the deadline of a buffered body.
+    async fn next_before_deadline(
+        &mut self,
+        slot: &mut RequestSlot<'_>,
+    ) -> Result<Option<Bytes>, ApiError> {
+        let piece = timeout_at(self.deadline, self.next_or_pause(slot)).await;
+        piece.map_err(|_elapsed| ApiError::body_timeout(BODY_RECEIVE_MAX))?
+    }
+
     /// Returns whether the body has one record per line, so that it can be appended while it arrives. Reads as much of
     /// the body into `buffer` as the decision requires.
     pub(crate) async fn is_line_delimited(
@@ -113,12 +131,13 @@ impl RequestBody {
         buffer: &mut BodyBuffer,
         slot: &mut RequestSlot<'_>,
     ) -> Result<bool, ApiError> {
+        let mut detector = documents::LineModeDetector::default();
         while format == BodyFormat::Json
             && buffer.bytes().len() <= RECORD_BYTES_MAX
-            && let Some(piece) = self.next_or_pause(slot).await?
+            && let Some(piece) = self.next_before_deadline(slot).await?
         {
             buffer.extend(&piece)?;
-            if let Some(is_line_delimited) = documents::is_line_delimited(buffer.bytes()) {
+            if let Some(is_line_delimited) = detector.is_line_delimited(buffer.bytes()) {
                 return Ok(is_line_delimited);
             }
         }
@@ -131,19 +150,13 @@ impl RequestBody {
         buffer: &mut BodyBuffer,
         slot: &mut RequestSlot<'_>,
     ) -> Result<(), ApiError> {
-        let reading = async {
-            while let Some(piece) = self.next_or_pause(slot).await? {
-                if buffer.bytes().len() + piece.len() > BODY_BYTES_MAX {
-                    return Err(too_large("the body exceeds", BODY_BYTES_MAX));
-                }
-                buffer.extend(&piece)?;
+        while let Some(piece) = self.next_before_deadline(slot).await? {
+            if buffer.bytes().len() + piece.len() > BODY_BYTES_MAX {
+                return Err(too_large("the body exceeds", BODY_BYTES_MAX));
             }
-            Ok(())
-        };
-        timeout(BODY_RECEIVE_MAX, reading).await.map_err(|_elapsed| {
-            let text = format!("the body did not arrive within {} s", BODY_RECEIVE_MAX.as_secs());
-            ApiError::new(StatusCode::REQUEST_TIMEOUT, ErrorCode::TimedOut.name(), text)
-        })?
+            buffer.extend(&piece)?;
+        }
+        Ok(())
     }
 
     /// Reads and discards the rest of the body of a rejected request. Otherwise a client that is still sending would

@@ -1,8 +1,8 @@
 //! The resources that all record requests share: execution slots, waiting slots, buffer memory and decoder threads.
 //!
 //! A request that executes can allocate several MiB, so few requests execute at once. A request that waits for new
-//! records or for its client needs almost no memory. It trades its execution slot for a waiting slot, so that long polls
-//! and stalled uploads do not block other clients.
+//! records, its client or a decoder needs no such memory. It trades its execution slot for a waiting slot, so that
+//! long polls and stalled uploads do not block other clients.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use crate::admission::connection_limit;
 use crate::api_error::ApiError;
 use crate::limits::{
-    ADMISSION_WAIT_MAX, BUFFERED_BYTES_MAX, DECODERS_MAX, RECORD_CALLS_MAX, WAIT_FETCHES_MAX,
+    ADMISSION_WAIT_MAX, BUFFERED_BYTES_MAX, BUSY_MAX, DECODERS_MAX, RECORD_CALLS_MAX,
+    WAIT_FETCHES_MAX,
 };
 
 /// The shared resources of one listener.
@@ -70,12 +71,15 @@ impl RequestCapacity {
     }
 
     /// Replaces a body with the result of `convert`, which runs on another thread so that it delays no other request.
+    /// Fails with `503` if no thread is free within [`BUSY_MAX`].
     pub(crate) async fn convert<T: Send + 'static>(
         &self,
         body: BodyBuffer,
         convert: impl FnOnce(Vec<u8>) -> Result<(Vec<u8>, T), ApiError> + Send + 'static,
     ) -> Result<(BodyBuffer, T), ApiError> {
-        let decoder = Arc::clone(&self.decoders).acquire_owned().await;
+        let decoder = timeout(BUSY_MAX, Arc::clone(&self.decoders).acquire_owned())
+            .await
+            .map_err(|_elapsed| ApiError::busy("too many bodies are being decoded: try again"))?;
         let budget = Arc::clone(&self.buffered_bytes);
         // The thread owns the permits, because it keeps running if the client disconnects.
         let converted = spawn_blocking(move || {
@@ -92,8 +96,8 @@ impl RequestCapacity {
 }
 
 impl RequestSlot<'_> {
-    /// Releases the execution slot while the request waits on `fetches` partitions, or on its client. Returns `false`
-    /// and keeps the execution slot if too many requests are already waiting.
+    /// Releases the execution slot while the request waits on `fetches` partitions, its client or a decoder. Returns
+    /// `false` and keeps the execution slot if too many requests are already waiting.
     pub(crate) fn try_pause(&mut self, fetches: usize) -> bool {
         let permits = fetches.max(self.capacity.waiting_permits_min);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);

@@ -70,6 +70,18 @@ declare_limits! {
     /// one large body does not delay all others.
     pub const DECODERS_MAX: usize = 2, "threads";
 
+    /// Maximum size of an uncompressed body that is converted without waiting for a decoder thread. Converting a typical
+    /// body of this size takes less than a millisecond.
+    pub const INLINE_BODY_BYTES_MAX: usize = 16 << 10, "bytes";
+
+    /// Maximum size of a `MessagePack` event without the content of its strings. It allows for 25,000 numbers. Each
+    /// byte can make the decoder allocate 160 bytes, which is 40 MiB in total.
+    pub const EVENT_STRUCTURE_BYTES_MAX: u64 = 256 << 10, "bytes";
+
+    /// Maximum work to convert one OTLP body. Each message counts as 128 bytes plus its length if it is JSON, and each
+    /// oversized record counts as 4 MiB. It allows for 100,000 Protobuf records with 30 attributes each.
+    pub const OTLP_WORK_BYTES_MAX: usize = 12 * BODY_BYTES_MAX, "bytes";
+
     /// Maximum nesting depth of an OTLP or `MessagePack` value. It equals the depth to which SQL infers columns.
     pub const VALUE_DEPTH_MAX: usize = 32, "levels";
 
@@ -83,7 +95,8 @@ declare_limits! {
     /// Maximum time that lines of a slow request body are buffered before they are appended.
     pub const APPEND_LINGER: Duration = Duration::from_millis(50), "ms";
 
-    /// Maximum time for which an append is retried while the server is busy. It is a third of the idle timeout.
+    /// Maximum time for which an append is retried while the server is busy, or for which a body waits for a decoder
+    /// thread. It is a third of the idle timeout.
     pub const BUSY_MAX: Duration = Duration::from_secs(10), "ms";
 
     /// Maximum time spent draining the body of a rejected request, so that the client can read the error response.
@@ -93,8 +106,8 @@ declare_limits! {
     /// milliseconds, so metrics requests are delayed by no more than that.
     pub const ANSWER_BYTES: usize = 1 << 20, "bytes";
 
-    /// Maximum time that a request waits for new records. It is below 30 s, because proxies and this listener
-    /// ([`IDLE_MAX`]) close a connection that is idle for that long.
+    /// Maximum time that a request waits for new records. It is below 30 s, because proxies close a connection that
+    /// is idle for that long.
     pub const WAIT_MAX: Duration = Duration::from_secs(20), "ms";
 
     /// Maximum number of partitions that one request may wait on. Each partition needs its own fetch call.

@@ -12,12 +12,14 @@ mod schema;
 mod tests;
 
 use pyralog_formats::limits::VALUE_BYTES_MAX;
+use pyralog_wire::{ErrorCode, ErrorReply};
 use serde_json::json;
 
 use crate::api_error::ApiError;
 use crate::body::check_converted_size;
+use crate::limits::OTLP_WORK_BYTES_MAX;
 use columns::Columns;
-use message::{DecodeResult, Encoded, Message};
+use message::{DecodeResult, Encoded, Message, WORK_BYTES};
 
 /// The kind of telemetry in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +82,12 @@ impl Signal {
             }
         };
         let mut records = OtlpRecords::default();
+        WORK_BYTES.set(0);
         let decoded = self.decode_request(request, &mut records);
+        if WORK_BYTES.get() > OTLP_WORK_BYTES_MAX {
+            let text = "the request has too many messages, nested values or oversized records: send smaller batches";
+            return Err(ErrorReply::new(ErrorCode::BatchTooLarge, text).into());
+        }
         check_converted_size(&records.lines)?;
         decoded.map(|()| records).map_err(invalid)
     }
@@ -151,7 +158,7 @@ impl OtlpRecords {
         let parts = [shared.service, own[0], own[1], shared.scope, shared.resource];
         if parts.iter().map(|part| part.text().len()).sum::<usize>() >= VALUE_BYTES_MAX {
             self.rejected += 1;
-            return Ok(());
+            return message::charge(VALUE_BYTES_MAX);
         }
         self.lines.push(b'{');
         for part in parts {

@@ -10,7 +10,6 @@ mod store;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::to_bytes;
 use axum::extract::{Extension, Request, State as Extracted};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -27,7 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::api_error::{ApiError, answer, json_line};
-use crate::body::media_type;
+use crate::body::{RequestBody, media_type};
 use crate::limits::{APPEND_LINGER, BUSY_MAX};
 use crate::records::{RecordsContext, parameters};
 use store::SchemasLog;
@@ -174,13 +173,16 @@ async fn read_request(request: Request) -> Result<RegistryRequest, ErrorResponse
             format!("expected Content-Type: application/vnd.schemaregistry.v1+json, got {kind:?}");
         return Err(RegistryError::new(415, 415, text).into());
     }
-    let body = to_bytes(body, SCHEMA_REQUEST_BYTES_MAX).await.map_err(|error| {
-        let text = format!(
-            "cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes): \
-                 {error}"
-        );
-        RegistryError::new(413, 413, text)
-    })?;
+    let (mut stream, mut body) = (RequestBody::new(&head.headers, body), Vec::new());
+    while let Some(piece) = stream.next().await? {
+        if body.len() + piece.len() > SCHEMA_REQUEST_BYTES_MAX {
+            let text = format!(
+                "cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes)"
+            );
+            return Err(RegistryError::new(413, 413, text).into());
+        }
+        body.extend_from_slice(&piece);
+    }
     asked.body = serde_json::from_slice(&body)
         .map_err(|error| ApiError::invalid(format!("the body is not valid JSON: {error}")))?;
     Ok(asked)

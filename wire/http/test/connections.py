@@ -1,6 +1,7 @@
 """Checks that idle connections, long polls and stalled uploads do not block other clients: `wire/http/test/run`."""
 
 import json
+import os
 import resource
 import socket
 import subprocess
@@ -10,6 +11,8 @@ from http.client import HTTPConnection
 
 from server import DEADLINE, Server, standalone, wait
 
+# The listener uses an eighth of the file descriptors, so it needs this many to keep 1,024 connections open.
+FILES = 8192
 # More than the listener keeps open.
 IDLE_CONNECTIONS = 1100
 # Less than the listener's handshake timeout (10 s), its longest poll (20 s) and its idle timeout (30 s).
@@ -63,7 +66,11 @@ def connections_that_never_start_tls_block_nobody(server: Server) -> None:
 
 
 if __name__ == "__main__":
-    resource.setrlimit(resource.RLIMIT_NOFILE, (8192, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    if 0 <= hard_limit < FILES:
+        print(f"connections: skipped, because the hard limit of open files is below {FILES}")
+        sys.exit(os.environ.get("CI") == "true")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (FILES, hard_limit))
     with standalone(sys.argv[1]) as running:
         waiting_clients_block_nobody_and_are_not_evicted(running)
         connections_that_never_start_tls_block_nobody(running)

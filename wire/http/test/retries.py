@@ -11,8 +11,8 @@ from pathlib import Path
 from server import DEADLINE, Server, standalone, wait
 
 
-def append(server: Server, key: str, numbers: range, query: str = "") -> int:
-    """Retries as a shipper does, and returns the number of records that were recognized as duplicates."""
+def send(server: Server, key: str, numbers: range, query: str) -> tuple[int, int]:
+    """Retries as a shipper does, and returns the number of recognized duplicates and the number of attempts."""
     body = gzip.compress(json.dumps([{"n": number} for number in numbers]).encode())
     responses: list[bytes] = []
 
@@ -24,7 +24,17 @@ def append(server: Server, key: str, numbers: range, query: str = "") -> int:
         return status == 200
 
     wait(f"the append {key}", attempt)
-    return int(json.loads(responses[-1])["duplicates"])
+    return int(json.loads(responses[-1])["duplicates"]), len(responses)
+
+
+def append_new(server: Server, key: str, numbers: range, query: str = "") -> None:
+    """Appends records for the first time. Only a repeated attempt may report duplicates."""
+    duplicates, attempts = send(server, key, numbers, query)
+    assert duplicates == 0 or attempts > 1, (key, duplicates)
+
+
+def append(server: Server, key: str, numbers: range, query: str = "") -> int:
+    return send(server, key, numbers, query)[0]
 
 
 def stored(server: Server) -> list[int]:
@@ -35,7 +45,8 @@ def a_retry_is_recognized_after_a_crash(program: str) -> None:
     with standalone(program) as server:
         server.run("log", "create", "events", "--partitions", "3")
         requests = [("a", range(20_000), "key=n"), ("b", range(5), ""), ("b", range(5, 10), ""), ("c", range(5), "")]
-        assert [append(server, *request) for request in requests] == [0, 0, 0, 0]
+        for request in requests:
+            append_new(server, *request)
         server.kill()
         server.start()
         assert [append(server, *request) for request in requests] == [20_000, 5, 5, 5]
@@ -61,7 +72,7 @@ def a_retry_is_recognized_after_a_failover(program: str) -> None:
         wait("three voters", lambda: voters() == 3)
         # Each node leads a partition, and each request has records for all partitions.
         first.run("log", "create", "events", "--partitions", "3")
-        assert append(first, "before", range(100), "key=n") == 0
+        append_new(first, "before", range(100), "key=n")
         status, response = third.post("/v1/logs", b"", "application/x-protobuf")
         assert status in (200, 503), response
         first.kill()

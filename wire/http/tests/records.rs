@@ -98,10 +98,13 @@ impl AdminSource for NoAdmin {
 }
 
 fn start(service: impl Answers) -> HttpServer {
+    serve(Open(Arc::new(service)))
+}
+
+fn serve(service: impl Service + 'static) -> HttpServer {
     let address = SocketAddr::from(([127, 0, 0, 1], 0));
     let config = HttpConfig { address, names: Vec::new(), insecure: false };
-    HttpServer::start(config, NoAdmin, Arc::new(Open(Arc::new(service))), Certificates::default())
-        .unwrap()
+    HttpServer::start(config, NoAdmin, Arc::new(service), Certificates::default()).unwrap()
 }
 
 fn send(server: &HttpServer, path: &str, body: &str) -> TcpStream {
@@ -147,6 +150,45 @@ fn lines_whose_fate_is_unknown_are_named_apart() {
     assert_eq!((status, &found["lines_uncertain"]), (500, &json!([[2, 2], [4, 4]])));
     let message = found["error"]["message"].as_str().unwrap();
     assert!(message.contains("check the log"), "{message}");
+}
+
+#[test]
+fn a_transient_failure_of_a_request_with_a_key_advises_repeating_all_of_it() {
+    let target = "/logs/a/records?key=k HTTP/1.1\r\nIdempotency-Key: a\r\nIgnored:";
+    let check = |refuse, expected: u16| {
+        let node = Node { refuse, appends: AtomicU64::new(0), records: AtomicU64::new(0) };
+        let (status, found) = answer(send(&start(node), target, LINES));
+        let message = found["error"]["message"].as_str().unwrap();
+        assert!(status == expected && message.contains("repeat the whole"), "{status} {message}");
+    };
+    check(|_, _| Some(ErrorCode::NotOwner), 503);
+    check(|_, partition| (partition == 1).then_some(ErrorCode::OverQuota), 429);
+}
+
+/// A mock node whose clients have no permissions.
+struct Denying(Arc<Node>);
+
+impl Service for Denying {
+    fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
+        let Request::WhoAmI(_) = request else { return self.0.call(request, payload) };
+        let response = Response::WhoAmI(Rights::default());
+        Box::pin(async { Ok(ServiceReply { response, payload: Vec::new() }) })
+    }
+
+    fn for_guest(&self, _: Guest) -> Arc<dyn Service> {
+        Arc::new(Self(Arc::clone(&self.0)))
+    }
+}
+
+#[test]
+fn a_missing_permission_is_reported_to_the_node_and_precedes_decoding() {
+    let (appends, records) = (AtomicU64::new(0), AtomicU64::new(0));
+    let node = Arc::new(Node { refuse: |_, _| Some(ErrorCode::Denied), appends, records });
+    let server = serve(Denying(Arc::clone(&node)));
+    for path in ["/logs/a/records", "/v1/logs"] {
+        assert_eq!(answer(send(&server, path, "[not JSON")).0, 403, "{path}");
+    }
+    assert_eq!(node.appends.load(Ordering::Relaxed), 2);
 }
 
 #[test]

@@ -8,14 +8,36 @@ use serde::de::IgnoredAny;
 use crate::api_error::ApiError;
 use crate::json_line::{BYTE_ORDER_MARK, next_value, validate_json};
 
-/// Returns whether a body that starts with `prefix` has one record per line, or `None` if that depends on the rest.
-pub(super) fn is_line_delimited(prefix: &[u8]) -> Option<bool> {
-    let text = content(prefix);
-    let (first, rest) = text.split_at(memchr::memchr(b'\n', text)?);
-    if first.starts_with(b"[") && rest.trim_ascii_start().is_empty() {
-        return None;
+/// Finds the first line of a body that is still arriving, without scanning any byte repeatedly.
+#[derive(Default)]
+pub(super) struct LineModeDetector {
+    scanned: usize,
+    line_start: Option<usize>,
+    line_end: Option<usize>,
+}
+
+impl LineModeDetector {
+    /// Returns whether a body that starts with `prefix` has one record per line, or `None` if that depends on the rest.
+    /// Each `prefix` must extend the previous one.
+    pub(super) fn is_line_delimited(&mut self, prefix: &[u8]) -> Option<bool> {
+        if BYTE_ORDER_MARK.starts_with(prefix) {
+            return None;
+        }
+        let text = prefix.strip_prefix(BYTE_ORDER_MARK).unwrap_or(prefix);
+        let scanned = std::mem::replace(&mut self.scanned, text.len());
+        let find = |from: usize, is_wanted: fn(u8) -> bool| {
+            (from.max(scanned)..text.len()).find(|at| is_wanted(text[*at]))
+        };
+        self.line_start = self.line_start.or_else(|| find(0, |byte| !byte.is_ascii_whitespace()));
+        let start = self.line_start?;
+        self.line_end = self.line_end.or_else(|| find(start, |byte| byte == b'\n'));
+        let end = self.line_end?;
+        if text[start] == b'[' {
+            // An array is a record only if another document follows.
+            find(end, |byte| !byte.is_ascii_whitespace())?;
+        }
+        Some(validate_json(&text[start..end]).is_ok())
     }
-    Some(validate_json(first).is_ok())
 }
 
 /// Converts a complete body to one record per line.
@@ -23,7 +45,9 @@ pub(super) fn json_to_lines(mut body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
     if !body.is_empty() && !body.ends_with(b"\n") {
         body.push(b'\n');
     }
-    if content(&body).is_empty() || is_line_delimited(&body) == Some(true) {
+    if content(&body).is_empty()
+        || LineModeDetector::default().is_line_delimited(&body) == Some(true)
+    {
         return Ok(body);
     }
     split(body.trim_ascii_end()).map_err(|error| {
@@ -33,12 +57,13 @@ pub(super) fn json_to_lines(mut body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
     })
 }
 
-/// Converts a body to one record per line if it consists of JSON objects, or of an array that starts with an object.
+/// Converts a body to one record per line if it consists of JSON objects, or of one array of objects.
 pub(super) fn objects_to_lines(body: &[u8]) -> Option<Vec<u8>> {
     let text = content(body);
     let first = text.strip_prefix(b"[").unwrap_or(text).trim_ascii_start();
     // An error means that the body is text, so the caller keeps it unchanged.
-    first.starts_with(b"{").then(|| split(body).ok())?
+    let lines = first.starts_with(b"{").then(|| split(body).ok())??;
+    lines.split_inclusive(|byte| *byte == b'\n').all(|line| line.starts_with(b"{")).then_some(lines)
 }
 
 /// Returns `body` without a leading byte order mark and whitespace.

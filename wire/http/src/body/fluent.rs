@@ -3,32 +3,54 @@
 //! An event is `[time, record]` or `[[time, metadata], record]`. The result has the fields of Fluent Bit's own JSON
 //! format: `date` in seconds since the Unix epoch, followed by the fields of the record.
 
+use std::io::{self, Read};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use rmpv::ValueRef;
 use rmpv::decode::read_value_ref_with_max_depth;
+use rmpv::decode::value_ref::BorrowRead;
 
 use super::check_converted_size;
 use crate::api_error::ApiError;
 use crate::json_record::json_text;
-use crate::limits::VALUE_DEPTH_MAX;
+use crate::limits::{EVENT_STRUCTURE_BYTES_MAX, VALUE_DEPTH_MAX};
 
 /// Times from this number of seconds up mark the start or end of a group of events. The markers are not log records.
 const GROUP_MARKER_SECONDS: u32 = u32::MAX - 1;
+
+/// Limits the number of values in an event, because the decoder allocates for each. The decoder reads markers, lengths
+/// and numbers, which count against the limit. It borrows the content of strings, which does not count.
+struct EventReader<'b>(io::Take<&'b [u8]>);
+
+impl Read for EventReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl<'b> BorrowRead<'b> for EventReader<'b> {
+    fn fill_buf(&self) -> &'b [u8] {
+        self.0.get_ref()
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.0.get_mut().consume(len);
+    }
+}
 
 pub(super) fn events_to_lines(mut body: &[u8]) -> Result<Vec<u8>, ApiError> {
     let (mut lines, mut number) = (Vec::new(), 0);
     while !body.is_empty() {
         number += 1;
         let invalid = |problem: &str| ApiError::invalid(format!("event {number}: {problem}"));
-        // Decoding allocates for each value, so the decoder sees no more bytes than fit in a record.
         let visible = body.len().min(VALUE_BYTES_MAX);
-        let mut rest = &body[..visible];
+        let mut rest = EventReader(body[..visible].take(EVENT_STRUCTURE_BYTES_MAX));
         // The decoder counts two steps per level of nesting.
         let event = read_value_ref_with_max_depth(&mut rest, 2 * VALUE_DEPTH_MAX + 8)
             .map_err(|error| invalid(&format!("invalid or oversized MessagePack: {error}")))?;
-        body = &body[visible - rest.len()..];
+        body = &body[visible - rest.fill_buf().len()..];
         write_event(&event, &mut lines).ok_or_else(|| invalid("expected [time, record]"))?;
         check_converted_size(&lines)?;
     }

@@ -7,8 +7,9 @@ use flate2::Compression;
 use flate2::write::{GzEncoder, ZlibEncoder};
 use serde_json::{Value, json};
 
-use super::{BodyFormat, ContentEncoding, documents};
-use crate::limits::BODY_BYTES_MAX;
+use super::documents::LineModeDetector;
+use super::{BodyFormat, ContentEncoding};
+use crate::limits::{BODY_BYTES_MAX, EVENT_STRUCTURE_BYTES_MAX};
 
 fn converted(format: BodyFormat, body: impl AsRef<[u8]>) -> Result<String, String> {
     let lines = format.convert(body.as_ref().to_vec());
@@ -61,11 +62,43 @@ fn a_body_without_a_declared_type_is_json_only_if_it_has_objects() {
         (r#"[{"n":1},{"n":2}]"#, "{\"n\":1}\n{\"n\":2}\n"),
         (r#"{"n":1}{"n":2}"#, "{\"n\":1}\n{\"n\":2}\n"),
         ("[123]", "[123]"),
+        (r#"{"user":"x"} 200 1234"#, r#"{"user":"x"} 200 1234"#),
+        ("[{},1]", "[{},1]"),
         ("[{pid}] started", "[{pid}] started"),
         ("{\"n\":1}\nplain text", "{\"n\":1}\nplain text"),
     ] {
         assert_eq!(converted(BodyFormat::Undeclared, body).as_deref(), Ok(lines));
     }
+}
+
+#[test]
+fn line_mode_does_not_depend_on_how_the_body_is_chunked() {
+    for (body, expected) in [
+        ("\u{feff}\n {}\n", Some(true)),
+        ("[1]\n \n2", Some(true)),
+        ("{\n}", Some(false)),
+        ("\n[1]\n \n", None),
+        ("\n{}", None),
+    ] {
+        for step in 1..=body.len() {
+            let mut detector = LineModeDetector::default();
+            let mut ends = (step..body.len()).step_by(step).chain([body.len()]);
+            let found = ends.find_map(|end| detector.is_line_delimited(&body.as_bytes()[..end]));
+            assert_eq!(found, expected, "{body:?} {step}");
+        }
+    }
+}
+
+#[test]
+fn an_event_may_have_long_strings_but_not_too_many_values() {
+    let len = u32::try_from(EVENT_STRUCTURE_BYTES_MAX).unwrap();
+    let event = |marker: u8| {
+        let content = vec![b'x'; len as usize];
+        [&b"\x92\x09\x81\xa1a"[..], &[marker], &len.to_be_bytes(), &content].concat()
+    };
+    let (string, array) = (event(0xdb), event(0xdd));
+    assert_eq!(converted(BodyFormat::FluentEvents, string.repeat(2)).unwrap().lines().count(), 2);
+    assert!(converted(BodyFormat::FluentEvents, array).unwrap_err().contains("oversized"));
 }
 
 fn random_value(rng: &mut fastrand::Rng, depth: u32) -> Value {
@@ -93,7 +126,7 @@ fn any_array_yields_its_items_and_no_prefix_of_it_is_streamed_or_accepted() {
         let found: Value = lines.lines().map(|line| line.parse::<Value>().unwrap()).collect();
         assert_eq!(found, items);
         let prefix = &body.as_bytes()[..rng.usize(1..body.len())];
-        assert_ne!(documents::is_line_delimited(prefix), Some(true), "{body}");
+        assert_ne!(LineModeDetector::default().is_line_delimited(prefix), Some(true), "{body}");
         assert!(converted(BodyFormat::Json, prefix).is_err(), "{body}");
     }
 }

@@ -4,12 +4,22 @@
 //! integers and doubles keep every digit.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use super::schema::{Field, FieldType};
 use crate::json_line::{next_value, unquoted};
+use crate::limits::OTLP_WORK_BYTES_MAX;
 
 /// The largest number of fields in a message of the schema.
 const FIELDS_MAX: usize = 16;
+
+/// The fixed cost of a message, as the number of JSON bytes that can be scanned in about the same time.
+const MESSAGE_WORK_BYTES: usize = 128;
+
+thread_local! {
+    /// The work spent on the current request. A request is decoded on one thread without yielding.
+    pub(super) static WORK_BYTES: Cell<usize> = const { Cell::new(0) };
+}
 
 /// The error is a description of the problem, prefixed with the names of the enclosing fields.
 pub(super) type DecodeResult<T = ()> = Result<T, String>;
@@ -39,6 +49,8 @@ impl<'a> Message<'a> {
     /// Locates `fields` in `source`. A JSON null counts as an absent field or an empty message.
     pub(super) fn parse(source: Encoded<'a>, fields: &'static [Field]) -> DecodeResult<Self> {
         let mut message = Self { source, fields, values: [None; FIELDS_MAX] };
+        // Unlike Protobuf, JSON is scanned again at every level of nesting.
+        charge(MESSAGE_WORK_BYTES + if let Encoded::Json(text) = source { text.len() } else { 0 })?;
         match source {
             Encoded::Bytes(mut rest) => {
                 while !rest.is_empty() {
@@ -183,6 +195,12 @@ impl<'a> Encoded<'a> {
         };
         self.json_scalar().and_then(parse).ok_or_else(|| "expected a 64-bit integer".to_owned())
     }
+}
+
+/// Adds to the work of the current request. The error only stops the conversion: `Signal::decode` reports the limit.
+pub(super) fn charge(bytes: usize) -> DecodeResult {
+    WORK_BYTES.set(WORK_BYTES.get() + bytes);
+    if WORK_BYTES.get() > OTLP_WORK_BYTES_MAX { Err(String::new()) } else { Ok(()) }
 }
 
 /// Returns whether `name` is the field's name in lower camel case or in snake case.

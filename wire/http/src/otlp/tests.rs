@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use serde_json::{Value, json};
 
-use super::message::{bytes_field, varint_field};
+use super::message::{WORK_BYTES, bytes_field, varint_field};
 use super::{OtlpEncoding, Signal};
 
 fn decode(signal: Signal, encoding: OtlpEncoding, body: &[u8]) -> Result<Vec<Value>, String> {
@@ -86,6 +86,16 @@ fn a_large_resource_cannot_be_multiplied_without_limit() {
     let request = protobuf_request(&vec![b'x'; 1 << 20], &vec![Vec::new(); 10_000]);
     let status = Signal::Logs.decode(OtlpEncoding::Protobuf, &request).err().map(|it| it.status());
     assert_eq!(status, Some(StatusCode::PAYLOAD_TOO_LARGE));
+}
+
+#[test]
+fn work_that_yields_no_records_is_limited_for_each_request() {
+    let request = protobuf_request(&vec![b'x'; VALUE_BYTES_MAX / 2], &vec![Vec::new(); 1000]);
+    let status = Signal::Logs.decode(OtlpEncoding::Protobuf, &request).err().map(|it| it.status());
+    assert_eq!(status, Some(StatusCode::PAYLOAD_TOO_LARGE));
+    let (open, close) = (r#"{"arrayValue":{"values":["#.repeat(20), "]}}".repeat(20));
+    json_log(&format!(r#"{{"body":{open}{}{close}}}"#, " ".repeat(10_000))).unwrap();
+    assert!(WORK_BYTES.get() > 40 * 10_000, "each level of nesting counts the padding");
 }
 
 /// Returns a Protobuf message with random field numbers and types.

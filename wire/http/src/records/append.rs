@@ -23,6 +23,7 @@ use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use pyralog_formats::partitioner::partition_of_key;
 use pyralog_wire::message::{Acks, Append, AppendIf, Appended, LogRoute};
+use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogStorage, Retry};
 use serde_json::{Map, Value, json};
 use tokio::task::yield_now;
@@ -34,7 +35,9 @@ use crate::api_error::{ApiError, answer, json_line};
 use crate::body::{BodyFormat, ContentEncoding, RequestBody};
 use crate::capacity::{BodyBuffer, RequestSlot};
 use crate::json_line::{self, JsonRecord, KeyPath};
-use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, PAUSED_LINE_BYTES_MAX};
+use crate::limits::{
+    APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, INLINE_BODY_BYTES_MAX, PAUSED_LINE_BYTES_MAX,
+};
 use crate::lines::Lines;
 
 /// Handles an append request. The response summarizes the appended records, or explains why some records were not
@@ -50,7 +53,7 @@ pub(super) async fn append(
         Ok(summary) => answer(StatusCode::OK, "application/json", json_line(&summary.into())),
         Err(refusal) => {
             body.discard().await;
-            refusal.into_response()
+            refusal.misdirected_as_unavailable().into_response()
         }
     }
 }
@@ -76,8 +79,8 @@ async fn append_body(
             return upload.append_stream(buffer, body, &mut slot).await;
         }
         body.read_to_end(&mut buffer, &mut slot).await?;
-        let convert = move |body| Ok((format.convert(encoding.decompress(body)?)?, ()));
-        upload.append_converted(buffer, convert).await
+        let convert = move |body| Ok((format.convert(body)?, ()));
+        upload.append_converted(buffer, encoding, &mut slot, convert).await
     };
     match appended.await {
         Ok(()) => Ok(upload.summary()),
@@ -175,6 +178,7 @@ impl<'r> Upload<'r> {
         content: LineContent,
     ) -> Result<Self, ApiError> {
         let AppendOptions { key_field, partition, expected_end, digest } = options;
+        check_write_permission(records, &log).await?;
         let name = &log.name;
         let partitions = log.config.partitions;
         if let Some(partition) = partition.filter(|partition| *partition >= partitions) {
@@ -269,20 +273,30 @@ impl<'r> Upload<'r> {
         self.finish().await
     }
 
-    /// Converts a complete body to lines on another thread, and appends the lines. Returns the second result of
-    /// `convert`.
+    /// Decompresses a complete body, converts it to lines and appends them. Returns the second result of `convert`.
     pub(super) async fn append_converted<T: Send + 'static>(
         &mut self,
         body: BodyBuffer,
+        encoding: ContentEncoding,
+        slot: &mut RequestSlot<'_>,
         convert: impl FnOnce(Vec<u8>) -> Result<(Vec<u8>, T), ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let digest = self.digest;
         let convert = move |body| {
-            let (text, summary) = convert(body)?;
+            let (text, summary) = convert(encoding.decompress(body)?)?;
             let digest = digest.map(|digest| digest.with(&text));
             Ok((text, (summary, digest)))
         };
-        let (text, (summary, digest)) = self.records.capacity.convert(body, convert).await?;
+        let is_small =
+            encoding == ContentEncoding::Identity && body.bytes().len() <= INLINE_BODY_BYTES_MAX;
+        let (text, (summary, digest)) = if is_small {
+            let (text, rest) = convert(body.bytes().to_vec())?;
+            (self.records.capacity.buffer(text)?, rest)
+        } else {
+            slot.try_pause(0);
+            self.records.capacity.convert(body, convert).await?
+        };
+        slot.resume().await;
         self.digest = digest;
         let mut rest = text.bytes();
         while !rest.is_empty() {
@@ -463,10 +477,14 @@ impl<'r> Upload<'r> {
     /// Extends an error with the lines that were already appended, and with advice on how to retry.
     fn add_progress_to_error(&self, refusal: ApiError) -> ApiError {
         let next = match (&*self.in_log, &*self.uncertain) {
-            ([], []) => "nothing was appended".to_owned(),
-            _ if self.digest.is_some() && refusal.status().is_server_error() => {
+            // An earlier attempt may have appended any of the lines.
+            _ if self.digest.is_some()
+                && (refusal.is_transient() || !self.uncertain.is_empty()) =>
+            {
                 "repeat the whole request with the same Idempotency-Key".to_owned()
             }
+            ([], []) if self.digest.is_some() => "this attempt appended nothing".to_owned(),
+            ([], []) => "nothing was appended".to_owned(),
             ([[1, last]], []) => {
                 format!(
                     "lines 1 to {last} are in the log: resend the rest, starting at line {}",
@@ -486,6 +504,19 @@ impl<'r> Upload<'r> {
             .with("lines_in_log", json!(self.in_log))
             .with("lines_uncertain", json!(self.uncertain))
     }
+}
+
+/// Rejects an account that may not write to `log`, before its body uses memory or a decoder.
+async fn check_write_permission(
+    records: &RecordsContext,
+    log: &LogRoute,
+) -> Result<(), ErrorReply> {
+    let allowed = records.rights.require(Permission::Write, Scope::Log, &log.name);
+    if allowed.is_err() {
+        // The node audits only the denials that it issues itself, so it gets an empty append to deny.
+        append_with_retry(records, (log.id, 0), None, Vec::new()).await.ok();
+    }
+    allowed
 }
 
 fn extend(ranges: &mut LineRanges, line: u64) {

@@ -81,11 +81,11 @@ impl ExportTarget {
         let mut buffer = records.capacity.buffer(Vec::new())?;
         body.read_to_end(&mut buffer, &mut slot).await?;
         let signal = self.signal;
-        let decode = move |body| {
-            let decoded = signal.decode(encoding, &compression.decompress(body)?)?;
+        let decode = move |body: Vec<u8>| {
+            let decoded = signal.decode(encoding, &body)?;
             Ok((decoded.lines, decoded.rejected))
         };
-        upload.append_converted(buffer, decode).await
+        upload.append_converted(buffer, compression, &mut slot, decode).await
     }
 
     /// Looks up the log. A missing default log is created, because exporters discard their data after a `404`.
@@ -112,11 +112,10 @@ impl ExportTarget {
 /// Builds an error response in the encoding of the request.
 fn failure(encoding: OtlpEncoding, error: ApiError) -> Response {
     let body = Body::from(encoding.failure(error.message()));
+    let is_transient = error.is_transient();
     let (mut head, _) = error.into_response().into_parts();
     // Exporters retry only after 429, 502, 503 and 504, and discard their data after any other status.
-    if head.status.is_server_error()
-        || matches!(head.status, StatusCode::MISDIRECTED_REQUEST | StatusCode::REQUEST_TIMEOUT)
-    {
+    if is_transient && head.status != StatusCode::TOO_MANY_REQUESTS {
         head.status = StatusCode::SERVICE_UNAVAILABLE;
     }
     head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(encoding.media_type()));
