@@ -197,6 +197,11 @@ pub(crate) fn magnitude(number: i64) -> usize {
     usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX)
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "the fraction is truncated, as in Redis")]
+pub(crate) fn truncate_to_integer(number: f64) -> i64 {
+    number as i64
+}
+
 /// Parses a floating-point number. Infinity is accepted only if it is spelled out, not as the result of overflow.
 pub(crate) fn float(word: &[u8]) -> Option<f64> {
     let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;

@@ -77,6 +77,11 @@ impl Mailbox {
 }
 
 impl Channels {
+    /// Returns the number of channels or patterns that have subscribers. `kind` is an index into [`KINDS`].
+    pub(crate) fn count(&self, kind: usize) -> usize {
+        self.subscribers[kind].len()
+    }
+
     pub(crate) fn new(is_first: bool) -> Self {
         Self { is_first, ..Self::default() }
     }

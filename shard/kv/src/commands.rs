@@ -5,12 +5,18 @@
 
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
+mod bits;
 mod connection;
+mod dump;
+mod geo;
 mod hashes;
+mod hyperloglog;
 pub mod keys;
 mod lists;
+mod object;
 pub mod server;
 mod sets;
+mod sort;
 mod sorted;
 mod streams;
 mod strings;
@@ -20,7 +26,7 @@ use std::sync::LazyLock;
 use hashbrown::HashMap;
 use pyralog_wire::resp::{self, partition_of};
 
-use crate::arguments::{Args, CommandError, check_names, printable_argument};
+use crate::arguments::{Args, CommandError, check_names, lower, printable_argument};
 use crate::owner::CommandContext;
 
 /// The result of a command. On `Ok`, the command has written its reply.
@@ -68,7 +74,7 @@ pub enum Keys {
     FirstAndCounted,
     /// The first half of the arguments after `STREAMS` are keys.
     Streams,
-    /// The first argument and the argument after `STORE` are keys.
+    /// The first argument and the argument after the last `STORE` or `STOREDIST` option are keys.
     Stored,
 }
 
@@ -126,11 +132,11 @@ pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Comman
 /// Unsupported Redis commands, each group with advice on an alternative.
 const MISSING: [(&str, &str); 6] = [
     (
-        "save bgsave bgrewriteaof lastsave dump restore migrate",
+        "save bgsave bgrewriteaof lastsave migrate",
         "a key-value space is persisted in its log, which `pyralog backup` copies",
     ),
     (
-        "replicaof slaveof sync psync replconf failover wait waitaof",
+        "replicaof slaveof sync psync replconf failover waitaof",
         "`pyralog log alter --replicas` replicates a key-value space",
     ),
     ("move swapdb", "each database is a separate key-value space"),
@@ -140,9 +146,7 @@ const MISSING: [(&str, &str); 6] = [
         "see `pyralog kv stats` and the metrics",
     ),
     (
-        "bitfield bitfield_ro bitop bitpos pfadd pfcount pfmerge geoadd geodist geohash geopos georadius georadiusbymember geosearch \
-         geosearchstore hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel \
-         object sort_ro",
+        "hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel",
         "docs/clients/redis.md lists the supported commands",
     ),
 ];
@@ -151,11 +155,17 @@ const MISSING: [(&str, &str); 6] = [
 pub fn all() -> impl Iterator<Item = &'static Command> {
     let tables = [
         strings::COMMANDS,
+        bits::COMMANDS,
+        hyperloglog::COMMANDS,
         keys::COMMANDS,
+        object::COMMANDS,
+        dump::COMMANDS,
+        sort::COMMANDS,
         hashes::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
         sorted::COMMANDS,
+        geo::COMMANDS,
         streams::COMMANDS,
         server::COMMANDS,
         crate::channels::COMMANDS,
@@ -168,14 +178,18 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 /// Returns the command with this name. The name is case-insensitive.
 #[must_use]
 pub fn named(name: &[u8]) -> Option<&'static Command> {
-    // No command name is longer than the 16 bytes of a `u128`.
+    // The last 16 bytes, which fill a `u128`, identify a command. Only `GEORADIUSBYMEMBER` and its variant are longer.
     fn number(name: &[u8]) -> u128 {
         name.iter().fold(0, |number, byte| number << 8 | u128::from(byte.to_ascii_lowercase()))
     }
     static BY_NAME: LazyLock<HashMap<u128, &Command>> =
         LazyLock::new(|| all().map(|command| (number(command.name.as_bytes()), command)).collect());
-    let found = BY_NAME.get(&number(name.get(..16).unwrap_or(name)));
-    found.copied().filter(|command| command.name.len() == name.len())
+    let (head, tail) = name.split_at(name.len().saturating_sub(16));
+    let found = BY_NAME.get(&number(tail));
+    found.copied().filter(|command| {
+        command.name.len() == name.len()
+            && command.name.as_bytes()[..head.len()].eq_ignore_ascii_case(head)
+    })
 }
 
 /// Looks up the command that `words` names, and checks its number of arguments.
@@ -250,9 +264,26 @@ impl Command {
                     behind(b"streams", if words[1].eq_ignore_ascii_case(b"group") { 4 } else { 1 });
                 (&[], &rest[..rest.len() / 2], 1)
             }
-            Keys::Stored => (&words[1..2], behind(b"store", 2).get(..1).unwrap_or_default(), 1),
+            Keys::Stored => (&words[1..2], self.store_target(words), 1),
         };
         first.iter().chain(rest.iter().step_by(step.into()))
+    }
+
+    /// Returns the destination key of `SORT` or `GEORADIUS`, or no key if there is none.
+    fn store_target<'s, 'w>(&self, words: &'s [&'w [u8]]) -> &'s [&'w [u8]] {
+        let (mut at, mut target) = (usize::from(self.arity.unsigned_abs()), &[][..]);
+        // Skip the values of options, because a pattern or a key may also be named `store`.
+        while at + 1 < words.len() {
+            at += match &*lower(words[at]) {
+                b"store" | b"storedist" => {
+                    target = &words[at + 1..at + 2];
+                    2
+                }
+                b"by" | b"get" => 2,
+                _ => 1,
+            };
+        }
+        target
     }
 
     /// Returns the partition that holds all of the command's keys, or `None` if it has no keys.

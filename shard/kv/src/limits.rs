@@ -47,6 +47,23 @@ declare_limits! {
     /// bytes more than its size. They stay in memory until the commit.
     pub const TRANSACTION_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
 
+    /// Maximum total size of the strings that one `BITOP` reads. It allows a year of daily bitmaps of the largest size.
+    pub const BITOP_BYTES_MAX: usize = 2 << 30, "bytes";
+
+    /// Maximum number of keys in one `PFCOUNT` or `PFMERGE`. It allows a year of hourly sketches.
+    pub const SKETCHES_MAX: usize = 10_000, "keys";
+
+    /// Maximum size of the keys and values that the `BY` and `GET` patterns of one `SORT` read. Each lookup counts as 128
+    /// bytes more than its size, which allows about 1.5 million small lookups.
+    pub const SORT_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
+
+    /// Maximum size of the payload that `DUMP` returns. It leaves room for a key and options in a `RESTORE` command.
+    pub const DUMP_BYTES_MAX: usize = COMMAND_BYTES_MAX - 2 * KEY_BYTES_MAX, "bytes";
+
+    /// Maximum size of a value that `RESTORE` decodes, after decompression. Each element counts as 64 bytes more than its
+    /// size. All elements wait in memory until they are appended to the log.
+    pub const RESTORE_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
+
     /// Maximum number of keys in a partition. The table addresses each key with 26 bits.
     pub const KEYS_MAX: usize = (1 << 26) - 1, "keys";
 

@@ -493,8 +493,10 @@ impl SpacePartition {
             let Ok(len) = request::read(payload, &mut words, false) else { break };
             payload = &payload[len..];
             let command = words.first().and_then(|_| commands::find(&words, true).ok())?;
+            // Scripts and the patterns of `SORT` can read keys that are not among the arguments.
             if command.keys == Keys::None && command.name != "stats"
                 || command.name.starts_with("eval")
+                || command.name.starts_with("sort")
             {
                 return None;
             }

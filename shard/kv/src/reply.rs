@@ -123,7 +123,12 @@ impl ReplyWriter {
         } else {
             (number + 0.0).to_string() // Adding 0.0 turns `-0` into `0`.
         };
-        if self.is_resp3 { self.line(b',', &text) } else { self.bulk(text) }
+        self.double_text(&text);
+    }
+
+    /// Writes a floating-point number that is already formatted.
+    pub(crate) fn double_text(&mut self, text: &str) {
+        if self.is_resp3 { self.line(b',', text) } else { self.bulk(text) }
     }
 
     /// Starts an array of `len` elements.

@@ -3,6 +3,7 @@
 
 mod budget;
 mod libraries;
+mod packing;
 mod patterns;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use pyralog_formats::hex::to_hex;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
-use crate::arguments::{Args, CommandError, integer, lower, refuse};
+use crate::arguments::{Args, CommandError, integer, lower, refuse, truncate_to_integer};
 use crate::commands::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
 use crate::limits::{COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_MAX};
 use crate::owner::CommandContext;
@@ -130,6 +131,7 @@ impl Interpreter {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let native = libraries::all(&lua, budget)?;
+        native.set("struct", packing::library(&lua, budget)?)?;
         let [aborted, inspected, searching, hooked] = [budget; 4].map(Rc::clone);
         let abort =
             move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(CommandError::exceeded(text)));
@@ -303,7 +305,7 @@ fn write(out: &mut ReplyWriter, value: &Value, depth: usize) -> CommandResult {
         _ if out.is_too_long() => {}
         Value::Boolean(true) => out.integer(1),
         Value::Integer(number) => out.integer(*number),
-        Value::Number(number) => out.integer(libraries::truncate_to_integer(*number)),
+        Value::Number(number) => out.integer(truncate_to_integer(*number)),
         Value::String(text) => out.bulk(text.as_bytes()),
         Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
             (Value::String(text), _) => out.error(&text.to_string_lossy()),

@@ -7,8 +7,10 @@
 //! A 100-byte string with a 16-byte key uses a 136-byte cell and 10 to 21 bytes in the index. Reading it costs two CPU
 //! cache misses and no allocation.
 
+mod access_clock;
 mod cells;
 mod eviction;
+mod expiring;
 mod fields;
 mod index;
 mod journal;
@@ -80,8 +82,18 @@ pub(crate) struct KeyMetadata {
     pub(crate) bytes: usize,
 }
 
+/// The access statistics of a key.
+pub(crate) struct KeyUsage {
+    pub(crate) idle_seconds: u64,
+    /// The decayed access count, which is tracked only with LFU eviction.
+    pub(crate) frequency: u8,
+}
+
 pub(crate) struct Table {
     store: Store,
+    clock: access_clock::AccessClock,
+    /// The highest memory use at the start of a step since the table was loaded.
+    pub(crate) peak_bytes: usize,
     pub(crate) journal: Journal,
     reclamation: eviction::ReclamationState,
     loading: Option<load::LoadState>,
@@ -111,6 +123,8 @@ impl Table {
         let first = milliseconds(now).saturating_sub(YEAR_2026_MS) * VERSIONS_PER_MS + 1;
         let mut table = Self {
             store: Store::new(random.u64(..)),
+            clock: access_clock::AccessClock::default(),
+            peak_bytes: 0,
             journal: Journal::new(keeps, first, random.u64(1..)),
             reclamation: eviction::ReclamationState::default(),
             loading: (keeps == JournalMode::Everything).then(|| load::LoadState::new(first)),
@@ -132,6 +146,8 @@ impl Table {
 
     pub(crate) fn set_time(&mut self, now: Timestamp) {
         (self.now, self.journal.now) = (milliseconds(now), now);
+        self.clock.set_second(self.now / 1000);
+        self.peak_bytes = self.peak_bytes.max(self.bytes());
     }
 
     /// Returns the time in milliseconds since the Unix epoch. It does not advance during a command.
@@ -153,7 +169,7 @@ impl Table {
     pub(crate) fn stats(&self) -> SpaceStats {
         let mut stats = self.stats;
         (stats.keys, stats.expiring_keys) =
-            (self.store.cells.len() as u64, self.store.expiring as u64);
+            (self.store.cells.len() as u64, self.store.expiring.len() as u64);
         (stats.memory_bytes, stats.loading_partitions) =
             (self.bytes() as u64, self.is_loading().into());
         stats
@@ -176,11 +192,17 @@ impl Table {
 
     /// Returns the cell of a key, and marks the key as used. If the key has expired, removes it and returns `None`.
     fn find(&mut self, key: &[u8]) -> Option<(CellAddress, CellHeader)> {
+        let (place, head) = self.find_unused(key)?;
+        let head = self.record_access(head);
+        self.store.cells.set_head(place, head);
+        Some((place, head))
+    }
+
+    /// Looks up a key like `find`, but does not mark it as used.
+    fn find_unused(&mut self, key: &[u8]) -> Option<(CellAddress, CellHeader)> {
         if let Some(place) = self.store.find(key) {
             let head = self.store.cells.head(place);
             if !self.is_expired(head) {
-                let head = self.record_access(head);
-                self.store.cells.set_head(place, head);
                 self.seen = self.seen.max(head.version);
                 return Some((place, head));
             }
@@ -199,8 +221,9 @@ impl Table {
         found.map(|(place, _)| place)
     }
 
+    /// Returns the metadata of a key. The call does not count as a use of the key.
     pub(crate) fn key_metadata(&mut self, key: &[u8]) -> Option<KeyMetadata> {
-        let (place, head) = self.find(key)?;
+        let (place, head) = self.find_unused(key)?;
         let object = match self.store.cells.content(place) {
             cells::Content::Object(number) => Some(self.store.object(number)),
             cells::Content::Text { .. } => None,
@@ -211,6 +234,16 @@ impl Table {
             expiry: Some(head.expiry).filter(|expiry| *expiry > 0),
             bytes: self.store.cells.size(place) + 16 + object.map_or(0, Object::bytes),
         })
+    }
+
+    /// Returns the string at a key that the current command has already looked up, without marking the key as used.
+    pub(crate) fn peek_text(&self, key: &[u8]) -> Option<&[u8]> {
+        self.store.value(self.store.find(key)?).ok()
+    }
+
+    /// Returns the collection at a key that the current command has already looked up, without marking the key as used.
+    pub(crate) fn peek<T: CollectionType>(&self, key: &[u8]) -> Option<&T::Of> {
+        T::of(&self.store.object(self.store.value(self.store.find(key)?).err()?).value)
     }
 
     pub(crate) fn has(&mut self, key: &[u8]) -> bool {

@@ -31,6 +31,8 @@ pub(super) const COMMANDS: &[Command] = &[
     own("sunsubscribe", -1),
     own("client", -2),
     own("info", -1),
+    own("role", 1),
+    own("wait", 3),
     own("command", -1),
     own("cluster", -2),
     own("acl", -2),

@@ -6,12 +6,12 @@ use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
 use crate::arguments::{
-    Args, CommandError, NO_KEY, Options, SYNTAX, exceed, float, integer, lower, magnitude, matches,
+    Args, CommandError, NO_KEY, Options, SYNTAX, exceed, integer, lower, magnitude, matches,
     pattern, printable_argument, refuse,
 };
 use crate::limits::STEP_KEYS_MAX;
 use crate::owner::CommandContext;
-use crate::table::{HASH_BITS, Lists, ORDERED_MAX, Sets, SortedSets};
+use crate::table::{HASH_BITS, ORDERED_MAX};
 
 const SUMMED: CommandRouting = CommandRouting::Split(Merge::Sum);
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("del", -2, ALL, delete).with_routing(SUMMED),
     writes("unlink", -2, ALL, delete).with_routing(SUMMED),
     reads("exists", -2, ALL, exists).with_routing(SUMMED),
-    reads("touch", -2, ALL, exists).with_routing(SUMMED),
+    reads("touch", -2, ALL, touch).with_routing(SUMMED),
     reads("type", 2, FIRST, kind),
     writes("rename", 3, TWO, |call, words| rename(call, words, true)),
     writes("renamenx", 3, TWO, |call, words| rename(call, words, false)),
@@ -44,7 +44,6 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("flushall", -1, Keys::None, flush)
         .with_routing(CommandRouting::AllPartitions(Merge::Any)),
     reads("memory", -2, Keys::At(2, 2, 1), memory),
-    grows("sort", -2, Keys::Stored, sort),
 ];
 
 /// The unit of a time argument, and whether it is relative or absolute.
@@ -143,6 +142,11 @@ fn delete(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
 }
 
 fn exists(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
+    call.out.integer(words[1..].iter().filter_map(|key| call.table.key_metadata(key)).count());
+    Ok(())
+}
+
+fn touch(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     call.out.integer(words[1..].iter().filter(|key| call.table.has(key)).count());
     Ok(())
 }
@@ -358,62 +362,4 @@ fn memory(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     };
     call.out.optional_integer(call.table.key_metadata(key).map(|about| about.bytes));
     Ok(())
-}
-
-fn sort(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let (key, mut options) = (words[1], Options(&words[2..]));
-    let (mut falls, mut by_name, mut to, mut limit) = (false, false, None, (0, -1));
-    while let Some(name) = options.name() {
-        match &*name {
-            b"asc" | b"desc" => falls = &*name == b"desc",
-            b"alpha" => by_name = true,
-            b"store" if to.is_none() => to = Some(options.value()?),
-            b"limit" => limit = (integer(options.value()?)?, integer(options.value()?)?),
-            b"by" | b"get" => {
-                return exceed("SORT with BY or GET is not supported: sort in a script");
-            }
-            _ => return Err(SYNTAX),
-        }
-    }
-    let table = &mut *call.table;
-    let elements: Vec<&[u8]> = match table.key_metadata(key).map(|about| about.kind) {
-        Some("set") => table
-            .view::<Sets>(key)?
-            .into_iter()
-            .flat_map(|it| it.iter().map(|(member, _)| member))
-            .collect(),
-        Some("zset") => table
-            .view::<SortedSets>(key)?
-            .into_iter()
-            .flat_map(|it| it.range(0..it.len()).map(|(member, _)| member))
-            .collect(),
-        _ => table.view::<Lists>(key)?.into_iter().flat_map(crate::table::List::iter).collect(),
-    };
-    let weighed =
-        elements.into_iter().map(|it| Some((if by_name { 0.0 } else { float(it)? }, it.to_vec())));
-    let mut sorted: Vec<_> = weighed
-        .collect::<Option<_>>()
-        .ok_or(CommandError::of("ERR One or more scores can't be converted into double"))?;
-    sorted
-        .sort_by(|first, second| first.0.total_cmp(&second.0).then_with(|| first.1.cmp(&second.1)));
-    if falls {
-        sorted.reverse();
-    }
-    let kept = sorted
-        .iter()
-        .skip(magnitude(limit.0.max(0)))
-        .take(usize::try_from(limit.1).unwrap_or(usize::MAX));
-    let kept = kept.map(|(_, element)| element);
-    let Some(to) = to else {
-        call.out.bulks(kept);
-        return Ok(());
-    };
-    call.make_room(kept.clone().map(Vec::len).sum())?;
-    call.replace(to, kept.len(), |call| {
-        call.table.change::<Lists, _>(to, |list, log| {
-            kept.for_each(|it| list.insert(log, list.len(), it));
-        })?;
-        call.notify_key_event(b'l', "sortstore", to);
-        Ok(())
-    })
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use pyralog_wire::message::Eviction;
+use pyralog_wire::message::{Eviction, SpaceStats};
+use pyralog_wire::resp::Reply;
 
 use super::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
 use crate::arguments::{
@@ -129,7 +130,7 @@ fn config(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
         (b"set", (pairs @ [_, ..], [])) => {
             pairs.iter().try_for_each(|[name, value]| set(call.settings, name, value))?;
         }
-        (b"resetstat", ([], [])) => call.table.stats = pyralog_wire::message::SpaceStats::default(),
+        (b"resetstat", ([], [])) => call.table.stats = SpaceStats::default(),
         _ => return Err(CommandError::subcommand(words)),
     }
     call.out.ok();
@@ -180,11 +181,29 @@ fn stats(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
     let mut stats = call.table.stats();
     stats.blocked_clients = call.waiters.len() as u64;
     let named = stats.named();
-    call.out.list(named.len());
-    for (_, number) in named {
+    let extra = [call.table.peak_bytes, call.channels.count(0), call.channels.count(1)];
+    call.out.list(named.len() + extra.len());
+    for number in named.into_iter().map(|(_, number)| number).chain(extra.map(|it| it as u64)) {
         call.out.integer(number);
     }
     Ok(())
+}
+
+/// Sums the numbers that follow the [`SpaceStats`] in replies to `STATS`: the peak memory use, the number of channels
+/// and the number of patterns. A node of an older release sends none of them.
+#[must_use]
+pub fn extra_stats(replies: &[Reply]) -> [u64; 3] {
+    [0, 1, 2].map(|at| {
+        let number = |reply: &Reply| match reply {
+            Reply::List(all)
+                if let Some(Reply::Integer(number)) = all.get(SpaceStats::MEANINGS.len() + at) =>
+            {
+                number.unsigned_abs()
+            }
+            _ => 0,
+        };
+        replies.iter().map(number).sum()
+    })
 }
 
 fn version(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {

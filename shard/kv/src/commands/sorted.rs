@@ -112,7 +112,7 @@ fn reply(out: &mut ReplyWriter, members: &[(impl AsRef<[u8]>, f64)], with_scores
 }
 
 /// Replaces the sorted set at `key` with `members`.
-fn replace(
+pub(super) fn replace(
     call: &mut CommandContext<'_>,
     key: &[u8],
     members: &Members,
@@ -150,7 +150,7 @@ fn take(
     Ok(taken)
 }
 
-fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
+pub(super) fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (mut options, mut flags) = (Options(&words[2..]), [false; 6]);
     while let Some(flag) =
         ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| options.take(name))

@@ -1,4 +1,4 @@
-//! Strings, counters and bits.
+//! Strings and counters.
 
 use std::ops::Range;
 
@@ -7,8 +7,8 @@ use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
 use crate::arguments::{
-    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, at_least, check_value, decimal_sum, exceed,
-    float, integer, magnitude, refuse, span,
+    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, check_value, decimal_sum, exceed, float,
+    integer, magnitude, refuse, span,
 };
 use crate::owner::CommandContext;
 use crate::table::Expiry;
@@ -44,9 +44,6 @@ pub(super) const COMMANDS: &[Command] = &[
         add(call, words[1], by.ok_or(CommandError::of("ERR decrement would overflow"))?)
     }),
     grows("incrbyfloat", 3, FIRST, add_float),
-    reads("getbit", 3, FIRST, get_bit),
-    grows("setbit", 4, FIRST, set_bit),
-    reads("bitcount", -2, FIRST, count_bits),
     reads("lcs", -3, TWO, longest_common_subsequence),
 ];
 
@@ -206,16 +203,23 @@ fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the string at `key`, padded with zeros to at least `len` bytes.
-fn padded(call: &mut CommandContext<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, CommandError> {
-    let mut text = call.table.text(key)?.unwrap_or_default().to_vec();
+/// Returns the string at `key`, padded with zeros to at least `len` bytes, and whether it needed padding.
+pub(super) fn padded(
+    call: &mut CommandContext<'_>,
+    key: &[u8],
+    len: usize,
+) -> Result<(Vec<u8>, bool), CommandError> {
+    let old_len = call.table.text(key)?.unwrap_or_default().len();
     check_value(len)?;
-    call.make_room(len.saturating_sub(text.len()))?;
+    call.make_room(len.saturating_sub(old_len))?;
+    // Read the key after eviction. Otherwise an evicted key would return with its old value, but without its expiry.
+    let mut text = call.table.peek_text(key).unwrap_or_default().to_vec();
+    let is_short = text.len() < len;
     text.resize(text.len().max(len), 0);
-    Ok(text)
+    Ok((text, is_short))
 }
 
-fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], value: &[u8]) {
+pub(super) fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], value: &[u8]) {
     call.table.set(key, value, Expiry::Keep);
     call.notify_key_event(b'$', event, key);
 }
@@ -230,7 +234,7 @@ fn append(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
 
 /// Converts inclusive indexes to a range. Unlike for lists, an end index before the start of the string is clamped
 /// to 0.
-fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
+pub(super) fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
     let is_before = last < 0 && magnitude(last) > len && (first >= 0 || first <= last);
     span(first, if is_before { 0 } else { last }, len)
 }
@@ -247,7 +251,7 @@ fn set_range(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     if words[3].is_empty() {
         return length(call, words);
     }
-    let mut text = padded(call, words[1], start + words[3].len())?;
+    let (mut text, _) = padded(call, words[1], start + words[3].len())?;
     text[start..][..words[3].len()].copy_from_slice(words[3]);
     change(call, "setrange", words[1], &text);
     call.out.integer(text.len());
@@ -269,61 +273,6 @@ fn add_float(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let sum = decimal_sum(old, float(words[2]).ok_or(NOT_A_FLOAT)?)?;
     change(call, "incrbyfloat", words[1], sum.as_bytes());
     call.out.bulk(sum);
-    Ok(())
-}
-
-/// Parses a bit offset. Returns the index of the byte that contains the bit, and the bit's mask.
-fn bit(word: &[u8]) -> Result<(usize, u8), CommandError> {
-    let problem = "bit offset is not an integer or out of range";
-    match at_least(word, 0, problem)? {
-        number @ ..0x1_0000_0000 => Ok((number / 8, 0x80 >> (number % 8))),
-        _ => refuse(problem),
-    }
-}
-
-fn get_bit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let (at, mask) = bit(words[2])?;
-    let byte = call.table.text(words[1])?.and_then(|text| text.get(at));
-    call.out.integer(byte.is_some_and(|byte| byte & mask > 0));
-    Ok(())
-}
-
-fn set_bit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let (at, mask) = bit(words[2])?;
-    let [value @ (b'0' | b'1')] = words[3] else {
-        return refuse("bit is not an integer or out of range");
-    };
-    let len = call.table.text(words[1])?.unwrap_or_default().len();
-    let mut text = padded(call, words[1], at + 1)?;
-    let was_set = text[at] & mask > 0;
-    if was_set != (*value == b'1') || at >= len {
-        text[at] = text[at] & !mask | if *value == b'1' { mask } else { 0 };
-        change(call, "setbit", words[1], &text);
-    }
-    call.out.integer(was_set);
-    Ok(())
-}
-
-fn count_bits(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let mut options = Options(&words[2..]);
-    let (first, last) = if options.0.is_empty() {
-        (0, -1)
-    } else {
-        (integer(options.value()?)?, integer(options.value()?)?)
-    };
-    let counts_bits = !options.take("byte") && options.take("bit");
-    options.end()?;
-    let text = call.table.text(words[1])?.unwrap_or_default();
-    call.out.integer(if counts_bits {
-        substring_range(first, last, 8 * text.len())
-            .filter(|bit| text[bit / 8] & 0x80 >> (bit % 8) > 0)
-            .count()
-    } else {
-        text[substring_range(first, last, text.len())]
-            .iter()
-            .map(|byte| byte.count_ones() as usize)
-            .sum()
-    });
     Ok(())
 }
 

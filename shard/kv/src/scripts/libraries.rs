@@ -10,11 +10,11 @@ use rmpv::Value as Tree;
 use serde_json::Value as Json;
 
 use super::budget::ScriptBudget;
-use crate::arguments::CommandError;
+use crate::arguments::{CommandError, truncate_to_integer};
 use crate::limits::{SCRIPT_VALUES_MAX, VALUE_BYTES_MAX};
 
 /// The maximum number of values that one call can return. It is the size of Lua's C stack in Redis.
-const UNPACKED_MAX: usize = 8000;
+pub(super) const UNPACKED_MAX: usize = 8000;
 
 type Fold = fn(i32, i32) -> i32;
 
@@ -55,11 +55,6 @@ impl Read for MessagePackInput<'_, '_> {
         self.1.spend(values, 0).or(Err(std::io::ErrorKind::OutOfMemory))?;
         self.0.read(buffer)
     }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "the fraction is truncated, as in Redis")]
-pub(super) fn truncate_to_integer(number: f64) -> i64 {
-    number as i64
 }
 
 /// Returns a Lua table that contains `cjson`, `cmsgpack` and `bit`.

@@ -92,7 +92,7 @@ local redis = seal({
 
 local globals = {
   redis = redis, server = redis, string = seal(string), table = seal(table), math = seal(math),
-  cjson = seal(native.cjson), cmsgpack = seal(native.cmsgpack), bit = seal(native.bit),
+  cjson = seal(native.cjson), cmsgpack = seal(native.cmsgpack), bit = seal(native.bit), struct = seal(native.struct),
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal,
   rawget = rawget, select = select, setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   pcall = guarded,
@@ -108,7 +108,6 @@ local globals = {
 }
 setmetatable(globals, {
   __index = function(_, name)
-    if name == "struct" then native.abort("the library struct is not supported") end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
 })

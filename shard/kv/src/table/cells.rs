@@ -64,14 +64,15 @@ pub(super) struct Cells {
 }
 
 impl CellAddress {
-    fn new(class: usize, number: usize) -> Self {
+    pub(super) fn new(class: usize, number: usize) -> Self {
         Self(
             u32::try_from(class << NUMBER_BITS | number)
                 .expect("there are fewer than 64 size classes"),
         )
     }
 
-    fn parts(self) -> (usize, usize) {
+    /// Returns the size class, and the index of the cell within that class.
+    pub(super) fn parts(self) -> (usize, usize) {
         (self.0 as usize >> NUMBER_BITS, self.0 as usize & KEYS_MAX)
     }
 }

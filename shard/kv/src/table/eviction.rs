@@ -2,25 +2,21 @@
 
 use pyralog_wire::message::Eviction;
 
+use super::access_clock::USES_PER_TICK;
 use super::cells::{CellAddress, CellHeader};
 use super::store::{Object, Store};
 use super::value::Value;
-use super::{ImplicitKeyEvent, Table};
+use super::{ImplicitKeyEvent, KeyUsage, Table};
 use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
 
 /// The number of keys sampled per eviction. The least valuable of them is evicted.
 const SAMPLES: usize = 10;
-/// The number of key accesses per tick of the logical clock that measures key age. The clock has 24 bits, so it wraps
-/// after a billion accesses.
-const USES_PER_TICK: u32 = 64;
-const TICK_MASK: u32 = (1 << 24) - 1;
 /// The half-life of a key's access count, in table accesses per stored key. The count is halved each time the table has
 /// had this many accesses times its number of keys.
 const HALF_LIFE_USES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct ReclamationState {
-    uses: u32,
     /// The position of the expiry sweep, as a cell index.
     swept: usize,
     /// Collections that no longer have a key. Tombstones must still be written for their elements.
@@ -39,26 +35,32 @@ impl Table {
         self.bytes() > self.budget
     }
 
-    fn age(&self, head: CellHeader) -> u32 {
-        (self.reclamation.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
+    fn age(&self, head: CellHeader) -> usize {
+        self.clock.age(head.last_use)
+    }
+
+    /// Returns how recently and how often a key was used. The call does not count as a use.
+    pub(crate) fn key_usage(&mut self, key: &[u8]) -> Option<KeyUsage> {
+        let (_, head) = self.find_unused(key)?;
+        let idle_seconds = (self.now / 1000).saturating_sub(self.clock.second_of(head.last_use));
+        Some(KeyUsage { idle_seconds, frequency: self.uses(head) })
     }
 
     /// Returns the access count of a key, decayed by its age.
     fn uses(&self, head: CellHeader) -> u8 {
-        let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
+        let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK + 1;
         // Halve the count once for each half-life boundary that the table's clock has crossed since the key's last
         // access. Dividing the key's age by the half-life would not work: a key that is used at least once per
         // half-life would never decay.
-        let now = (self.reclamation.uses / USES_PER_TICK) as usize;
-        let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
+        let now = self.clock.tick();
+        let halvings = (self.age(head) + half_life - 1 - now % half_life) / half_life;
         head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
     }
 
     /// Returns `head` updated for an access to its key.
     pub(super) fn record_access(&mut self, head: CellHeader) -> CellHeader {
         let uses = if self.evict == Eviction::Lfu { self.uses(head).saturating_add(1) } else { 0 };
-        self.reclamation.uses = self.reclamation.uses.wrapping_add(1);
-        CellHeader { last_use: self.reclamation.uses / USES_PER_TICK, uses, ..head }
+        CellHeader { last_use: self.clock.record_access(), uses, ..head }
     }
 
     pub(super) fn expire_or_evict(&mut self, place: CellAddress, fate: ImplicitKeyEvent) {
@@ -155,9 +157,12 @@ impl Table {
         if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {
             return false;
         }
-        let numbers: [usize; SAMPLES] = std::array::from_fn(|_| self.random.usize(..len));
-        let heads =
-            numbers.map(|it| self.store.cells.nth(it)).map(|it| (it, self.store.cells.head(it)));
+        let Store { cells, expiring, .. } = &self.store;
+        let places: [_; SAMPLES] = std::array::from_fn(|_| match (self.evict, expiring.len()) {
+            (Eviction::Ttl, count @ 1..) => expiring.nth(self.random.usize(..count)),
+            _ => cells.nth(self.random.usize(..len)),
+        });
+        let heads = places.map(|place| (place, cells.head(place)));
         let worth = |head: CellHeader| match self.evict {
             _ if self.is_expired(head) => 0,
             Eviction::Lfu => u64::from(self.uses(head)) + 1,
@@ -191,7 +196,7 @@ impl Table {
     fn sweep(&mut self) -> bool {
         let mut expired = 0;
         for _ in 0..self.store.cells.len().min(4 * STEP_KEYS_MAX) {
-            if self.store.expiring == 0 || expired == STEP_KEYS_MAX / 2 {
+            if self.store.expiring.len() == 0 || expired == STEP_KEYS_MAX / 2 {
                 break;
             }
             // Sweep downwards, because the cell that replaces a removed cell comes from a higher index.

@@ -3,6 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cells::{CONTENT_BYTES_MAX, CellAddress, CellHeader, Cells, Content};
+use super::expiring::ExpiringCells;
 use super::index::{HASH_BITS, Index};
 use super::value::{Value, allocated};
 use crate::limits::STEP_KEYS_MAX;
@@ -31,8 +32,7 @@ pub(super) struct Store {
     /// The indexes of the unused slots in `objects`.
     free: Vec<usize>,
     object_bytes: usize,
-    /// The number of keys that have an expiry.
-    pub(super) expiring: usize,
+    pub(super) expiring: ExpiringCells,
 }
 
 impl Object {
@@ -43,12 +43,12 @@ impl Object {
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
-        let (cells, index, objects, free) = Default::default();
-        Self { seed, cells, index, objects, free, object_bytes: 0, expiring: 0 }
+        let (cells, index, objects, free, expiring) = Default::default();
+        Self { seed, cells, index, objects, free, object_bytes: 0, expiring }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.cells.bytes() + self.index.bytes() + self.object_bytes
+        self.cells.bytes() + self.index.bytes() + self.expiring.bytes() + self.object_bytes
     }
 
     fn hash(&self, key: &[u8]) -> u64 {
@@ -113,8 +113,11 @@ impl Store {
     }
 
     pub(super) fn set_head(&mut self, place: CellAddress, head: CellHeader) {
-        self.expiring -= usize::from(self.cells.head(place).expiry > 0);
-        self.expiring += usize::from(head.expiry > 0);
+        match (self.cells.head(place).expiry > 0, head.expiry > 0) {
+            (false, true) => self.expiring.insert(place),
+            (true, false) => self.expiring.remove(place),
+            _ => {}
+        }
         self.cells.set_head(place, head);
     }
 
@@ -144,7 +147,9 @@ impl Store {
         let replaced = old.and_then(|place| self.remove(place));
         let place = self.cells.add(content);
         self.cells.set_head(place, head);
-        self.expiring += usize::from(head.expiry > 0);
+        if head.expiry > 0 {
+            self.expiring.insert(place);
+        }
         self.index.add(self.hash(key), place);
         replaced
     }
@@ -163,7 +168,9 @@ impl Store {
     /// Removes a key, and returns its object if it has one. The cells of other keys may move.
     pub(super) fn remove(&mut self, place: CellAddress) -> Option<Box<Object>> {
         self.index.change(self.hash(self.key(place)), place, None);
-        self.expiring -= usize::from(self.cells.head(place).expiry > 0);
+        if self.cells.head(place).expiry > 0 {
+            self.expiring.remove(place);
+        }
         let object = match self.cells.content(place) {
             Content::Text { .. } => None,
             Content::Object(number) => {
@@ -174,6 +181,10 @@ impl Store {
         self.object_bytes -= object.as_ref().map_or(0, |object| object.bytes());
         if let Some(from) = self.cells.remove(place) {
             self.index.change(self.hash(self.key(place)), from, Some(place));
+            if self.cells.head(place).expiry > 0 {
+                self.expiring.remove(from);
+                self.expiring.insert(place);
+            }
         }
         object
     }

@@ -270,6 +270,22 @@ impl Stream {
         is_new
     }
 
+    /// Adds a consumer with the times of its last request and its last delivery.
+    pub(crate) fn put_consumer(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        (group, consumer): (&[u8], &[u8]),
+        seen: u64,
+        active: u64,
+    ) {
+        self.touch_consumer(log, (group, consumer), active, true);
+        self.touch_consumer(log, (group, consumer), seen, false);
+        log.set(
+            &[&name(b'c', group, consumer)],
+            Some(&Consumer { seen, active, ..Consumer::default() }.value()),
+        );
+    }
+
     /// Registers an inverse operation for rollback. It restores a consumer's `seen` and `active` timestamps, or removes
     /// the consumer if `old` is `None`.
     fn save_consumer(
@@ -280,10 +296,7 @@ impl Stream {
         let Some(inverses) = log.inverses() else { return };
         let (group, consumer) = (group.to_vec(), consumer.to_vec());
         inverses.push(move |stream: &mut Self, log| match old {
-            Some((seen, active)) => {
-                stream.touch_consumer(log, (&group, &consumer), active, true);
-                stream.touch_consumer(log, (&group, &consumer), seen, false);
-            }
+            Some((seen, active)) => stream.put_consumer(log, (&group, &consumer), seen, active),
             None => drop(stream.remove_consumer(log, (&group, &consumer))),
         });
     }

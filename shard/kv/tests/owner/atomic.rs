@@ -51,7 +51,7 @@ fn a_rollback_restores_every_type_and_leaves_a_log_that_loads() {
                 commands.insert(rng.usize(..7), split("flushdb"));
             }
             let (before, batches) = (snapshot(&mut partition), partition.log.len());
-            let failing = [&commands[..], &commands, &[split("pfadd k v")]].concat();
+            let failing = [&commands[..], &commands, &[split("move k 1")]].concat();
             assert_rolled_back(&exec(&mut partition, &failing), "EXECABORT");
             assert_eq!(snapshot(&mut partition), before, "seed {seed}, step {step}");
             assert_eq!(partition.log.len(), batches);
@@ -78,8 +78,8 @@ fn a_rollback_restores_large_collections_in_order() {
     let before = snapshot(&mut partition);
     // The insertions exhaust the labels between two adjacent elements.
     let lines = ["hdel a 3 150 7", "lrem b 0 4"].into_iter().chain(["linsert b after 0 x"; 20]);
-    let commands: Vec<_> = lines.chain(["rename b c", "pfadd k v"]).map(split).collect();
-    assert_rolled_back(&exec(&mut partition, &commands), "pfadd");
+    let commands: Vec<_> = lines.chain(["rename b c", "move k 1"]).map(split).collect();
+    assert_rolled_back(&exec(&mut partition, &commands), "move");
     assert_eq!(snapshot(&mut partition), before);
     partition.line("lset b 1 y");
     assert_eq!(contents(&mut loaded(&partition, true)), contents(&mut partition));
@@ -129,7 +129,7 @@ fn a_script_cannot_catch_a_limit_and_changes_nothing() {
         ("redis.pcall('sadd', 'k', m)", "a key, field or member"),
         ("for i = 1, 9 do redis.pcall('set', i, m) end", "OOM"),
         ("for i = 1, 300 do redis.pcall('hset', 'k', 'f', m) end", "may write and publish"),
-        ("redis.pcall('pfadd', 'k', 'v')", "does not support"),
+        ("redis.pcall('move', 'k', '1')", "does not support"),
         ("m:rep(100)", "memory"),
         ("local t = {} for i = 1, 100 do t[i] = m end table.concat(t)", "memory"),
         ("local t = {} for i = 1, 100 do t[i] = m .. i end", "memory"),
@@ -193,7 +193,7 @@ fn messages_are_published_only_at_the_commit() {
         String::from_utf8(partition.owner.take_responses().remove(0).replies).unwrap()
     };
     join(&mut partition);
-    exec(&mut partition, &["publish news aborted", "pfadd k v"].map(split));
+    exec(&mut partition, &["publish news aborted", "move k 1"].map(split));
     assert_eq!(
         exec(&mut partition, &[split("publish news committed")]),
         Reply::List(vec![Reply::Integer(1)])

@@ -81,6 +81,21 @@ fn each_way_to_evict_keeps_what_it_promises() {
 }
 
 #[test]
+fn eviction_by_ttl_spares_keys_without_expiry_while_any_key_has_one() {
+    let (mut cache, large) = (cache(Eviction::Ttl), "v".repeat(50_000));
+    for key in 0..5000 {
+        cache.line(&format!("set job{key} v ex 100"));
+        cache.line(&format!("persist job{key}"));
+    }
+    for key in 0..300 {
+        cache.line(&format!("set page{key} {large}"));
+        cache.line(&format!("expire page{key} 3600"));
+    }
+    let stats = cache.owner.stats();
+    assert!(stats.evicted_keys > 250 && stats.keys - stats.expiring_keys == 5000, "{stats:?}");
+}
+
+#[test]
 fn keys_that_expire_together_go_a_few_at_a_time_and_give_their_memory_back() {
     let mut partition =
         Partition::new(SpaceConfig { ttl_ms: 1000, ..SpaceConfig::default() }, false, NOW_MS);

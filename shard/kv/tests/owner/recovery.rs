@@ -143,7 +143,9 @@ fn odd_words_get_one_reply_and_leave_a_log_that_loads() {
     let odd: Vec<_> = ODD.split(' ').collect();
     let more = "hrandfield K I withvalues|srandmember K I|spop K N|zrandmember K I withscores|scan N count N|hscan K N|zscan K N|zrangebylex K - +|\
                 blpop K N|bzpopmin K N|blmove K K left left N|xsetid K S|xinfo groups K|xinfo consumers K G|xpending K G idle N - + N|\
-                setver K N V|expireat K N|setex K N V|publish K V|memory usage K|config set K V|eval V N K";
+                setver K N V|expireat K N|setex K N V|publish K V|memory usage K|config set K V|eval V N K|\
+                pfadd K V|pfcount K K|pfmerge K K|sort K by * get *->f get # store K|object encoding K|dump K|geoadd K F F V|geopos K V|\
+                geohash K V|geodist K V V|georadius K F F T km count N storedist K|geosearch K frommember V bybox T T mi withcoord";
     for seed in seeds() {
         let (mut rng, mut partition) = (Rng::with_seed(seed), empty());
         for step in 0..4200 {

@@ -1,0 +1,83 @@
+//! The logical clock that measures how long ago a key was used.
+//!
+//! A cell has room for only 24 bits of access time, and eviction must tell apart keys that were used within the same
+//! second. The clock therefore counts key accesses. A short history maps its ticks back to seconds.
+
+/// The number of key accesses per tick. A tick has 24 bits, so it wraps after a billion accesses.
+pub(super) const USES_PER_TICK: usize = 64;
+const TICK_MASK: usize = (1 << 24) - 1;
+/// The history keeps entries that are about 1/64 of their age apart, so it covers 50 years with fewer than 1,500.
+const HISTORY_RESOLUTION: u64 = 64;
+const HISTORY_MAX: usize = 2048;
+
+#[derive(Default)]
+pub(super) struct AccessClock {
+    uses: usize,
+    /// Ticks in ascending order, each with the second in which it started.
+    history: Vec<(usize, u64)>,
+}
+
+impl AccessClock {
+    pub(super) fn tick(&self) -> usize {
+        self.uses / USES_PER_TICK
+    }
+
+    /// Counts an access, and returns the tick to store in the key's cell.
+    pub(super) fn record_access(&mut self) -> u32 {
+        self.uses += 1;
+        u32::try_from(self.tick() & TICK_MASK).expect("the tick was masked to 24 bits")
+    }
+
+    /// Returns the number of ticks since a stored tick.
+    pub(super) fn age(&self, last_use: u32) -> usize {
+        self.tick().wrapping_sub(last_use as usize) & TICK_MASK
+    }
+
+    /// Returns the second of the access that stored `last_use`. The error is about 3 % of the time since then.
+    pub(super) fn second_of(&self, last_use: u32) -> u64 {
+        let tick = self.tick().saturating_sub(self.age(last_use));
+        let later = self.history.partition_point(|(start, _)| *start <= tick);
+        self.history[later.saturating_sub(1)].1
+    }
+
+    /// Starts a new tick if the second has changed and the current tick is in use.
+    pub(super) fn set_second(&mut self, now: u64) {
+        match self.history.last_mut() {
+            Some((_, second)) if *second >= now => {}
+            Some((tick, second)) if *tick * USES_PER_TICK == self.uses => *second = now,
+            _ => {
+                self.uses = (self.tick() + 1) * USES_PER_TICK;
+                if self.history.len() >= HISTORY_MAX {
+                    self.thin_history(now);
+                }
+                self.history.push((self.tick(), now));
+            }
+        }
+    }
+
+    /// Drops each entry that is close to the previous one, relative to its age.
+    fn thin_history(&mut self, now: u64) {
+        self.history.dedup_by(|(_, second), (_, previous)| {
+            *second - *previous <= (now - *second) / HISTORY_RESOLUTION
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bounded_history_dates_every_access() {
+        let (mut clock, end) = (AccessClock::default(), 200_000);
+        let access = |second| {
+            clock.set_second(second);
+            clock.record_access()
+        };
+        let ticks: Vec<_> = (0..end).map(access).collect();
+        assert!(clock.history.len() <= HISTORY_MAX);
+        for (second, tick) in (0..).zip(ticks) {
+            assert!(second - clock.second_of(tick) <= (end - second) / 30, "{second}");
+        }
+    }
+}
