@@ -26,6 +26,7 @@ use crate::partitions::OwnedPartition;
 use crate::request::read_level;
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
+use crate::shard::message::ShardResponse;
 use crate::shard::{Phase, Shard};
 
 /// The first feature level at which nodes load the transactional batches of a key-value space. Older nodes skip such
@@ -38,6 +39,7 @@ pub(crate) struct Spaces {
     all: RefCell<BTreeMap<(LogId, PartitionId), Rc<Table>>>,
     /// The number of open Redis client connections.
     pub(crate) connections: Cell<usize>,
+    pub(crate) clients: Rc<pyralog_resp::ClientRegistry>,
 }
 
 /// The in-memory table for a partition of a key-value space. Each table lasts for one epoch of this node's leadership
@@ -70,6 +72,11 @@ impl Spaces {
     /// Drops all tables and their waiting requests, when the core ends.
     pub(crate) fn clear(&self) {
         self.all.take();
+    }
+
+    /// Reports the counters of the Redis connections, and the connections of `account` if it is given.
+    pub(crate) fn report_clients(&self, account: Option<&str>) -> ShardResponse {
+        ShardResponse::RedisClients(self.clients.report(account))
     }
 
     /// Returns the statistics of each table, with the name of its key-value space.

@@ -10,4 +10,6 @@ mod inline;
 pub mod limits;
 mod session;
 
-pub use session::{Core, RedisConnection, RedisNode, ResponseFuture, Topology};
+pub use session::{
+    ClientRegistry, ClientReport, Core, RedisConnection, RedisNode, ResponseFuture, Topology,
+};

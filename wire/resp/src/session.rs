@@ -3,7 +3,9 @@
 //! Commands that arrive together are batched by partition, so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
+mod clients;
 mod cluster;
+mod info;
 mod introspection;
 mod keyspace;
 mod pipeline;
@@ -11,6 +13,7 @@ mod subscriber;
 mod transaction;
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -26,12 +29,14 @@ use pyralog_kv::commands::{
 use pyralog_kv::limits::{DATABASES_MADE_MAX, PATIENCE};
 use pyralog_kv::reply::ReplyWriter;
 use pyralog_kv::request::{self, CommandParseError};
-use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
+use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, name};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::inline::read_inline;
+pub use clients::{ClientRegistry, ClientReport};
+use clients::{Registration, ReplyMode};
 pub use cluster::{RedisNode, Topology};
 use pipeline::PipelineBatch;
 use subscriber::Subscriber;
@@ -85,6 +90,27 @@ pub trait Core {
     /// [`Topology`].
     fn is_on_core_port(&self) -> bool;
 
+    /// Returns the number of nodes that store each write to a key-value space before it is acknowledged.
+    fn write_quorum(&self, space: &SpaceInfo) -> usize;
+
+    /// Returns the client's address, and the address that the client has connected to.
+    fn addresses(&self) -> [SocketAddr; 2];
+
+    /// Returns the registry of this core's connections.
+    fn registry(&self) -> Rc<ClientRegistry>;
+
+    /// Collects the [report](ClientRegistry::report) of each core of this node.
+    fn client_reports(
+        &self,
+        account: Option<String>,
+    ) -> LocalBoxFuture<'static, Result<Vec<ClientReport>, ErrorReply>>;
+
+    /// Returns the maximum number of Redis connections to this node.
+    fn connections_max(&self) -> usize;
+
+    /// Returns the time since the server started.
+    fn uptime(&self) -> Duration;
+
     /// Returns a future that resolves after `time`.
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
 }
@@ -94,7 +120,8 @@ pub struct RedisConnection {
     core: Rc<dyn Core>,
     /// The random client id, which distinguishes this client from the clients of all cores and nodes.
     id: u64,
-    name: Vec<u8>,
+    registration: Registration,
+    reply_mode: ReplyMode,
     /// The selected database number or key-value space name.
     selected: String,
     /// The selected key-value space and whether the client may write to it, as of the most recent input.
@@ -154,13 +181,14 @@ impl RedisConnection {
     /// Creates the state of a new connection. The client id is derived from `random`.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, random: u64) -> Self {
-        let (name, space, out, round, transaction, watched, subscriber, blocked) =
+        let (reply_mode, space, out, round, transaction, watched, subscriber, blocked) =
             Default::default();
         let (id, selected) = (random >> 12 | 1, "0".to_owned());
         Self {
+            registration: Registration::new(&*core, id),
             core,
             id,
-            name,
+            reply_mode,
             selected,
             space,
             out,
@@ -193,6 +221,16 @@ impl RedisConnection {
     /// Executes commands from the start of `input`. Returns two byte counts: the bytes consumed, and the bytes that
     /// must follow them before another call can make progress.
     pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
+        let (taken, needed) = self.run_commands(input).await;
+        if taken > 0 {
+            self.record_activity();
+        }
+        self.update_registration();
+        self.registration.count_traffic(taken, self.out.bytes.len());
+        (taken, needed)
+    }
+
+    async fn run_commands(&mut self, input: &[u8]) -> (usize, usize) {
         let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
         self.space = None;
         if let Ok(rights) = self.core.rights() {
@@ -204,6 +242,9 @@ impl RedisConnection {
         while self.round.len() < ROUND_COMMANDS_MAX && input.len() - rest.len() < OUTPUT_BYTES {
             if self.is_closed || self.blocked.is_some() {
                 needed = usize::MAX;
+                break;
+            }
+            if self.reply_mode == ReplyMode::Skip(0) && !Box::pin(self.end_skipping()).await {
                 break;
             }
             let (is_stranger, typed, mut own) = (
@@ -226,6 +267,9 @@ impl RedisConnection {
                         || Box::pin(self.step(bytes, words)).await =>
                 {
                     rest = &rest[len..];
+                    if let ReplyMode::Skip(left) = &mut self.reply_mode {
+                        *left -= 1;
+                    }
                 }
                 Ok(_) => break,
                 Err(CommandParseError::Incomplete(len)) => {
@@ -255,6 +299,7 @@ impl RedisConnection {
             return false;
         }
         let Some((space, may_write)) = &self.space else { return false };
+        self.registration.info.borrow_mut().command = command.name;
         let partition = match space.partitions {
             _ if command.effect > Effect::Reads && !may_write => return false,
             1 => Ok(None),
@@ -297,7 +342,11 @@ impl RedisConnection {
         let done = match found {
             Ok(command) if is_queued => self.queue(command, bytes, words),
             Ok(command) if command.routing == CommandRouting::Session => {
-                Box::pin(self.own(command.name, words)).await
+                let (start, done) = (self.out.start, Box::pin(self.own(command.name, words)).await);
+                if self.round.is_muted && !command.name.ends_with("subscribe") {
+                    self.out.bytes.truncate(start);
+                }
+                done
             }
             Ok(command) => self.route(command, bytes, words),
             Err(refusal) => Err(refusal),
@@ -317,9 +366,10 @@ impl RedisConnection {
             // connection, because the request's body could contain commands.
             self.is_closed |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
+        self.registration.info.borrow_mut().command = command.name;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
         let needs_space = command.routing != CommandRouting::Session
-            || matches!(command.name, "keys" | "watch" | "exec" | "cluster")
+            || matches!(command.name, "keys" | "watch" | "exec" | "cluster" | "wait")
             || command.name.ends_with("subscribe");
         if self.space.is_none() && !matches!(command.name, "auth" | "hello" | "quit" | "reset") {
             let rights = self.core.rights()?;
@@ -444,23 +494,6 @@ impl RedisConnection {
         Ok(())
     }
 
-    async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> CommandResult {
-        let password = String::from_utf8_lossy(password);
-        let (user, password) =
-            match (user.filter(|user| *user != b"default"), name::split_token(&password)) {
-                (None, Some((token, secret))) => (token.into(), secret),
-                _ => (printable_argument(user.unwrap_or(b"default")), &*password),
-            };
-        self.space = None;
-        match self.core.ask(Login::plain(&user, password).into(), Rc::default()).await {
-            Err(error) if error.is(ErrorCode::Busy) => Err(error.into()),
-            Err(error) if !error.is(ErrorCode::NoAccounts) => Err(CommandError::of(
-                "WRONGPASS invalid username-password pair or user is disabled.",
-            )),
-            _ => Ok(()),
-        }
-    }
-
     fn select(&mut self, word: &[u8]) -> CommandResult {
         let wanted = printable_argument(word).into_owned();
         if !wanted.parse::<u16>().is_ok_and(|it| it < DATABASES_MADE_MAX) {
@@ -505,10 +538,16 @@ impl RedisConnection {
             ("reset", _) => {
                 self.leave().await;
                 self.core.log_out();
-                *self = Self {
-                    out: ReplyWriter { is_resp3: false, ..std::mem::take(&mut self.out) },
-                    ..Self::new(Rc::clone(&self.core), self.id << 12)
-                };
+                (
+                    self.space,
+                    self.round,
+                    self.transaction,
+                    self.watched,
+                    self.subscriber,
+                    self.reply_mode,
+                ) = Default::default();
+                (self.selected, self.out.is_resp3) = ("0".to_owned(), false);
+                self.registration.info.borrow_mut().name.clear();
                 self.out.status("RESET");
                 return Ok(());
             }
@@ -523,6 +562,7 @@ impl RedisConnection {
     pub async fn wait(&mut self) {
         poll_fn(|context| {
             match self.blocked.as_mut().map(|replies| replies.as_mut().poll(context)) {
+                Some(Poll::Ready(_)) if self.round.is_muted => {}
                 Some(Poll::Ready(Ok((_, replies)))) => self.out.bytes.extend_from_slice(&replies),
                 Some(Poll::Ready(Err(CommandError(text, _)))) => self.out.error(&text),
                 _ => return self.poll_messages(context),

@@ -46,6 +46,7 @@ def library(served: Served, protocol: int) -> None:
         messages = listener.listen()
         assert next(messages)["type"] == "psubscribe" and client.publish("news.tea", "ready") == 1
         assert next(messages)["data"] == "ready"
+    assert client.client_info()["addr"] in [it["addr"] for it in client.client_list() if it["name"] == "test"]
     client.xgroup_create("orders", "billing", mkstream=True)
     entry = client.xadd("orders", {"item": "tea"})
     assert "tea" in str(client.xreadgroup("billing", "first", {"orders": ">"}, block=0))
@@ -107,6 +108,7 @@ def failover(program: str) -> None:
         eventually(lambda: all(client.set(key, value) for key, value in keys.items()))
         assert client.dbsize(target_nodes=client.PRIMARIES) == plain.dbsize() == len(keys)
         assert sorted(client.scan_iter()) == sorted(keys)
+        eventually(lambda: plain.wait(1, 1000) == 1)
         nodes.pop(first.port)[1].kill()
         eventually(lambda: [client.get(key) for key in keys] == list(keys.values()))
         for served, _ in nodes.values():
@@ -140,9 +142,13 @@ def moved_slots(program: str) -> None:
 def accounts(served: Served) -> None:
     password = json.loads(served.run("user", "add", "ann", "--json"))["password"]
     token, authority = served.run("token", "add", "web").strip(), f"{served.data}/data/tls/ca.pem"
+    connected = []
     for user, secret in (("ann", password), (None, token)):
         client = redis.Redis("localhost", served.port, username=user, password=secret, ssl=True, ssl_ca_certs=authority)
         assert client.set("a", user or "token")
+        connected.append(client)
+    listed: Any = connected[0].client_list()
+    assert [it["user"] for it in listed] == ["ann"]
     login = ["--tls", "--cacert", authority, "--user", "ann", "--pass", password, "--no-auth-warning"]
     assert command_line(served, "redis-cli", *login, "get", "a") == "token\n"
     assert "NOAUTH" in command_line(served, "redis-cli", "get", "a")

@@ -8,7 +8,9 @@ from served import pyralog
 
 UNITS = [f"type/{name}" for name in ("string", "incr", "hash", "list", "zset", "stream", "stream-cgroups")]
 UNITS += ["expire", "keyspace", "scan", "multi", "pubsub", "protocol", "quit"]
-FLAGS = ["--durable", "--singledb", "--ignore-encoding", "--ignore-digest", "--tags", "-needs:repl -needs:debug"]
+UNITS += ["bitops", "bitfield", "hyperloglog", "geo", "sort", "dump"]
+FLAGS = ["--durable", "--singledb", "--ignore-encoding", "--ignore-digest"]
+FLAGS += ["--tags", "-needs:repl -needs:debug -needs:pfdebug"]
 
 program, suite, *more = sys.argv[1:]
 passed = 0
@@ -34,4 +36,4 @@ with pyralog(program) as served:
         for name in re.findall(rb"^\[(?:err|exception)\]: (.*)", told, re.MULTILINE):
             print(f"    fails: {name.decode(errors='replace')}")
 print(f"{passed} pass")
-sys.exit(passed < 1000)
+sys.exit(passed < 1200)

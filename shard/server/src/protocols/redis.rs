@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_log::durability::Durability;
 use pyralog_resp::limits::BACKLOG_BYTES_MAX;
-use pyralog_resp::{Core, RedisConnection, ResponseFuture, Topology};
+use pyralog_resp::{ClientRegistry, ClientReport, Core, RedisConnection, ResponseFuture, Topology};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
 use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
@@ -26,6 +26,7 @@ use crate::connection::ListenerKind;
 use crate::metrics::Counter;
 use crate::service::Payload;
 use crate::service::local_requests::submit_request_as;
+use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 
 /// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.
@@ -35,6 +36,7 @@ const RECEIVE_BYTES: usize = 16 << 10;
 struct RedisCore {
     shard: Rc<Shard>,
     principal: Rc<Principal>,
+    peer: SocketAddr,
     reached: SocketAddr,
     /// A cache of the last key-value space that was looked up, with the catalog version for which it is valid.
     known: RefCell<Option<(u64, String, Rc<SpaceInfo>)>>,
@@ -124,6 +126,40 @@ impl Core for RedisCore {
         self.shard.config.redis.is_some_and(|redis| redis.has_core_ports)
     }
 
+    fn write_quorum(&self, space: &SpaceInfo) -> usize {
+        topology::write_quorum(&self.shard, space)
+    }
+
+    fn addresses(&self) -> [SocketAddr; 2] {
+        [self.peer, self.reached]
+    }
+
+    fn registry(&self) -> Rc<ClientRegistry> {
+        Rc::clone(&self.shard.spaces.clients)
+    }
+
+    fn client_reports(
+        &self,
+        account: Option<String>,
+    ) -> LocalBoxFuture<'static, Result<Vec<ClientReport>, ErrorReply>> {
+        let shard = Rc::clone(&self.shard);
+        let report = |response| match response {
+            ShardResponse::RedisClients(report) => Some(report),
+            _ => None,
+        };
+        Box::pin(
+            async move { shard.call_all_shards(ShardRequest::RedisClients(account), report).await },
+        )
+    }
+
+    fn connections_max(&self) -> usize {
+        self.shard.config.limits.connections_max * self.shard.shards
+    }
+
+    fn uptime(&self) -> Duration {
+        time::now().since(self.shard.started)
+    }
+
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
         Box::pin(time::sleep(duration))
     }
@@ -144,6 +180,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let here = RedisCore {
         shard: Rc::clone(&shard),
         principal: Rc::clone(&visitor),
+        peer: stream.peer_addr().unwrap_or(SocketAddr::from(([0; 4], 0))),
         reached,
         known: RefCell::default(),
     };

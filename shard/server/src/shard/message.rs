@@ -148,6 +148,8 @@ pub(crate) enum ShardRequest {
     Replica(PartitionKey),
     /// Requests the usage of the receiver's partitions of these logs.
     Usage(BTreeSet<LogId>),
+    /// Requests the counters of the core's Redis connections, and the connections of an account if one is given.
+    RedisClients(Option<String>),
     /// Requests the core's statistics.
     Stats,
     /// Requests a full snapshot of the core's metrics and state.
@@ -216,6 +218,8 @@ pub(crate) enum ShardResponse {
     Replica(Option<ReplicaDescription>),
     /// The response to [`ShardRequest::Usage`].
     Usage(Vec<PartitionUsage>),
+    /// The response to [`ShardRequest::RedisClients`].
+    RedisClients(pyralog_resp::ClientReport),
     /// The response to [`ShardRequest::Stats`].
     Stats(ShardStats),
     /// The response to [`ShardRequest::Snapshot`].

@@ -179,7 +179,10 @@ fn a_plain_client_of_redis_reaches_all_partitions() {
          exec -> [2 4]
          eval return(redis.call('get','b')) 1 a -> CROSSSLOT
          del a b nothing -> 2
-         geoadd k 1 2 m -> ERR unknown command 'geoadd', which Pyralog does not support
+         rpush {a}list a b -> 2
+         sort {a}list by nosort get * -> CROSSSLOT
+         sort {a}list by nosort get {a}* -> [null null]
+         move k 1 -> ERR unknown command 'move', which Pyralog does not support
          stats -> ERR unknown command 'stats'
          select 1 -> OK
          set c other -> OK
@@ -188,6 +191,28 @@ fn a_plain_client_of_redis_reaches_all_partitions() {
          select 16 -> ERR DB index is out of range",
     );
     assert_eq!(client.space("default-1").unwrap().get(b"c").unwrap().unwrap(), b"other");
+}
+
+#[test]
+fn client_list_shows_all_cores_and_client_reply_drops_replies() {
+    let (server, _client) = serve(memory_config(2));
+    let mut all = [(); 8].map(|()| Redis::connect(&server));
+    for (number, client) in all.iter_mut().enumerate() {
+        client.expect(&format!("client setname worker{number} -> OK"));
+    }
+    let list = all[0].ask("client list");
+    for (number, client) in all.iter().enumerate() {
+        let (address, name) = (
+            format!(" addr={} ", client.0.local_addr().unwrap()),
+            format!(" name=worker{number} "),
+        );
+        assert!(list.lines().any(|line| line.contains(&address) && line.contains(&name)), "{list}");
+    }
+    all[0].expect("info clients -> # Clients\nrole -> [master 0 []]\nwait 1 0 -> 0");
+    assert!(all[0].ask("info").contains("connected_clients:8\r\n"));
+    let lines = "client reply off|incr n|ping|nonsense|blpop none 0.001|client reply on|client reply skip|incr n|incr n";
+    lines.split('|').for_each(|line| all[0].send(line));
+    assert_eq!([all[0].receive(), all[0].receive()], ["OK", "3"]);
 }
 
 #[test]

@@ -1,19 +1,21 @@
-//! Commands that client libraries send at startup to inspect the server, its commands and the connection.
+//! Commands that client libraries send at startup to log in and to inspect the server, its commands and the connection.
 
-use std::fmt::Write as _;
+use std::rc::Rc;
 
 use pyralog_kv::arguments::{
     Args, CommandError, Options, SYNTAX, integer, lower, printable_argument, refuse,
 };
-use pyralog_kv::commands::{self, Command, CommandResult, Effect, Keys, server};
+use pyralog_kv::commands::{self, Command, CommandResult, Effect, Keys};
 use pyralog_kv::reply::ReplyWriter;
-use pyralog_wire::message::SpaceStats;
+use pyralog_wire::message::Login;
 use pyralog_wire::resp::Reply;
+use pyralog_wire::{ErrorCode, name};
 
 use super::RedisConnection;
+use super::clients::client_text;
 
 /// The Redis version whose commands are implemented. Client libraries use it to choose which commands to send.
-const REDIS_VERSION: &str = "7.2.0";
+pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 impl RedisConnection {
     pub(super) async fn run_introspection_command(
@@ -24,29 +26,25 @@ impl RedisConnection {
         let sub = lower(words.get(1).unwrap_or(&&[][..]));
         match (name, &*sub, words.get(2..).unwrap_or_default()) {
             ("hello", ..) => return self.hello(Options(&words[1..])).await,
-            ("info", ..) => return self.info().await,
+            ("info", ..) => return self.info(&words[1..]).await,
             ("auth", ..) => return Err(SYNTAX),
-            ("client", b"id", []) => self.out.integer(self.id),
-            ("client", b"getname", []) => {
-                self.out.optional(Some(&self.name).filter(|it| !it.is_empty()));
+            ("client", ..) => return self.client(words).await,
+            ("role", ..) => {
+                self.out.list(3);
+                self.out.bulk("master");
+                self.out.integer(0);
+                self.out.list(0);
             }
-            ("client", b"setname", [name]) => {
-                self.set_name(name)?;
-                self.out.ok();
+            // Every earlier write was acknowledged only after a write quorum had stored it, so there is nothing to wait for.
+            ("wait", _, [timeout]) => {
+                integer(words[1])?;
+                if integer(timeout)? < 0 {
+                    return refuse("timeout is negative");
+                }
+                let quorum =
+                    self.space.as_ref().map_or(1, |(space, _)| self.core.write_quorum(space));
+                self.out.integer(quorum.saturating_sub(1));
             }
-            ("client", b"setinfo", [_, _]) | ("client", b"no-evict" | b"no-touch", [_]) => {
-                self.out.ok();
-            }
-            ("client", b"info" | b"list", _) => {
-                let line = format!(
-                    "id={} name={} db={}\n",
-                    self.id,
-                    printable_argument(&self.name),
-                    self.selected
-                );
-                self.out.verbatim(&line);
-            }
-            ("client", b"unblock", [id, how @ ..]) => return self.unblock(id, how).await,
             ("acl", b"whoami", []) => {
                 let rights = self.core.rights()?;
                 self.out.bulk(if rights.account.is_empty() { "default" } else { &rights.account });
@@ -82,18 +80,25 @@ impl RedisConnection {
         Ok(())
     }
 
-    fn mode(&self) -> &'static str {
+    pub(super) fn mode(&self) -> &'static str {
         if self.core.is_cluster() { "cluster" } else { "standalone" }
     }
 
-    fn set_name(&mut self, name: &[u8]) -> CommandResult {
-        if name.len() > pyralog_wire::limits::CLIENT_TEXT_BYTES_MAX
-            || !name.iter().all(u8::is_ascii_graphic)
-        {
-            return refuse("Client names cannot contain spaces, newlines or special characters.");
+    pub(super) async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> CommandResult {
+        let password = String::from_utf8_lossy(password);
+        let (user, password) =
+            match (user.filter(|user| *user != b"default"), name::split_token(&password)) {
+                (None, Some((token, secret))) => (token.into(), secret),
+                _ => (printable_argument(user.unwrap_or(b"default")), &*password),
+            };
+        self.space = None;
+        match self.core.ask(Login::plain(&user, password).into(), Rc::default()).await {
+            Err(error) if error.is(ErrorCode::Busy) => Err(error.into()),
+            Err(error) if !error.is(ErrorCode::NoAccounts) => Err(CommandError::of(
+                "WRONGPASS invalid username-password pair or user is disabled.",
+            )),
+            _ => Ok(()),
         }
-        self.name = name.to_vec();
-        Ok(())
     }
 
     async fn hello(&mut self, mut options: Options<'_>) -> CommandResult {
@@ -105,7 +110,9 @@ impl RedisConnection {
         while let Some(name) = options.name() {
             match &*name {
                 b"auth" => self.log_in(Some(options.value()?), options.value()?).await?,
-                b"setname" => self.set_name(options.value()?)?,
+                b"setname" => {
+                    self.registration.info.borrow_mut().name = client_text(options.value()?)?;
+                }
                 _ => return Err(SYNTAX),
             }
         }
@@ -125,66 +132,16 @@ impl RedisConnection {
 
     /// Sends a command to every partition of the selected key-value space, and returns the replies. Returns no replies
     /// if the space does not exist or the client may not read it.
-    async fn query_all_partitions(&mut self, words: Args<'_>) -> Result<Vec<Reply>, CommandError> {
+    pub(super) async fn query_all_partitions(
+        &mut self,
+        words: Args<'_>,
+    ) -> Result<Vec<Reply>, CommandError> {
         self.open(&*self.core.rights()?);
         let mut replies = Vec::new();
         for partition in 0..self.space.as_ref().map_or(0, |(space, _)| space.partitions) {
             replies.push(self.ask(partition, words).await?);
         }
         Ok(replies)
-    }
-
-    async fn unblock(&mut self, id: &[u8], how: Args<'_>) -> CommandResult {
-        integer(id)?;
-        if !matches!(how, [] | [_])
-            || how.iter().any(|it| !matches!(&*lower(it), b"timeout" | b"error"))
-        {
-            return refuse("CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
-        }
-        let replies = self.query_all_partitions(&[&[b"unblock", id], how].concat()).await?;
-        self.out.integer(replies.contains(&Reply::Integer(1)));
-        Ok(())
-    }
-
-    /// Executes `INFO`, which reports the statistics of the selected space.
-    async fn info(&mut self) -> CommandResult {
-        let mut stats = SpaceStats::default();
-        let replies = self.query_all_partitions(&[b"stats"]).await?;
-        for reply in &replies {
-            stats.add(reply);
-        }
-        let space = self.core.space(&self.selected).filter(|_| !replies.is_empty());
-        let config = space.map(|space| space.config).unwrap_or_default();
-        let (version, policy, database) =
-            (env!("CARGO_PKG_VERSION"), server::policy(config.evict), config.database.unwrap_or(0));
-        let mode = self.mode();
-        let mut text = format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\npyralog_version:{version}\r\nredis_mode:{mode}\r\nrole:master\r\nloading:0\r\n\
-             mem_allocator:libc\r\nmaxmemory_policy:{policy}\r\n"
-        );
-        let numbers = [
-            ("cluster_enabled", self.core.is_cluster().into()),
-            ("maxmemory", config.memory_bytes),
-            ("used_memory", stats.memory_bytes),
-            ("blocked_clients", stats.blocked_clients),
-            ("total_commands_processed", stats.commands),
-            ("keyspace_hits", stats.hits),
-            ("keyspace_misses", stats.misses),
-            ("expired_keys", stats.expired_keys),
-            ("evicted_keys", stats.evicted_keys),
-            ("longest_step_us", stats.longest_step_us),
-        ];
-        for (name, number) in numbers {
-            write!(text, "{name}:{number}\r\n").expect("writing to a String cannot fail");
-        }
-        let (keys, expiring) = (stats.keys, stats.expiring_keys);
-        let keyspace = if keys > 0 {
-            format!("db{database}:keys={keys},expires={expiring}\r\n")
-        } else {
-            String::new()
-        };
-        self.out.verbatim(&format!("{text}\r\n# Keyspace\r\n{keyspace}"));
-        Ok(())
     }
 }
 

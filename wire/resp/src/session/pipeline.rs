@@ -43,6 +43,8 @@ pub(super) struct PipelineBatch {
     turns: VecDeque<ReplySource>,
     groups: BTreeMap<u32, PartitionQueue>,
     len: usize,
+    /// Whether replies are dropped, as `CLIENT REPLY` requests.
+    pub(super) is_muted: bool,
 }
 
 impl PartitionQueue {
@@ -136,6 +138,7 @@ impl PipelineBatch {
         while out.bytes.len() < OUTPUT_BYTES
             && let Some(turn) = self.turns.pop_front()
         {
+            let start = out.bytes.len();
             match turn {
                 ReplySource::Local(reply) => out.bytes.extend_from_slice(&reply),
                 ReplySource::Partition(partition, count) => {
@@ -151,6 +154,9 @@ impl PipelineBatch {
                 ReplySource::Merged(merge, partitions) => {
                     Box::pin(self.merge(core, out, (merge, &partitions))).await;
                 }
+            }
+            if self.is_muted {
+                out.bytes.truncate(start);
             }
         }
         if self.turns.is_empty() {

@@ -27,6 +27,11 @@ impl Subscriber {
         self.hub.is_some()
     }
 
+    /// Returns the numbers of subscribed channels, patterns and shard channels.
+    pub(super) fn counts(&self) -> [usize; 3] {
+        self.names.each_ref().map(BTreeSet::len)
+    }
+
     /// Rejects most commands while a RESP2 connection is subscribed, because the client could not distinguish a reply
     /// from a message.
     pub(super) fn permit(&self, name: &str, is_resp3: bool) -> CommandResult {

@@ -11,6 +11,7 @@ use super::{RedisConnection, command};
 #[derive(Default)]
 pub(super) struct Transaction {
     commands: Vec<u8>,
+    pub(super) len: usize,
     partition: Option<u32>,
     pub(super) has_failed: bool,
 }
@@ -39,6 +40,7 @@ impl RedisConnection {
             ));
         }
         transaction.commands.extend_from_slice(bytes);
+        transaction.len += 1;
         self.round.push_local_reply(self.out.is_resp3, |out| out.status("QUEUED"));
         Ok(())
     }

@@ -43,6 +43,15 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
     Topology { nodes, myself, partitions }
 }
 
+/// Returns the size of the smallest write quorum among the partitions of a space.
+pub(super) fn write_quorum(shard: &Shard, space: &SpaceInfo) -> usize {
+    let of_partition = |number: u32| {
+        let key = PartitionKey { log: space.log, partition: number.into() };
+        shard.directory.as_ref()?.leadership(key)?.quorums.iter().map(|it| it.writes).min()
+    };
+    (0..space.partitions).map(of_partition).min().flatten().unwrap_or(1)
+}
+
 /// Returns the Redis Cluster nodes. The entries of one server are in core order.
 fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     let (mut nodes, me) = (Vec::new(), shard.identity.node_id);
