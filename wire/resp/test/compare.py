@@ -118,20 +118,21 @@ def packing(pair: Pair, chance: random.Random) -> None:
 def payloads(pair: Pair, chance: random.Random) -> None:
     """Each server restores the payload of the other. The sizes select all encodings that Redis has."""
 
-    def value() -> object:
+    def value(longest: int) -> object:
         number = chance.randrange(-(2**63), 2**63) >> chance.randrange(64)
         return chance.choice([number, chance.randbytes(9), b"ab" * chance.randrange(longest)])
 
     for count, longest in ((3, 20), (250, 20), (600, 100), (20, 12_000)):
         pair.same("flushall")
-        pair.same("set text", value())
-        pair.same("rpush list", *(value() for _ in range(count)))
-        pair.same("sadd set", *(value() for _ in range(count)))
+        pair.same("set text", value(longest))
+        pair.same("rpush list", *(value(longest) for _ in range(count)))
+        pair.same("sadd set", *(value(longest) for _ in range(count)))
         pair.same("sadd numbers", *(chance.randrange(-count, count**5) for _ in range(count)))
-        pair.same("hset hash", *(value() for _ in range(2 * count)))
-        pair.same("zadd zset", *(part for _ in range(count) for part in (chance.randrange(-99, 99) / 4, value())))
+        pair.same("hset hash", *(value(longest) for _ in range(2 * count)))
+        scored = [(chance.randrange(-99, 99) / 4, value(longest)) for _ in range(count)]
+        pair.same("zadd zset", *(part for member in scored for part in member))
         for number in range(min(count, 120)):
-            pair.same("xadd stream", f"{number + 1}-{chance.randrange(2**64)}", chance.choice("fg"), value())
+            pair.same("xadd stream", f"{number + 1}-{chance.randrange(2**64)}", chance.choice("fg"), value(longest))
         pair.same("xtrim stream minid 2")
         pair.same("xgroup create stream g 0")
         pair.same("xreadgroup group g c count 9 streams stream >")

@@ -6,8 +6,8 @@
 /// The number of key accesses per tick. A tick has 24 bits, so it wraps after a billion accesses.
 pub(super) const USES_PER_TICK: usize = 64;
 const TICK_MASK: usize = (1 << 24) - 1;
-/// The history keeps entries that are about 1/64 of their age apart, so it covers 50 years with fewer than 1,500.
-const HISTORY_RESOLUTION: u64 = 64;
+/// The history merges intervals up to 1/32 of their age, so it covers 50 years with fewer than 1,500 entries.
+const HISTORY_RESOLUTION: u64 = 32;
 const HISTORY_MAX: usize = 2048;
 
 #[derive(Default)]
@@ -55,11 +55,17 @@ impl AccessClock {
         }
     }
 
-    /// Drops each entry that is close to the previous one, relative to its age.
+    /// Drops each entry whose neighbours are close to each other, relative to their age.
     fn thin_history(&mut self, now: u64) {
-        self.history.dedup_by(|(_, second), (_, previous)| {
-            *second - *previous <= (now - *second) / HISTORY_RESOLUTION
-        });
+        let mut kept = vec![self.history[0]];
+        for pair in self.history[1..].windows(2) {
+            let (previous, next) = (kept[kept.len() - 1].1, pair[1].1);
+            if next - previous > (now - next) / HISTORY_RESOLUTION {
+                kept.push(pair[0]);
+            }
+        }
+        kept.extend(self.history.last());
+        self.history = kept;
     }
 }
 
