@@ -63,6 +63,14 @@ impl RestoredStream {
             return Err(MALFORMED);
         }
         stream.groups = reader.counted(|reader| read_group(reader, kind))?.into_iter().collect();
+        if kind < STREAM_V2 {
+            // This type has no read counts. They follow from a group's position only at the ends of the stream.
+            let first = stream.entries.keys().next().copied().unwrap_or(Id::MAX);
+            for group in stream.groups.values_mut() {
+                let at_start = (group.last <= first).then_some(u64::from(group.last == first));
+                group.read = (group.last == last).then_some(len).or(at_start);
+            }
+        }
         Ok(stream)
     }
 

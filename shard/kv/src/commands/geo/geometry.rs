@@ -140,7 +140,7 @@ impl Shape {
         let (west, east) = span(centre.longitude, longitudes, LONGITUDE_MAX);
         let (south, north) = span(centre.latitude, latitudes, LATITUDE_MAX);
         // A cell of the coarse grid is at least half as large as the area, so three cells per axis cover it.
-        let shift = (east - west).max(north - south).ilog2().min(AXIS_BITS);
+        let shift = (east - west).max(north - south).ilog2().min(AXIS_BITS - 1);
         let wrap = cells >> shift;
         let mut columns: BTreeSet<_> =
             (west >> shift..=east >> shift).map(|it| it.rem_euclid(wrap)).collect();
