@@ -40,7 +40,7 @@ struct PartitionFetch {
 /// The result of reading one partition.
 struct PartitionRead {
     data: PartitionData,
-    /// Whether the partition has more records than the read returned.
+    /// Whether the size limit kept the read from returning all records.
     has_more: bool,
 }
 
@@ -253,5 +253,5 @@ async fn try_read(
         records,
         ..Default::default()
     };
-    Ok((data, next_offset < high))
+    Ok((data, next_offset < high && ours.len() >= wanted.bytes_max as usize / 2))
 }

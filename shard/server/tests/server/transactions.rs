@@ -174,7 +174,13 @@ fn a_negative_producer_id_cannot_append() {
 
 #[test]
 fn the_leader_aborts_a_hanging_transaction_but_not_a_long_one() {
-    let (server, client) = served();
+    let mut config = memory_config(2);
+    config.housekeeping.interval = Duration::from_millis(100);
+    let server = start(config);
+    let client = connect(&server);
+    for log in ["a", "b"] {
+        client.create_log(log, LogConfig::memory()).unwrap();
+    }
     let mut running = open(&client, "long", &["b"]);
     let (log, partition) = (client.describe_log("a").unwrap().id, PartitionId::ZERO);
     let peer = &mut Peer::connect(&server);
