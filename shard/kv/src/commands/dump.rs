@@ -125,6 +125,9 @@ fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let mut reader = RdbReader::new(body);
     let value = RestoredValue::read(&mut reader)?;
     value.check()?;
+    if let RestoredValue::Stream(stream) = &value {
+        reader.charge(stream.records().saturating_mul(key.len()))?; // Each record repeats the key.
+    }
     if !reader.rest.is_empty() {
         return Err(MALFORMED);
     }

@@ -26,7 +26,7 @@ use crate::limits::VALUE_BYTES_MAX;
 /// pending entry, and `MEMBER_COST` the cost of a consumer group or consumer.
 const ENTRY_COST: usize = 64;
 const PENDING_COST: usize = 128;
-const MEMBER_COST: usize = 1024;
+pub(crate) const MEMBER_COST: usize = 1024;
 
 /// The id of a stream entry: milliseconds in the upper 64 bits, and a sequence number in the lower 64 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,7 +13,7 @@ use super::{STREAM_V2, STREAM_V3};
 use crate::arguments::{check_value, exceed};
 use crate::limits::KEY_BYTES_MAX;
 use crate::table::ElementJournal;
-use crate::table::stream::{Consumer, Counts, Group, Id, Pending, Stream};
+use crate::table::stream::{Consumer, Counts, Group, Id, MEMBER_COST, Pending, Stream};
 
 const IS_DELETED: i64 = 1;
 /// The flag of an entry that stores only values, because it has the field names of its node.
@@ -104,6 +104,12 @@ impl RestoredStream {
         Ok(())
     }
 
+    /// Returns the number of records that storing the stream writes.
+    pub(super) fn records(&self) -> usize {
+        let of_group = |it: &Group| 1 + it.consumers.len() + it.pending.len();
+        self.entries.len() + self.groups.values().map(of_group).sum::<usize>()
+    }
+
     /// Fills an empty stream.
     pub(super) fn store(self, stream: &mut Stream, log: &mut ElementJournal<'_>) {
         for (id, fields) in self.entries {
@@ -136,6 +142,7 @@ fn pack(fields: &[Vec<u8>]) -> Vec<u8> {
 fn read_group(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<(Vec<u8>, Group)> {
     let (name, mut group) =
         (reader.string()?, Group { last: read_id(reader)?, ..Group::default() });
+    reader.charge(MEMBER_COST)?;
     if kind >= STREAM_V2 {
         group.read = Some(reader.length()?).filter(|read| read.cast_signed() >= 0);
     }
@@ -145,7 +152,7 @@ fn read_group(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<(Vec<u8>, Group)>
         let (consumer, seen) = (Rc::<[u8]>::from(reader.string()?), read_time(reader)?);
         let active = if kind >= STREAM_V3 { read_time(reader)? } else { seen };
         // Each record of a consumer repeats the group's name, and each record of a pending entry repeats both names.
-        reader.charge(name.len())?;
+        reader.charge(name.len() + MEMBER_COST)?;
         for id in reader.counted(read_raw_id)? {
             reader.charge(name.len() + consumer.len())?;
             let (time, deliveries) = unassigned.remove(&id).ok_or(MALFORMED)?;
