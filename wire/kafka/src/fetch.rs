@@ -1,7 +1,7 @@
 //! The `Fetch` API.
 //!
 //! All partitions are first read concurrently, without waiting. If they return fewer bytes than the client's minimum,
-//! they are read again, and each read waits for its part of that minimum.
+//! further reads wait for the next records of each partition.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -32,16 +32,7 @@ struct PartitionFetch {
     log: Result<LogId, i16>,
     index: i32,
     offset: i64,
-    /// The size for which a read that may wait does wait.
-    bytes_min: u32,
     bytes_max: u32,
-}
-
-/// The result of reading one partition.
-struct PartitionRead {
-    data: PartitionData,
-    /// Whether the size limit kept the read from returning all records.
-    has_more: bool,
 }
 
 /// A response that is being filled.
@@ -55,17 +46,23 @@ struct PartialResponse {
 }
 
 impl PartialResponse {
-    /// Sets or replaces a partition's result. Only the first records may exceed the response's size limit (KIP-74).
-    fn put(&mut self, (topic, partition): (usize, usize), read: PartitionRead) {
-        let PartitionRead { mut data, has_more } = read;
+    /// Adds the result of a read to its partition. Only the first records may exceed the response's size limit (KIP-74).
+    fn add(&mut self, read: PartitionFetch, mut data: PartitionData) {
+        let (topic, partition) = read.response_index;
         let entry = &mut self.response.responses[topic].partitions[partition];
-        self.bytes -= entry.records.len();
-        if self.bytes > 0 && self.bytes + data.records.len() > self.bytes_max {
+        let (len, has_records) = (data.records.len(), entry.records.len() > 0);
+        let has_failed = data.error_code != error::NONE;
+        let exceeds_partition = has_records && len > read.bytes_max as usize;
+        if exceeds_partition || self.bytes > 0 && self.bytes + len > self.bytes_max {
             (data.records, self.is_final) = (Pieces::default(), true);
         }
         self.bytes += data.records.len();
-        self.is_final |= has_more || data.error_code != error::NONE;
-        *entry = data;
+        self.is_final |= has_failed;
+        // The client learns of a failure with its next fetch, after it has processed the earlier records.
+        if !(has_failed && has_records) {
+            data.records.0.splice(..0, entry.records.0.drain(..));
+            *entry = data;
+        }
     }
 
     fn is_ready(&self) -> bool {
@@ -92,17 +89,9 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         wanted.extend(topic.partitions.iter().enumerate().map(|(at, it)| {
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
             let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share).max(1);
-            let [bytes_min, bytes_max] = [enough.div_ceil(count).min(most), most]
-                .map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+            let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
             let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
-            PartitionFetch {
-                response_index: (response_index, at),
-                log,
-                index,
-                offset,
-                bytes_min,
-                bytes_max,
-            }
+            PartitionFetch { response_index: (response_index, at), log, index, offset, bytes_max }
         }));
         answer.responses.push(FetchableTopicResponse {
             topic: topic.topic,
@@ -121,33 +110,35 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     // response. Once the total reaches `ANSWER_BYTES_MAX`, skip the remaining partitions. Clients put the skipped
     // partitions first in their next fetch.
     let read_bytes = Cell::new(0);
-    let mut reading = stream::iter(wanted.iter().copied())
+    let mut reading = stream::iter(wanted)
         .map(|wanted| {
             let (broker, read_bytes) = (&broker, &read_bytes);
             async move {
                 if read_bytes.get() >= ANSWER_BYTES_MAX {
                     let partition_index = wanted.index;
                     let data = PartitionData { partition_index, ..Default::default() };
-                    return (wanted, PartitionRead { data, has_more: true });
+                    return (wanted, data, wanted);
                 }
-                let read = read(broker, wanted, 0).await;
-                read_bytes.set(read_bytes.get() + read.data.records.len());
-                (wanted, read)
+                let (data, next) = read(broker, wanted, 0).await;
+                read_bytes.set(read_bytes.get() + data.records.len());
+                (wanted, data, next)
             }
         })
         .buffered(PARTITIONS_AT_ONCE);
-    while let Some((wanted, data)) = reading.next().await {
-        partial.put(wanted.response_index, data);
+    let mut continuations = Vec::new();
+    while let Some((wanted, data, next)) = reading.next().await {
+        partial.add(wanted, data);
+        continuations.push(next);
     }
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let wait_ms = u32::try_from(wait.min(WAIT_MAX).as_millis()).unwrap_or(u32::MAX);
     if !partial.is_ready() && wait_ms > 0 {
-        wait_for_records(&broker, &wanted, wait_ms, &mut partial).await;
+        wait_for_records(&broker, &continuations, wait_ms, &mut partial).await;
     }
     partial.response
 }
 
-/// Reads the partitions again until the response is ready, or `wait_ms` has passed.
+/// Continues to read the partitions until the response is ready, or `wait_ms` has passed.
 async fn wait_for_records(
     broker: &Broker,
     partitions: &[PartitionFetch],
@@ -158,16 +149,14 @@ async fn wait_for_records(
     let reread = async |wanted, wait_ms| (wanted, read(broker, wanted, wait_ms).await);
     let mut waiting: FuturesUnordered<_> =
         partitions.iter().map(|it| reread(*it, wait_ms)).collect();
-    while let Some((wanted, data)) = waiting.next().await {
-        partial.put(wanted.response_index, data);
+    while let Some((wanted, (data, next))) = waiting.next().await {
+        partial.add(wanted, data);
         if partial.is_ready() {
             return;
         }
-        // The other partitions may stay empty. Doubling the minimum bounds the number of reads.
         let left_ms = u32::try_from(deadline_ms - broker.host.now_ms()).unwrap_or(0).min(wait_ms);
-        if left_ms > 0 && wanted.bytes_min < wanted.bytes_max {
-            let bytes_min = wanted.bytes_min.saturating_mul(2).min(wanted.bytes_max);
-            waiting.push(reread(PartitionFetch { bytes_min, ..wanted }, left_ms));
+        if left_ms > 0 && next.offset > wanted.offset {
+            waiting.push(reread(next, left_ms));
         }
     }
 }
@@ -182,70 +171,70 @@ pub(crate) async fn read_from(
 ) -> PartitionData {
     read(
         broker,
-        PartitionFetch {
-            response_index: (0, 0),
-            log: Ok(log),
-            index,
-            offset,
-            bytes_min: 1,
-            bytes_max,
-        },
+        PartitionFetch { response_index: (0, 0), log: Ok(log), index, offset, bytes_max },
         wait_ms,
     )
     .await
-    .data
+    .0
 }
 
-/// Reads a partition from an offset, and waits up to `wait_ms` for records.
-async fn read(broker: &Broker, wanted: PartitionFetch, wait_ms: u32) -> PartitionRead {
-    let failed = |error_code| (PartitionData { error_code, ..Default::default() }, false);
-    let (data, has_more) = try_read(broker, wanted, wait_ms).await.unwrap_or_else(failed);
-    PartitionRead { data: PartitionData { partition_index: wanted.index, ..data }, has_more }
+/// Reads a partition from an offset, and waits up to `wait_ms` for records. Also returns the read that continues this one.
+async fn read(
+    broker: &Broker,
+    wanted: PartitionFetch,
+    wait_ms: u32,
+) -> (PartitionData, PartitionFetch) {
+    let failed = |error_code| (PartitionData { error_code, ..Default::default() }, wanted.offset);
+    let (data, offset) = try_read(broker, wanted, wait_ms).await.unwrap_or_else(failed);
+    let len = u32::try_from(data.records.len()).unwrap_or(u32::MAX);
+    let next =
+        PartitionFetch { offset, bytes_max: wanted.bytes_max.saturating_sub(len).max(1), ..wanted };
+    (PartitionData { partition_index: wanted.index, ..data }, next)
 }
 
+/// Returns the records and the offset that follows them.
 async fn try_read(
     broker: &Broker,
     wanted: PartitionFetch,
     wait_ms: u32,
-) -> Result<(PartitionData, bool), i16> {
+) -> Result<(PartitionData, i64), i16> {
     let (log, partition) = (wanted.log?, partition(wanted.index)?);
     let offset = u64::try_from(wanted.offset).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     let (from, level) = (FetchFrom::Offset(Offset::new(offset)), ReadLevel::default());
-    let bytes_min = if wait_ms > 0 { wanted.bytes_min } else { 0 };
+    let bytes_min = u32::from(wait_ms > 0);
     let fetch =
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };
-    let (Fetched { low, high, next_offset, .. }, ours) =
-        match broker.ask(fetch.into(), Vec::new()).await.await {
-            Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
-            Ok((other, _)) => unreachable!("unexpected response kind {} for a fetch", other.kind()),
-            Err(refused) => {
-                let code = error::of_read(&refused);
-                if code != error::OFFSET_OUT_OF_RANGE {
-                    tracing::debug!(%refused, "a Kafka fetch failed");
-                    return Err(code);
-                }
-                // `OFFSET_OUT_OF_RANGE` makes the consumer reset its offset, so a deposed leader that merely lacks the
-                // records must not send that code. Confirm the range with a linearizable read first.
-                let level = ReadLevel::Linearizable;
-                let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
-                let (found, _) =
-                    ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;
-                if (found.low..=found.high).contains(&Offset::new(offset)) {
-                    return Err(error::NOT_LEADER);
-                }
-                let data = PartitionData {
-                    error_code: code,
-                    high_watermark: found.high.get().cast_signed(),
-                    log_start_offset: found.low.get().cast_signed(),
-                    ..Default::default()
-                };
-                return Ok((data, false));
+    let (Fetched { low, high, .. }, ours) = match broker.ask(fetch.into(), Vec::new()).await.await {
+        Ok((Response::Fetch(fetched), ours)) => (fetched, ours),
+        Ok((other, _)) => unreachable!("unexpected response kind {} for a fetch", other.kind()),
+        Err(refused) => {
+            let code = error::of_read(&refused);
+            if code != error::OFFSET_OUT_OF_RANGE {
+                tracing::debug!(%refused, "a Kafka fetch failed");
+                return Err(code);
             }
-        };
-    let records = to_kafka_batches(&ours, wanted.bytes_max as usize).map_err(|problem| {
-        tracing::warn!(%problem, "cannot read records for a Kafka client");
-        error::CORRUPT_MESSAGE
-    })?;
+            // `OFFSET_OUT_OF_RANGE` makes the consumer reset its offset, so a deposed leader that merely lacks the
+            // records must not send that code. Confirm the range with a linearizable read first.
+            let level = ReadLevel::Linearizable;
+            let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
+            let (found, _) = ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;
+            if (found.low..=found.high).contains(&Offset::new(offset)) {
+                return Err(error::NOT_LEADER);
+            }
+            let data = PartitionData {
+                error_code: code,
+                high_watermark: found.high.get().cast_signed(),
+                log_start_offset: found.low.get().cast_signed(),
+                ..Default::default()
+            };
+            return Ok((data, wanted.offset));
+        }
+    };
+    let (records, next) =
+        to_kafka_batches(&ours, wanted.bytes_max as usize).map_err(|problem| {
+            tracing::warn!(%problem, "cannot read records for a Kafka client");
+            error::CORRUPT_MESSAGE
+        })?;
     let data = PartitionData {
         high_watermark: high.get().cast_signed(),
         last_stable_offset: high.get().cast_signed(),
@@ -253,5 +242,5 @@ async fn try_read(
         records,
         ..Default::default()
     };
-    Ok((data, next_offset < high && ours.len() >= wanted.bytes_max as usize / 2))
+    Ok((data, next.map_or(wanted.offset, |it| it.get().cast_signed())))
 }

@@ -11,7 +11,7 @@ use pyralog_formats::batch::kafka::{
     ATTRIBUTES_AT, CRC_AT, FORMAT, FORMAT_AT, HEADER_BYTES, KafkaBatch, PREFIX_BYTES,
 };
 use pyralog_formats::batch::{Batch, BatchError, BodyKind, Decoder, Flags, Items, Rows};
-use pyralog_formats::ids::Timestamp;
+use pyralog_formats::ids::{Offset, Timestamp};
 
 use crate::codec::{COPY_BYTES_MAX, Pieces};
 
@@ -20,16 +20,21 @@ const MARKER_ATTRIBUTES: i16 = 16 | 32;
 
 /// Converts the verified batches in `ours` to Kafka's format. No buffer of `ours` may end in the middle of a batch.
 /// Only the first batch may make the result longer than `bytes_max`. Conversion decompresses records, so the size of
-/// `ours` does not bound the result.
+/// `ours` does not bound the result. Also returns the offset after the last converted batch.
 ///
 /// # Errors
 /// Fails if a batch cannot be decoded.
-pub(crate) fn to_kafka_batches(ours: &Pieces, bytes_max: usize) -> Result<Pieces, BatchError> {
+pub(crate) fn to_kafka_batches(
+    ours: &Pieces,
+    bytes_max: usize,
+) -> Result<(Pieces, Option<Offset>), BatchError> {
     let (mut pieces, mut out, mut decoder) = (Vec::new(), Vec::new(), Decoder::new());
-    let mut total = 0;
-    let mut fits = |len: usize| {
+    let (mut total, mut next) = (0, None);
+    let mut fits = |len: usize, end| {
         total += len;
-        total == len || total <= bytes_max
+        let fits = total == len || total <= bytes_max;
+        next = if fits { Some(end) } else { next };
+        fits
     };
     'all: for piece in &ours.0 {
         for batch in Items::new(piece).batches() {
@@ -38,13 +43,13 @@ pub(crate) fn to_kafka_batches(ours: &Pieces, bytes_max: usize) -> Result<Pieces
             if header.body_kind != BodyKind::Kafka || header.flags.contains(Flags::CONTROL) {
                 let start = out.len();
                 convert(&batch, &mut decoder, &mut out)?;
-                if fits(out.len() - start) {
+                if fits(out.len() - start, header.next_offset()) {
                     continue;
                 }
                 out.truncate(start);
                 break 'all;
             }
-            if !fits(body.len()) {
+            if !fits(body.len(), header.next_offset()) {
                 break 'all;
             }
             let found = header.body_kind.code();
@@ -60,7 +65,7 @@ pub(crate) fn to_kafka_batches(ours: &Pieces, bytes_max: usize) -> Result<Pieces
         }
     }
     pieces.push(Bytes::from(out));
-    Ok(Pieces(pieces))
+    Ok((Pieces(pieces), next))
 }
 
 /// Converts a columnar batch to Kafka's format and appends it to `out`.

@@ -109,7 +109,7 @@ impl MemberRequest<'_> {
         let member = self.member(epoch);
         let mut unknown = if is_advancing { partitions.clone() } else { Vec::new() };
         self.coordinator.with_groups(|groups, _| {
-            unknown.retain(|it| !groups.knows_commit(&member.group, *it))
+            unknown.retain(|it| !groups.knows_commit(&member.group, *it));
         })?;
         let stored = self.committed(unknown).await.map_err(|_error| busy(UNAVAILABLE))?;
         let is_in_order = self.coordinator.with_groups(|groups, context| {

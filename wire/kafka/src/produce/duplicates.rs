@@ -55,7 +55,8 @@ impl RecordChecksums {
                 _ => return Err(unreadable()),
             };
             let next = fetched.next_offset.max(fetched.low);
-            let stored = to_kafka_batches(&stored, usize::MAX).ok().filter(|_| next > offset);
+            let stored =
+                to_kafka_batches(&stored, usize::MAX).ok().map(|it| it.0).filter(|_| next > offset);
             if !self.matches(base, &stored.ok_or_else(unreadable)?.joined()) {
                 let text =
                     "different records already have these sequence numbers: use a new producer";

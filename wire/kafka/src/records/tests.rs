@@ -70,7 +70,7 @@ fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
 }
 
 fn read(ours: &[u8]) -> Bytes {
-    to_kafka_batches(&ours.to_vec().into(), usize::MAX).unwrap().joined()
+    to_kafka_batches(&ours.to_vec().into(), usize::MAX).unwrap().0.joined()
 }
 
 #[test]
