@@ -112,7 +112,7 @@ impl Partition {
     /// Deletes the oldest segments while [`SegmentLifecycle::retention`] is exceeded, and any segments that truncation
     /// left without records. Returns the number of deleted records. Does nothing for an in-memory log, which has a
     /// memory budget and a time to live instead. In a replicated partition, the leader drives retention, and first
-    /// tells the other replicas to delete the [`Self::overdue`] records. The future may be dropped at any time.
+    /// makes the other replicas delete the [`Self::overdue`] records. The future may be dropped at any time.
     ///
     /// # Errors
     /// Fails if the manifest cannot be written or files cannot be deleted. Leftover files are deleted when the

@@ -323,7 +323,7 @@ impl PartitionShell {
 
     /// Returns the oldest closed segment that is ready for upload. Corrupt segments are skipped, so that the corruption
     /// does not become permanent. Uncommitted segments are skipped too. Segments with aborted records are also skipped,
-    /// because a replica that reads the object could not tell which records were aborted.
+    /// because a replica that reads the object could not identify the aborted records.
     fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;

@@ -1,8 +1,8 @@
 //! A core's connections to the other nodes of its cluster. They use the native client protocol.
 //!
 //! Each core opens its own links on demand: one link for each combination of remote core and kind of traffic. As a
-//! result, replicated bytes never cross cores. Also, a Raft vote is never queued behind a hundred readers that wait for
-//! new records, or behind replication to a stalled disk.
+//! result, replicated bytes never cross cores. Also, a Raft vote is never delayed by a hundred readers that wait for
+//! new records, or by replication to a stalled disk.
 //!
 //! ```text
 //! call -> Link::waiting -> (credit) -> outbox -> socket -> reply -> caller

@@ -5,7 +5,7 @@
 //! | `<`, `>`, `!n` | little-endian (the default), big-endian, align to at most `n` bytes |
 //! | `b`, `h`, `l`, `in` | a signed integer of 1, 2, 8 or `n` bytes. The uppercase letters and `T` are unsigned |
 //! | `f`, `d`, `x` | a float, a double, a padding byte |
-//! | `s`, `cn` | a zero-terminated string, a string of `n` bytes. `c0` unpacks as many bytes as the previous value says |
+//! | `s`, `cn` | a zero-terminated string, a string of `n` bytes. `c0` unpacks a string whose length is the previous value |
 
 use std::rc::Rc;
 
