@@ -8,7 +8,7 @@ use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 /// determines its offset, sequence number and id.
 ///
 /// ```
-/// use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder, Thinner};
+/// use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder, BatchCompactor};
 ///
 /// let mut builder = RowsBuilder::new(BuilderConfig::default());
 /// for value in [b"old", b"new"] {
@@ -20,7 +20,7 @@ use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 /// let rows = decoder.rows(&batch)?;
 ///
 /// let mut thinned = Vec::new();
-/// assert!(Thinner::default().thin(batch.header(), &rows, |row| row == 1, &mut thinned));
+/// assert!(BatchCompactor::default().thin(batch.header(), &rows, |row| row == 1, &mut thinned));
 /// let batch = Batch::parse(&thinned)?;
 /// assert_eq!((batch.header().record_count, batch.header().removed), (1, 1));
 /// let mut decoder = Decoder::new();

@@ -14,13 +14,13 @@ use crate::limits::RECORDS_PER_BATCH_MAX;
 /// Collects records into sealed batches, which a partition appends at the offsets in their headers.
 ///
 /// ```
-/// use pyralog_formats::batch::{Codec, Items, Placer, Record};
+/// use pyralog_formats::batch::{Codec, Items, MirrorBatchBuilder, Record};
 ///
-/// let (mut placer, mut batches) = (Placer::new(0.into()), Vec::new());
+/// let (mut builder, mut batches) = (MirrorBatchBuilder::new(0.into()), Vec::new());
 /// for offset in [7, 9] {
-///     placer.push(offset.into(), &Record::default(), Codec::None, &mut batches)?;
+///     builder.push(offset.into(), &Record::default(), Codec::None, &mut batches)?;
 /// }
-/// placer.finish(20.into(), &mut batches);
+/// builder.finish(20.into(), &mut batches);
 /// let offsets = Items::new(&batches).batches().map(|batch| {
 ///     let header = *batch.unwrap().header();
 ///     header.covered_from().get()..header.next_offset().get()
