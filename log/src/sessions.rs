@@ -6,22 +6,33 @@
 //! headers, so recovery can rebuild it from the log. Recovery can start from a checkpoint taken at any time:
 //! [`Sessions::restore`] tolerates seeing a batch twice, and [`Sessions::roll_back`] removes batches that are no longer
 //! in the log.
+//!
+//! The table has a memory budget. A producer whose session was evicted starts a new one, or resumes its sequence with a
+//! [probe](Session::PROBE).
 
+use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::fmt;
+use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 
 use crate::batch::{BatchHeader, BodyKind, Flags, Outcome, Session};
 use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
-use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
+use crate::limits::{
+    SESSION_IDLE_MAX, SESSION_TABLE_BYTES_MAX, SESSION_WINDOW_BATCHES, SESSIONS_SHARED_MAX,
+};
 
-/// The number of sessions evicted at once. Evicting in bulk amortizes the cost of an eviction over this many new
-/// sessions.
-const SESSIONS_PER_EVICTION: usize = SESSIONS_MAX / 16;
+/// The minimum growth of the table between two evictions, in bytes. It amortizes the cost of an eviction, which visits
+/// every session.
+const GROWTH_BYTES_MIN: usize = SESSION_TABLE_BYTES_MAX / 16;
 
 /// The encoded size of a session without its window, in bytes.
 const SESSION_BYTES: usize = 24;
+
+/// The memory that a session takes without its window, in bytes.
+const ENTRY_BYTES: usize = size_of::<(SessionId, SessionState)>();
 
 /// The result of checking whether a batch is new or a duplicate in its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +94,7 @@ impl fmt::Display for SessionError {
 impl std::error::Error for SessionError {}
 
 /// A batch in a session's deduplication window.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 struct WindowBatch {
     first_sequence: u64,
     base_offset: Offset,
@@ -95,16 +106,15 @@ struct WindowBatch {
 }
 
 /// The state of a session, with its most recent batches, oldest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 struct SessionState {
     epoch: u32,
-    len: u32,
     next_sequence: u64,
     /// True if no batch has arrived since the last abort marker, or if that is unknown.
     follows_abort: bool,
     /// The value of the table's use counter when the session was last used.
     used: u64,
-    window: [WindowBatch; SESSION_WINDOW_BATCHES],
+    window: VecDeque<WindowBatch>,
 }
 
 /// The state that a session will have if the append being checked is accepted.
@@ -115,12 +125,16 @@ struct StagedSession {
     next_sequence: u64,
 }
 
-/// The producer sessions of one partition, at most [`SESSIONS_MAX`].
+/// The producer sessions of one partition.
 #[derive(Clone, Debug, Default)]
 pub struct Sessions {
     table: HashMap<SessionId, SessionState>,
     staged: Vec<StagedSession>,
     uses: u64,
+    /// The number of bytes by which the table may grow before the next eviction.
+    room: usize,
+    /// The latest append time that was recorded.
+    now: Timestamp,
 }
 
 impl Sessions {
@@ -140,7 +154,7 @@ impl Sessions {
     /// batch, so that recovery can restore the windows.
     #[must_use]
     pub fn batches(&self) -> HashSet<Offset> {
-        let remembered = self.table.values().flat_map(SessionState::remembered);
+        let remembered = self.table.values().flat_map(|state| &state.window);
         remembered.map(|batch| batch.base_offset).collect()
     }
 
@@ -168,7 +182,7 @@ impl Sessions {
             (Some(at), _) => (self.staged[at].epoch, self.staged[at].next_sequence),
             (None, Some(state)) => (state.epoch, state.next_sequence),
             (None, None) if session.first_sequence == 0 => (session.epoch, 0),
-            (None, None) => return Err(SessionError::Unknown),
+            (None, None) => return Err(self.resume(session)),
         };
         if session.epoch < epoch {
             return Err(SessionError::Fenced { epoch });
@@ -195,33 +209,41 @@ impl Sessions {
         }
     }
 
-    /// Records a batch that [`Self::check`] reported as new, once the batch has its offset.
-    ///
-    /// # Panics
-    /// Never panics, because eviction keeps the table within its limit.
-    pub fn record(&mut self, session: &Session, count: u32, base_offset: Offset, time: Timestamp) {
+    /// Rejects a batch of an unknown session. If the batch is a [probe](Session::PROBE) that names a sequence number,
+    /// the session is created and expects that number.
+    #[cold]
+    fn resume(&mut self, session: &Session) -> SessionError {
+        let expected = session.first_sequence.saturating_sub(Session::PROBE);
+        if expected == 0 {
+            return SessionError::Unknown;
+        }
         let state = self.touch_session(session);
+        (state.next_sequence, state.follows_abort) = (expected, true);
+        SessionError::Gap { expected }
+    }
+
+    /// Records a batch that [`Self::check`] reported as new, once the batch has its offset.
+    pub fn record(&mut self, session: &Session, count: u32, base_offset: Offset, time: Timestamp) {
+        self.now = self.now.max(time);
         let first_sequence = session.first_sequence;
-        state.push(WindowBatch {
-            first_sequence,
-            base_offset,
-            append_time: time,
-            count,
-            fingerprint: 0,
-        });
-        assert!(self.table.len() <= SESSIONS_MAX, "{} sessions", self.table.len());
+        let batch =
+            WindowBatch { first_sequence, base_offset, append_time: time, count, fingerprint: 0 };
+        let grown = self.touch_session(session).push(batch);
+        self.room = self.room.saturating_sub(grown);
     }
 
     /// Returns the state of `session` in its epoch, creating it if needed, and marks it as most recently used.
     fn touch_session(&mut self, session: &Session) -> &mut SessionState {
-        self.uses += 1;
-        if !self.table.contains_key(&session.id) && self.table.len() >= SESSIONS_MAX {
-            self.evict_least_recently_used();
+        if self.room == 0 {
+            self.evict();
         }
-        let fresh = SessionState::new(session.epoch);
-        let state = self.table.entry(session.id).or_insert(fresh);
+        self.uses += 1;
+        let state = self.table.entry(session.id).or_insert_with(|| {
+            self.room = self.room.saturating_sub(ENTRY_BYTES);
+            SessionState::new(session.epoch)
+        });
         if state.epoch != session.epoch {
-            *state = fresh;
+            *state = SessionState::new(session.epoch);
         }
         state.used = self.uses;
         state
@@ -235,10 +257,10 @@ impl Sessions {
     pub(crate) fn note_content(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
+            && let Some(newest) = state.window.back_mut()
         {
             let follows_abort = std::mem::take(&mut state.follows_abort);
-            let fingerprint = if follows_abort { checksum(header) } else { header.body_len };
-            state.window[state.len as usize - 1].fingerprint = fingerprint;
+            newest.fingerprint = if follows_abort { checksum(header) } else { header.body_len };
         }
     }
 
@@ -288,50 +310,64 @@ impl Sessions {
         for state in self.table.values_mut() {
             while let Some(newest) = state.newest().filter(|newest| newest.base_offset >= end) {
                 (state.next_sequence, state.follows_abort) = (newest.first_sequence, true);
-                state.len -= 1;
-                state.window[state.len as usize] = WindowBatch::default();
+                state.window.pop_back();
             }
         }
     }
 
-    /// Returns the sessions that have no batch at or above `end`, for a replica whose log starts at `end`.
+    /// Returns the most recently used sessions that have no batch at or above `end`, for a replica whose log starts at
+    /// `end`.
     pub(crate) fn until(&self, end: Offset) -> Self {
-        let mut sessions = self.clone();
         let is_before = |batch: WindowBatch| batch.base_offset < end;
-        sessions.table.retain(|_, state| state.newest().is_none_or(is_before));
-        sessions
+        let before = self.by_recency().filter(|(_, state)| state.newest().is_none_or(is_before));
+        let table = before.take(SESSIONS_SHARED_MAX).map(|(id, state)| (id, state.clone()));
+        Self { table: table.collect(), uses: self.uses, ..Self::default() }
     }
 
-    /// Copies the sessions that this table lacks from another replica's table. Stops when this table is full.
+    /// Copies the sessions that this table lacks from another replica's table.
     pub(crate) fn adopt(&mut self, others: &Self) {
-        let mut unknown: Vec<_> =
-            others.table.iter().filter(|(id, _)| !self.table.contains_key(*id)).collect();
-        unknown.sort_unstable_by_key(|(_, state)| state.used);
-        let room = SESSIONS_MAX - self.table.len();
-        for (id, state) in &unknown[unknown.len().saturating_sub(room)..] {
+        for (id, state) in others.by_recency().rev() {
             self.uses += 1;
-            self.table.insert(**id, SessionState { used: self.uses, ..**state });
+            self.table.entry(id).or_insert(SessionState { used: self.uses, ..state.clone() });
         }
+        self.evict();
     }
 
-    /// Evicts the least recently used sixteenth of the sessions.
-    fn evict_least_recently_used(&mut self) {
-        let mut uses: Vec<u64> = self.table.values().map(|state| state.used).collect();
-        let at = SESSIONS_PER_EVICTION.min(uses.len() - 1);
-        let (_, oldest_kept, _) = uses.select_nth_unstable(at);
-        let oldest_kept = *oldest_kept;
+    /// Returns the sessions, most recently used first.
+    fn by_recency(&self) -> impl DoubleEndedIterator<Item = (SessionId, &SessionState)> {
+        let mut sessions: Vec<_> = self.table.iter().map(|(id, state)| (*id, state)).collect();
+        sessions.sort_unstable_by_key(|(_, state)| Reverse(state.used));
+        sessions.into_iter()
+    }
+
+    /// Evicts the expired sessions, and then the least recently used ones until the table has room to grow.
+    #[cold]
+    fn evict(&mut self) {
+        let now = self.now;
+        let is_recent = |batch: WindowBatch| {
+            Duration::from_micros(now.since_us(batch.append_time)) < SESSION_IDLE_MAX
+        };
+        self.table.retain(|_, state| state.newest().is_none_or(is_recent));
+        let (mut bytes, mut oldest_kept) = (0, u64::MAX);
+        for (_, state) in self.by_recency() {
+            if bytes + state.bytes() > SESSION_TABLE_BYTES_MAX - GROWTH_BYTES_MIN {
+                break;
+            }
+            (bytes, oldest_kept) = (bytes + state.bytes(), state.used);
+        }
         self.table.retain(|_, state| state.used >= oldest_kept);
+        self.table.shrink_to_fit();
+        self.room = bytes.clamp(GROWTH_BYTES_MIN, SESSION_TABLE_BYTES_MAX - bytes);
     }
 
     /// Appends the table to a recovery checkpoint. The same history always produces the same bytes.
     pub(crate) fn encode(&self, builder: &mut Builder) {
-        let mut sessions: Vec<_> = self.table.iter().collect();
-        sessions.sort_unstable_by_key(|(_, state)| state.used);
-        builder.u64(sessions.len() as u64);
-        for (id, state) in sessions {
-            builder.u64(id.get()).u32(state.epoch).u32(state.len);
+        builder.u64(self.table.len() as u64);
+        for (id, state) in self.by_recency().rev() {
+            let len = u32::try_from(state.window.len()).expect("a window is short");
+            builder.u64(id.get()).u32(state.epoch).u32(len);
             builder.u64(state.next_sequence);
-            for remembered in state.remembered() {
+            for remembered in &state.window {
                 builder.u64(remembered.first_sequence).u64(remembered.base_offset.get());
                 builder.i64(remembered.append_time.get()).u32(remembered.count);
             }
@@ -341,7 +377,7 @@ impl Sessions {
     /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let count = fields.count(SESSION_BYTES)?;
-        if count > SESSIONS_MAX {
+        if count > SESSION_TABLE_BYTES_MAX / SESSION_BYTES {
             return Err(FormatError::Field { field: "session count" });
         }
         let mut sessions = Self::default();
@@ -379,39 +415,35 @@ impl Sessions {
 }
 
 impl SessionState {
-    const fn new(epoch: u32) -> Self {
-        const NOTHING: WindowBatch = WindowBatch {
-            first_sequence: 0,
-            base_offset: Offset::ZERO,
-            append_time: Timestamp::ZERO,
-            count: 0,
-            fingerprint: 0,
-        };
-        let window = [NOTHING; SESSION_WINDOW_BATCHES];
-        Self { epoch, len: 0, next_sequence: 0, follows_abort: false, used: 0, window }
+    fn new(epoch: u32) -> Self {
+        Self { epoch, ..Self::default() }
     }
 
-    fn remembered(&self) -> &[WindowBatch] {
-        &self.window[..self.len as usize]
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.window.capacity() * size_of::<WindowBatch>()
     }
 
     fn newest(&self) -> Option<WindowBatch> {
-        self.remembered().last().copied()
+        self.window.back().copied()
     }
 
     fn find(&self, first_sequence: u64, count: u32) -> Option<WindowBatch> {
-        let mut remembered = self.remembered().iter().rev().copied();
+        let mut remembered = self.window.iter().rev().copied();
         remembered.find(|batch| batch.first_sequence == first_sequence && batch.count == count)
     }
 
-    fn push(&mut self, batch: WindowBatch) {
-        if self.len as usize == SESSION_WINDOW_BATCHES {
-            self.window.rotate_left(1);
-            self.len -= 1;
+    /// Adds a batch to the window, and returns the number of bytes by which the session has grown.
+    fn push(&mut self, batch: WindowBatch) -> usize {
+        let before = self.bytes();
+        if self.window.len() == SESSION_WINDOW_BATCHES {
+            self.window.pop_front();
+        } else {
+            // Most sessions of a full table have a single batch, so reserve no spare capacity.
+            self.window.reserve_exact(1);
         }
-        self.window[self.len as usize] = batch;
-        self.len += 1;
+        self.window.push_back(batch);
         self.next_sequence = batch.first_sequence + u64::from(batch.count);
+        self.bytes() - before
     }
 }
 

@@ -49,7 +49,8 @@ const SECTIONS: [Section; 8] = [
         "Clients",
         &[
             ("Batches in flight for each partition", "client", "IN_FLIGHT_MAX"),
-            ("Producer sessions that a partition remembers", "log", "SESSIONS_MAX"),
+            ("Memory for the producer sessions of a partition", "log", "SESSION_TABLE_BYTES_MAX"),
+            ("Time after which an idle producer session may expire", "log", "SESSION_IDLE_MAX"),
             (
                 "Batches of a session in which retries are recognised",
                 "log",

@@ -137,10 +137,20 @@ declare_limits! {
     /// With 64 KiB, a read starts at most that far before its record, and the index of a 1 GiB segment takes 384 KiB.
     pub const INDEX_INTERVAL_BYTES: u64 = 64 << 10, "bytes";
 
-    /// Maximum number of producer sessions that a partition tracks. The least recently used are evicted first.
+    /// Memory budget for the producer sessions of a partition. The least recently used are evicted first.
     ///
-    /// 4096 sessions of 570 bytes each take less than 3 MiB. A producer whose session was evicted receives an error.
-    pub const SESSIONS_MAX: usize = 4096, "sessions";
+    /// 4 MiB holds 40,000 sessions with one batch each, or 6,800 with a full window.
+    pub const SESSION_TABLE_BYTES_MAX: usize = 4 << 20, "bytes";
+
+    /// Time after its last batch at which a producer session may be evicted, even within the memory budget.
+    ///
+    /// Seven days is also how long Kafka keeps an idle transactional id.
+    pub const SESSION_IDLE_MAX: Duration = Duration::from_hours(7 * 24), "ms";
+
+    /// Maximum number of producer sessions that a replica passes to a new replica without records.
+    ///
+    /// Release 0.2 accepts no more than 4096.
+    pub const SESSIONS_SHARED_MAX: usize = 4096, "sessions";
 
     /// Number of recent batches per producer session among which a duplicate is recognized.
     ///
@@ -166,9 +176,9 @@ declare_limits! {
     /// Maximum number of lingering keys in a compaction run: keys for which a superseded value had to be kept. If there
     /// are more, the run removes no tombstones.
     ///
-    /// 131072 allows one lingering key for every batch that any producer session tracks, and the same number for the
-    /// last records of segments, which are always kept. These keys take 3 MiB.
-    pub const COMPACTION_LINGERING_MAX: usize = 2 * SESSIONS_MAX * SESSION_WINDOW_BATCHES, "keys";
+    /// 262144 allows one lingering key for every batch that the producer sessions can track, and the same number for
+    /// the last records of segments, which are always kept. These keys take 6 MiB.
+    pub const COMPACTION_LINGERING_MAX: usize = 1 << 18, "keys";
 
     /// Bytes of records that replicas compare in one message.
     ///
@@ -293,7 +303,7 @@ declare_limits! {
     /// Maximum size that is accepted when reading a small file: a recovery checkpoint, an index or a list of corrupt
     /// ranges.
     ///
-    /// 64 MiB is enough for the index of the largest segment (24 MiB) and for a full session table (3 MiB).
+    /// 64 MiB is enough for the index of the largest segment (24 MiB) and for a full session table (4 MiB).
     pub const SMALL_FILE_BYTES_MAX: usize = 64 << 20, "bytes";
 }
 

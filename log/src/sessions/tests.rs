@@ -96,20 +96,49 @@ fn batches_of_one_append_chain_and_a_refusal_leaves_nothing_behind() {
     );
 }
 
+fn nth(id: u64, first_sequence: u64) -> Session {
+    Session { id: SessionId::new(id), epoch: 0, first_sequence }
+}
+
 #[test]
-fn the_least_recently_used_sessions_are_forgotten_and_no_others() {
+fn the_least_recently_used_sessions_are_evicted_at_the_memory_budget() {
     let mut sessions = Sessions::default();
-    let nth =
-        |id: u64, first_sequence| Session { id: SessionId::new(id), epoch: 0, first_sequence };
-    for id in 1..=SESSIONS_MAX as u64 {
+    for id in 1..=40_000 {
         append(&mut sessions, &nth(id, 0), 1, id).unwrap();
     }
-    append(&mut sessions, &nth(1, 1), 1, 5000).unwrap();
-    append(&mut sessions, &nth(9999, 0), 1, 5001).unwrap();
-    assert!(sessions.len() <= SESSIONS_MAX);
-    assert_eq!(append(&mut sessions, &nth(1, 2), 1, 5002), Ok(SequenceVerdict::New), "just used");
-    assert_eq!(append(&mut sessions, &nth(2, 1), 1, 5003), Err(SessionError::Unknown));
-    assert_eq!(append(&mut sessions, &nth(4096, 1), 1, 5004), Ok(SequenceVerdict::New));
+    assert_eq!(append(&mut sessions, &nth(1, 1), 1, 40_001), Ok(SequenceVerdict::New));
+    for id in 40_002..=60_000 {
+        append(&mut sessions, &nth(id, 0), 1, id).unwrap();
+    }
+    let bytes: usize = sessions.table.values().map(SessionState::bytes).sum();
+    assert!(bytes <= SESSION_TABLE_BYTES_MAX, "{bytes} bytes");
+    assert_eq!(append(&mut sessions, &nth(1, 2), 1, 60_001), Ok(SequenceVerdict::New));
+    assert_eq!(append(&mut sessions, &nth(2, 1), 1, 60_002), Err(SessionError::Unknown));
+    let shared = sessions.until(Offset::new(60_001));
+    assert_eq!(shared.len(), SESSIONS_SHARED_MAX);
+    assert_eq!(shared.next_sequence(SessionId::new(60_000)), 1);
+}
+
+#[test]
+fn idle_sessions_expire() {
+    let mut sessions = Sessions::default();
+    let day = |day: i64| Timestamp::new(day * 86_400_000_000);
+    for (id, time) in [(1, day(0)), (2, day(2)), (3, day(8))] {
+        sessions.record(&nth(id, 0), 1, Offset::new(id), time);
+    }
+    sessions.evict();
+    assert_eq!([1, 2, 3].map(|id| sessions.next_sequence(SessionId::new(id))), [0, 1, 1]);
+}
+
+#[test]
+fn a_probe_resumes_only_an_unknown_session_and_creates_no_duplicates() {
+    let mut sessions = Sessions::default();
+    let mut send = |first_sequence| append(&mut sessions, &nth(1, first_sequence), 1, 0);
+    assert_eq!(send(Session::PROBE), Err(SessionError::Unknown));
+    assert_eq!(send(Session::PROBE + 5), Err(SessionError::Gap { expected: 5 }));
+    assert_eq!(send(Session::PROBE + 9), Err(SessionError::Gap { expected: 5 }));
+    assert_eq!(send(4), Err(SessionError::TooOld { expected: 5 }));
+    assert_eq!(send(5), Ok(SequenceVerdict::New));
 }
 
 #[test]

@@ -62,6 +62,13 @@ type ProducerPartition = (i64, LogId, PartitionId);
 pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
 
 impl Pipelines {
+    /// Returns whether a batch is a retry that follows no failed batch. Clients retry in order, so all earlier batches of
+    /// the producer are then resolved.
+    fn is_first_retry(&self, key: ProducerPartition, producer: Producer) -> bool {
+        let failed = self.0.get(&key).filter(|(epoch, _)| *epoch == producer.epoch);
+        failed.is_some_and(|(_, failed)| !follows(producer.first_sequence, *failed))
+    }
+
     /// Returns the outcome to report for a batch. Must be called in the order of the responses.
     fn report(
         &mut self,
@@ -70,9 +77,7 @@ impl Pipelines {
         outcome: Result<Appended, ProduceError>,
     ) -> Result<Appended, ProduceError> {
         let is_behind_failure = self.0.remove(&key).is_some_and(|(epoch, failed)| {
-            // Sequence numbers wrap after 31 bits.
-            let distance = producer.first_sequence.wrapping_sub(failed) & i32::MAX;
-            epoch == producer.epoch && (1..=i32::MAX / 2).contains(&distance)
+            epoch == producer.epoch && follows(producer.first_sequence, failed)
         });
         if is_behind_failure || outcome.as_ref().is_err_and(|(code, _)| error::is_retried(*code)) {
             self.0.insert(key, (producer.epoch, producer.first_sequence));
@@ -87,6 +92,11 @@ impl Pipelines {
             outcome => outcome,
         }
     }
+}
+
+/// Returns whether `sequence` is later than `other`. Sequence numbers wrap after 31 bits.
+fn follows(sequence: i32, other: i32) -> bool {
+    (1..=i32::MAX / 2).contains(&(sequence.wrapping_sub(other) & i32::MAX))
 }
 
 /// The reason why records were not appended: a Kafka error code and a human-readable message.
@@ -137,9 +147,8 @@ pub(crate) async fn produce(
                 };
                 let mut answer = partition_response(index, appended);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
-                    // The partition may have forgotten a producer that was idle for a long time. Include the log start
-                    // offset in the error, so that the producer resets its sequence numbers. Without that offset, the
-                    // producer fails.
+                    // Include the log start offset, so that the producer resets its sequence numbers. Without that
+                    // offset, the producer fails.
                     answer.log_start_offset = log_start(&broker, log, index).await.unwrap_or(-1);
                 }
                 answer
@@ -290,19 +299,27 @@ impl PendingProduce {
             Err(refused) => refused,
         };
         if let (Some(producer), Some(session)) = (self.producer, self.session) {
+            // The partition may have evicted the session, or the producer's first batch may still be in flight on
+            // another connection. A retry rules out the second case, so the session resumes only then.
+            let is_unknown = refused.is(ErrorCode::UnknownSession) && session.first_sequence > 0;
+            let key = key(producer, &self.append);
+            if is_unknown && !broker.pipelines.borrow().is_first_retry(key, producer) {
+                let text = "the partition does not know the producer: send the batch again";
+                return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
+            }
             let expected = expected_sequence(broker, self.append, session, &refused).await;
             let expected = expected.map_err(|it| (error::REQUEST_TIMED_OUT, it.message))?;
             let meant = expected.map(|expected| unwrap_sequence(producer.first_sequence, expected));
             if let Some(meant) = meant.filter(|meant| *meant != session.first_sequence) {
                 let ahead = meant - u64::from(producer.first_sequence.unsigned_abs());
-                broker.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
+                broker.sequences.borrow_mut().insert(key, ahead);
                 let text =
                     "the producer's sequence numbers have wrapped around: send the batch again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
-            // The batch has overtaken an earlier one, for example after the route to the leader changed.
+            // The session has resumed, or the batch has overtaken an earlier one on another route to the leader.
             if !refused.is(ErrorCode::DuplicateTooOld) && expected >= Some(session.first_sequence) {
-                let text = "the batch arrived before an earlier one: send it again";
+                let text = "the partition was not ready for this sequence number: send it again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
         }
@@ -323,7 +340,8 @@ fn reused_in_transaction() -> ProduceError {
 }
 
 /// If a batch was rejected because of its sequence number, returns the sequence number that the partition expects next
-/// from the producer session. Otherwise returns `None`.
+/// from the producer session. Otherwise returns `None`. An unknown session resumes at the batch's sequence number, unless
+/// the leader runs release 0.2.
 async fn expected_sequence(
     broker: &Broker,
     append: Append,
@@ -339,11 +357,11 @@ async fn expected_sequence(
     {
         return Ok(None);
     }
-    // Only a `SequenceGap` error includes the expected sequence number, so provoke that error with a probe batch. The
-    // probe is never appended, because its sequence number is higher than any session can reach.
+    // Only a `SequenceGap` error includes the expected sequence number, so provoke that error with a probe batch.
+    let first_sequence = Session::PROBE + if is_unknown { session.first_sequence } else { 0 };
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record::default()).expect("an empty record fits");
-    let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));
+    let probe = builder.finish(Some(Session { first_sequence, ..session }));
     match ask!(broker, Append, append, probe.expect("a batch of one record is valid")) {
         Err(error) if error::is_transient(&error) => Err(error),
         outcome => Ok(outcome.err().as_ref().and_then(expected)),

@@ -46,6 +46,13 @@ pub struct Session {
     pub first_sequence: u64,
 }
 
+impl Session {
+    /// The first sequence number of a probe. No session reaches it, so a probe is always rejected, and the error reports
+    /// the sequence number that the partition expects. A probe with the number `PROBE + n` also makes a partition that
+    /// does not know the session expect `n`.
+    pub const PROBE: u64 = 1 << 62;
+}
+
 /// The header fields that the owner of a partition fills in when it seals a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Owner {

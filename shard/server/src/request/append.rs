@@ -11,9 +11,12 @@ use std::rc::Rc;
 use pyralog_log::batch::Items;
 use pyralog_log::ids::Offset;
 use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionAppendRequest};
+use pyralog_runtime::spawn;
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
+use super::read_level::unconfirmed_leader;
+use crate::cluster::LeaderEpoch;
 use crate::encryption;
 use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::conversion;
@@ -117,9 +120,30 @@ pub(crate) fn submit_to_partition(
                 return Err(DeferredAppend { pending, reason });
             }
         }
-        ImmediateAppendResult::Refused(error) => shard.complete_append(key, Err(error)),
+        ImmediateAppendResult::Refused(error) => reject(shard, owned, key, error),
     }
     Ok(())
+}
+
+/// Completes an append that the partition has rejected.
+///
+/// An error that reports missing batches tells the producer that none of its earlier attempts succeeded, and the
+/// producer then resends the records in a new session. A deposed leader lacks the batches that its successor has stored,
+/// so these errors require confirmed leadership.
+fn reject(shard: Rc<Shard>, owned: &OwnedPartition, key: u64, error: AppendError) {
+    let is_missing = matches!(error, AppendError::SequenceGap { .. } | AppendError::UnknownSession);
+    let leading = owned.led_epoch().as_ref().filter(|_| is_missing).map(LeaderEpoch::leading);
+    let Some(leading) = leading else { return shard.complete_append(key, Err(error)) };
+    let task = async move {
+        if leading.confirm().await {
+            return shard.complete_append(key, Err(error));
+        }
+        let operation = shard.operations.borrow_mut().remove(key);
+        if let Some(PendingOperation::Append { pending, .. }) = operation {
+            pending.refuse(unconfirmed_leader());
+        }
+    };
+    spawn(task).detach(); // The task owns the operation.
 }
 
 /// Returns an error if a batch is too large for an older node of the cluster to replicate.

@@ -68,8 +68,12 @@ pub(crate) async fn confirm(
     let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     match leading {
         Some(leading) if leading.confirm().await => Ok(()),
-        _ => Err(busy("the node cannot confirm that it leads the partition")),
+        _ => Err(unconfirmed_leader()),
     }
+}
+
+pub(super) fn unconfirmed_leader() -> ErrorReply {
+    busy("the node cannot confirm that it leads the partition")
 }
 
 /// Waits until this replica has committed the records below `after`, which the reader has already seen. A follower also

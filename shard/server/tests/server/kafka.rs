@@ -208,12 +208,26 @@ fn both_protocols_read_what_the_other_has_written() {
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1));
     assert_eq!(produce(&mut client, &["one", "two"], 0), (0, 1), "sent again");
     assert_eq!(produce(&mut client, &["five"], 4), (45, -1), "some are missing");
-    let forgotten = produce_as((78, false), &mut client, &["five"], 4);
-    assert_eq!(forgotten, (UNKNOWN_PRODUCER, -1));
     assert_eq!(peer.values(log, 0, 0), [&b"native"[..], b"one", b"two"]);
 
     let found = [(0, "native".into()), (1, "one".into()), (2, "two".into())];
     assert_eq!(fetch(&mut client, 0), (3, found.to_vec()));
+}
+
+#[test]
+fn an_unknown_producer_resumes_at_the_first_batch_that_it_retries() {
+    let server = serve(1);
+    let mut peer = Peer::connect(&server);
+    let log = peer.create("orders", log_config(1)).id;
+    let mut client = Client::connect(&server);
+    let mut send = |id, value, sequence| produce_as((id, false), &mut client, &[value], sequence).0;
+    // The second batch of this producer overtakes the first.
+    assert_eq!([send(1, "b", 1), send(1, "a", 0), send(1, "b", 1)], [7, 0, 0]);
+    for expected in [7, 7, 0] {
+        assert_eq!([send(2, "c", 40), send(2, "d", 41)], [expected; 2]);
+    }
+    assert_eq!(send(2, "never stored", 39), 45);
+    assert_eq!(peer.values(log, 0, 0), [b"a", b"b", b"c", b"d"]);
 }
 
 #[test]

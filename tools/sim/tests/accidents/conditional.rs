@@ -1,15 +1,15 @@
-//! Tests conditional appends while leaders crash or are isolated and responses are lost.
+//! Tests conditional appends and sequence checks while leaders crash or are isolated and responses are lost.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{
-    ConditionalConfig, ConditionalOutcome, ConsumerConfig, Offset, PartitionId, Record, Stop,
+    ConditionalConfig, ConditionalOutcome, ConsumerConfig, ErrorCode, Offset, PartitionId, Record,
+    Stop,
 };
 use pyralog_log::batch::{BuilderConfig, Record as Row, RowsBuilder, Session};
 use pyralog_log::ids::SessionId;
-use pyralog_log::limits::SESSIONS_MAX;
 use pyralog_runtime::sim::Crash;
 use pyralog_runtime::time;
 use pyralog_sim::client::SimClient;
@@ -17,6 +17,9 @@ use pyralog_sim::history::RecordId;
 use pyralog_sim::record;
 
 use crate::cluster::Cluster;
+
+/// A number of new producer sessions that evicts all earlier ones from a partition.
+const EVICTING_SESSIONS: u64 = 44_000;
 
 /// One call of a writer. `outcome` is `None` if it is unknown.
 #[derive(Debug)]
@@ -154,7 +157,7 @@ fn an_append_whose_response_and_producer_session_are_lost_is_not_reported_as_rej
     assert!(cluster.sim.run_until(Duration::from_mins(1), || is_ready.get()));
     cluster.machines.iter().for_each(|node| cluster.sim.cut(*node, host));
     cluster.wait(1);
-    let batches = (1..=SESSIONS_MAX as u64).flat_map(|sequence| {
+    let batches = (1..=EVICTING_SESSIONS).flat_map(|sequence| {
         let value = record::encode_to(RecordId { client: 2, sequence }, 0);
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         builder.push(&Row { value: Some(&value), ..Row::default() }).unwrap();
@@ -164,9 +167,30 @@ fn an_append_whose_response_and_producer_session_are_lost_is_not_reported_as_rej
     let batches: Vec<u8> = batches.collect();
     let evict =
         async |client: SimClient| client.append_stored("a", PartitionId::ZERO, batches).await;
-    assert_eq!(cluster.run_client(0, evict).unwrap().get(), 2 + SESSIONS_MAX as u64);
+    assert_eq!(cluster.run_client(0, evict).unwrap().get(), 2 + EVICTING_SESSIONS);
     cluster.wait(3);
     cluster.machines.iter().for_each(|node| cluster.sim.heal(*node, host));
     assert!(cluster.sim.run_until(Duration::from_mins(1), || outcome.borrow().is_some()));
     assert_eq!(outcome.take(), Some(ConditionalOutcome::Appended(Offset::new(1)..Offset::new(2))));
+}
+
+#[test]
+fn a_leader_without_a_quorum_does_not_report_missing_batches() {
+    let cluster = cluster_with_log(1);
+    let leader = cluster.partitions(0, "a")[0].leader;
+    let at = cluster.ids.iter().position(|id| Some(*id) == leader).unwrap();
+    let append = |id, first_sequence| {
+        let mut builder = RowsBuilder::new(BuilderConfig::default());
+        let value = record::encode_to(RecordId { client: 0, sequence: first_sequence }, 0);
+        builder.push(&Row { value: Some(&value), ..Row::default() }).unwrap();
+        let session = Session { id: SessionId::new(id), epoch: 0, first_sequence };
+        let batch = builder.finish(Some(session)).unwrap();
+        let send = async |client: SimClient| client.append_stored("a", 0.into(), batch).await;
+        cluster.run_isolated_client(at, send).err().and_then(|error| error.code())
+    };
+    assert_eq!(append(1, 0), None);
+    assert_eq!(append(1, 5), Some(ErrorCode::SequenceGap));
+    assert_eq!(append(2, 5), Some(ErrorCode::UnknownSession));
+    (1..3).for_each(|other| cluster.sever(at, (at + other) % 3));
+    assert_ne!(append(1, 5), Some(ErrorCode::SequenceGap));
 }

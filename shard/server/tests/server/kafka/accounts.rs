@@ -114,7 +114,7 @@ fn another_account_cannot_use_a_producer_id() {
         bob.ask(&init.with_producer_id(issued).with_producer_epoch(0), 4).producer_id,
         issued
     );
-    assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (59, -1));
+    assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (7, -1), "an unknown producer");
 
     // Bob could try to forge the producer session of a batch, because the native protocol reveals that session and lets
     // a client choose its own session id.
