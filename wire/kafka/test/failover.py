@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -220,9 +221,13 @@ def inject_faults(cluster: Cluster, histories: list[History], clients: list[Futu
                 client.result()
         return [*histories[0].progress(), len(histories[1].offsets)]
 
+    def has_passed(client: int, count: int) -> bool:
+        return counts()[client] > count
+
     def wait_for_progress(when: str) -> None:
         before = counts()
-        wait(f"progress {when}", lambda: all(now > then + 3 for now, then in zip(counts(), before, strict=True)))
+        for at, name in enumerate(["producer", "transactional producer", "classic group", "consumer group"]):
+            wait(f"progress of the {name} {when}", partial(has_passed, at, before[at] + 3))
 
     dice = random.Random(SEED)
     wait_for_progress("at the start")
