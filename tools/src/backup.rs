@@ -286,6 +286,8 @@ fn back_up_log(
     let key = connected.client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error))?;
     let is_encrypted = key.is_some();
     let command = Command::create(log.name.clone(), log.config, log.created, key).of_space(*space);
+    let properties = connected.client.log_properties(&log.name).map_err(|error| explain(&error))?;
+    let command = command.with_properties(&properties);
     let create = catalog::encode(&command).map_err(|error| Failure::failed(error.to_string()))?;
     let mut taken = LogBackup {
         id: log.id.get(),

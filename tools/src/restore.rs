@@ -149,7 +149,14 @@ fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
     // The replica count of an internal log depends on the cluster size, so it is not restored.
     let replicas =
         log.replication.filter(|_| !is_internal(&log.name)).map(|it| (it.replicas, it.quorum));
-    Ok(RestoreLog { entry, key, space: log.space(), replicas, partitions })
+    Ok(RestoreLog {
+        entry,
+        key,
+        space: log.space(),
+        properties: log.properties(),
+        replicas,
+        partitions,
+    })
 }
 
 fn counter(counter: &CounterBackup) -> Result<RestoreCounter, String> {

@@ -107,6 +107,10 @@ kinds! {
     ExportCatalog = 47,
     /// Allocates a range of Scarab ids.
     DealIds = 48,
+    /// Creates or alters a log, and replaces its properties.
+    ConfigureLog = 52,
+    /// Returns the properties of a log.
+    DescribeProperties = 53,
     /// Creates a key-value space.
     CreateSpace = 56,
     /// Changes the configuration of a key-value space.

@@ -32,6 +32,8 @@ declare_limits! {
     pub const HELLO_BODY_BYTES_MAX: u32 = 4 << 10, "bytes";
     /// Maximum length of a log name. As in Kafka, it is the file name limit of 255 minus room for a suffix.
     pub const NAME_BYTES_MAX: usize = 249, "bytes";
+    /// Maximum total size of the properties of a log. All of Kafka's topic configs together need 2 KiB.
+    pub const LOG_PROPERTIES_BYTES_MAX: usize = 16 << 10, "bytes";
     /// Maximum length of a client name or version string.
     pub const CLIENT_TEXT_BYTES_MAX: usize = 256, "bytes";
     /// Maximum length of an error message. A longer message is truncated at a character boundary.

@@ -20,6 +20,7 @@ pub mod keys;
 pub mod logs;
 pub mod node;
 pub mod proofs;
+pub mod properties;
 pub mod scrub;
 pub mod spaces;
 pub mod transactions;
@@ -71,6 +72,7 @@ pub use proofs::{
     CheckpointGot, CheckpointKept, CopyTree, GetCheckpoint, HandOverKey, KeepCheckpoint,
     KeyHandedOver, ProveConsistency, ProveRecord, Proven, ReadTree, TreeCopied, TreeRead,
 };
+pub use properties::{ConfigureLog, DescribeProperties, LogProperties, LogProperty};
 pub use scrub::{DamagedRange, Scrub, Scrubbed};
 pub use spaces::{
     AlterSpace, AskSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
@@ -214,6 +216,8 @@ messages! {
     RewrapKey => RewrapKey, LogDescription;
     DescribeKey => DescribeKey, KeyDescription;
     ExportCatalog => ExportCatalog, CatalogExport;
+    ConfigureLog => ConfigureLog, LogDescription;
+    DescribeProperties => DescribeProperties, LogProperties;
     CreateSpace => CreateSpace, LogDescription;
     AlterSpace => AlterSpace, LogDescription;
     ListSpaces => ListSpaces, SpaceList;

@@ -120,6 +120,11 @@ declare_limits! {
     /// column overhead.
     pub const RECORD_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + HEADER_BYTES_PER_RECORD_MAX + RECORD_OVERHEAD_BYTES_MAX, "bytes";
 
+    /// Maximum decompressed size of the records in a Kafka batch. The server splits such a batch into several.
+    ///
+    /// Producers limit only the compressed size. 32 MiB is the size of the largest uncompressed Kafka request.
+    pub const KAFKA_RECORDS_BYTES_MAX: usize = 32 << 20, "bytes";
+
     /// Maximum number of chunk runs that a slice discloses.
     ///
     /// A record proof needs one run of chunks for the header and directory, and at most one for each of the 14 columns.

@@ -17,13 +17,14 @@ use std::ops::Bound;
 
 use pyralog_formats::ids::{LogId, Timestamp};
 use pyralog_wire::config::ConfigError;
-use pyralog_wire::message::{ChangeAccount, SpaceConfig, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, LogProperty, SpaceConfig, WrappedKey};
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{LogConfig, limits as wire};
 
 use crate::limits::{CATALOG_BYTES_MAX, LOGS_MAX, PARTITIONS_TOTAL_MAX};
 
 pub mod limits;
+mod properties;
 mod size;
 mod snapshot;
 mod spaces;
@@ -88,6 +89,8 @@ pub enum Command {
     CreateSpace(Box<Command>, SpaceConfig),
     /// Replaces the configuration of a key-value space.
     AlterSpace(LogId, SpaceConfig),
+    /// Replaces the properties of the log that the inner command creates or alters.
+    WithProperties(Box<Command>, Vec<LogProperty>),
 }
 
 impl Command {
@@ -114,7 +117,9 @@ impl Command {
             Self::CreateEncrypted { name, config, created, key } => {
                 (name, config, created, Some(key))
             }
-            Self::CreateSpace(creation, _) => return creation.creation(id),
+            Self::CreateSpace(inner, _) | Self::WithProperties(inner, _) => {
+                return inner.creation(id);
+            }
             _ => return None,
         };
         Some((LogEntry { id, name, config, created }, key))
@@ -266,6 +271,7 @@ pub struct Catalog {
     /// The wrapped keys of the encrypted logs.
     keys: BTreeMap<LogId, WrappedKey>,
     spaces: BTreeMap<LogId, SpaceConfig>,
+    properties: BTreeMap<LogId, Vec<LogProperty>>,
     accounts: Accounts,
     next_id: u64,
     partitions: u64,
@@ -280,6 +286,7 @@ impl Default for Catalog {
             repartitioned: BTreeSet::new(),
             keys: BTreeMap::new(),
             spaces: BTreeMap::new(),
+            properties: BTreeMap::new(),
             accounts: Accounts::default(),
             next_id: 1,
             partitions: 0,
@@ -300,14 +307,28 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Result<Applied, CatalogError> {
         self.version += 1;
         self.check(command)?;
-        let mut command = command;
-        if let Command::CreateSpace(creation, config) = command {
-            self.spaces.insert(LogId::new(self.next_id), *config);
-            command = creation;
-        }
-        let applied = match command {
-            Command::CreateSpace(..) => {
-                unreachable!("the command inside `CreateSpace` must create a log")
+        let applied = self.execute(command);
+        assert_eq!(
+            self.names.len(),
+            self.logs.len(),
+            "`names` and `logs` must describe the same logs"
+        );
+        Ok(applied)
+    }
+
+    /// Executes a command that [`Catalog::check`] has accepted.
+    fn execute(&mut self, command: &Command) -> Applied {
+        match command {
+            Command::CreateSpace(creation, config) => {
+                self.spaces.insert(LogId::new(self.next_id), *config);
+                self.execute(creation)
+            }
+            Command::WithProperties(inner, properties) => {
+                let applied = self.execute(inner);
+                if let Applied::Created(entry) | Applied::Altered(entry) = &applied {
+                    self.set_properties(entry.id, properties);
+                }
+                applied
             }
             Command::AlterSpace(id, config) => {
                 self.spaces.insert(*id, *config);
@@ -346,19 +367,14 @@ impl Catalog {
                 self.repartitioned.remove(id);
                 self.keys.remove(id);
                 self.spaces.remove(id);
+                self.properties.remove(id);
                 Applied::Deleted(entry)
             }
             Command::Account(change) => {
                 self.accounts.apply(change);
                 Applied::Account
             }
-        };
-        assert_eq!(
-            self.names.len(),
-            self.logs.len(),
-            "`names` and `logs` must describe the same logs"
-        );
-        Ok(applied)
+        }
     }
 
     /// Checks whether a command would be accepted now. The proposer calls this before it persists the command.
@@ -372,6 +388,7 @@ impl Catalog {
             Command::Rewrap { id, .. } => {
                 self.key(*id).map(drop).ok_or(CatalogError::UnknownLog { id: *id })
             }
+            Command::WithProperties(inner, _) => self.check(inner),
             Command::CreateSpace(creation, config) => self.check_new_space(creation, config),
             Command::AlterSpace(id, config) => self.check_space(self.known(*id)?, config, false),
             Command::Alter { id, .. } | Command::AddPartitions { id, .. }

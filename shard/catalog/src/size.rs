@@ -5,7 +5,7 @@
 //! applied regardless of their size. A catalog that is over the limit accepts every command that does not make it
 //! larger.
 
-use pyralog_wire::message::{Account, ChangeAccount, WrappedKey};
+use pyralog_wire::message::{Account, ChangeAccount, LogProperty, WrappedKey};
 use pyralog_wire::rights::Grant;
 
 use super::{Catalog, CatalogError, Command};
@@ -17,6 +17,7 @@ const LOG_BYTES: usize = 160;
 const KEY_BYTES: usize = 160;
 const SPACE_BYTES: usize = 224;
 const ACCOUNT_BYTES: usize = 384;
+const PROPERTIES_BYTES: usize = 32;
 const GRANT_BYTES: usize = 16;
 
 impl Catalog {
@@ -37,7 +38,9 @@ impl Catalog {
         let logs = self.names.keys().map(|name| LOG_BYTES + name.len());
         let keys = self.keys.values().map(key_bytes);
         let accounts = self.accounts.after("").map(account_bytes);
-        logs.chain(keys).chain(accounts).sum::<usize>() + self.spaces.len() * SPACE_BYTES
+        let properties = self.properties.values().map(|it| properties_bytes(it));
+        logs.chain(keys).chain(accounts).chain(properties).sum::<usize>()
+            + self.spaces.len() * SPACE_BYTES
     }
 
     fn added_bytes(&self, command: &Command) -> usize {
@@ -45,6 +48,13 @@ impl Catalog {
             Command::Create { name, .. } => LOG_BYTES + name.len(),
             Command::CreateEncrypted { name, key, .. } => LOG_BYTES + name.len() + key_bytes(key),
             Command::CreateSpace(creation, _) => SPACE_BYTES + self.added_bytes(creation),
+            Command::WithProperties(inner, properties) => {
+                let replaced = match **inner {
+                    Command::Alter { id, .. } => properties_bytes(self.properties(id)),
+                    _ => 0,
+                };
+                self.added_bytes(inner) + properties_bytes(properties).saturating_sub(replaced)
+            }
             Command::Rewrap { id, key } => {
                 key_bytes(key).saturating_sub(self.key(*id).map_or(0, key_bytes))
             }
@@ -57,6 +67,10 @@ impl Catalog {
             | Command::Delete { .. } => 0,
         }
     }
+}
+
+fn properties_bytes(properties: &[LogProperty]) -> usize {
+    if properties.is_empty() { 0 } else { PROPERTIES_BYTES + LogProperty::total_bytes(properties) }
 }
 
 fn key_bytes(key: &WrappedKey) -> usize {
@@ -105,6 +119,8 @@ mod tests {
         for command in [
             log(&"a".repeat(NAME_BYTES_MAX), None),
             log("encrypted-log", key()),
+            log("log-with-properties", None)
+                .with_properties(&[LogProperty { name: "n".repeat(30), value: "v".repeat(30) }]),
             Command::CreateSpace(Box::new(log("encrypted-space", key())), SpaceConfig::default()),
             Command::CreateSpace(Box::new(log("plain-space", None)), SpaceConfig::default()),
             Command::Account(ChangeAccount::Add(admin, Some(Box::new(verifier)))),

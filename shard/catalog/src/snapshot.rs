@@ -34,7 +34,8 @@ impl Catalog {
         let saved = |entry: &LogEntry| {
             let LogEntry { id, name, config, created } = entry.clone();
             let creation = Command::create(name, config, created, self.key(id).cloned());
-            let creation = encode(&creation.of_space(self.space(id).copied()))?;
+            let creation = creation.of_space(self.space(id).copied());
+            let creation = encode(&creation.with_properties(self.properties(id)))?;
             Ok(SavedLog { id: id.get(), is_parted: self.repartitioned.contains(&id), creation })
         };
         let accounts = self.accounts.save().map(|change| {
@@ -57,7 +58,8 @@ impl Catalog {
             .map_err(MalformedCommand::Archive)?;
         let (mut logs, mut repartitioned, mut spaces) =
             (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let (mut accounts, mut keys) = (Accounts::default(), BTreeMap::new());
+        let (mut accounts, mut keys, mut properties) =
+            (Accounts::default(), BTreeMap::new(), BTreeMap::new());
         for SavedLog { id, is_parted, creation } in saved.logs {
             let id = LogId::new(id);
             let (entry, key) = match decode(&creation)? {
@@ -68,6 +70,9 @@ impl Catalog {
                 command => {
                     if let Command::CreateSpace(_, config) = &command {
                         spaces.insert(id, *config);
+                    }
+                    if let Command::WithProperties(_, list) = &command {
+                        properties.insert(id, list.clone());
                     }
                     command.creation(id).ok_or(MalformedCommand::NotACreation)?
                 }
@@ -87,6 +92,7 @@ impl Catalog {
             repartitioned,
             keys,
             spaces,
+            properties,
             accounts,
             next_id,
             partitions,

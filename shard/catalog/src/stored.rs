@@ -1,7 +1,7 @@
 //! The storage format of a catalog command: the value of a record in a control batch of the catalog's partition.
 //!
 //! ```text
-//! 0 version u8 = 3 to 8 | 1.. rkyv archive of the command, unaligned, little-endian
+//! 0 version u8 = 3 to 9 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
 //! Versions 4 and 5 mark commands that earlier releases do not support. Without the higher version, those releases
@@ -10,6 +10,7 @@
 //! an account change, which is stored in the wire layout. A release without accounts refuses to start when it finds
 //! version 6, instead of serving the logs to every client. Similarly, commands that carry a log's encryption key have
 //! version 7, so that a release without encryption refuses to start. Version 8 adds key-value spaces.
+//! Version 9 wraps an encoded command of an earlier version, and adds the properties of its log.
 //!
 //! Enums are stored with numbers defined here, so that a change in a library or in the wire protocol cannot change the
 //! meaning of an old catalog. The tests contain golden bytes, which are never removed.
@@ -19,7 +20,7 @@ use std::fmt;
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Timestamp};
 use pyralog_wire::config::{Compaction, Integrity, Retention};
-use pyralog_wire::message::{SpaceConfig, WrappedKey};
+use pyralog_wire::message::{LogProperty, SpaceConfig, WrappedKey};
 use pyralog_wire::name::{POSITIONS_LOG, VIEWS_LOG};
 use pyralog_wire::{LogConfig, LogStorage};
 use rkyv::api::high::{HighDeserializer, HighValidator};
@@ -29,8 +30,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::Command;
 
+/// The version of commands that set the properties of a log.
+const VERSION: u8 = 9;
 /// The version of commands for key-value spaces.
-const VERSION: u8 = 8;
+const VERSION_WITH_SPACES: u8 = 8;
 /// The version of commands that carry the key of a log.
 const VERSION_WITH_KEY: u8 = 7;
 /// The version of account changes.
@@ -179,6 +182,11 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
             StoredCommand::CreateSpace(Box::new((encode(creation)?, *config)))
         }
         Command::AlterSpace(id, config) => StoredCommand::AlterSpace(Box::new((id.get(), *config))),
+        Command::WithProperties(inner, properties) => {
+            let stored = (encode(inner)?, properties.clone());
+            return rkyv::api::high::to_bytes_in::<_, rancor::Error>(&stored, vec![VERSION])
+                .map_err(MalformedCommand::Archive);
+        }
         Command::Account(change) => {
             return rkyv::api::high::to_bytes_in::<_, rancor::Error>(
                 change,
@@ -201,7 +209,7 @@ pub fn is_new_name(name: &str) -> bool {
 fn version_of(command: &Command) -> u8 {
     match command {
         Command::CreateEncrypted { .. } | Command::Rewrap { .. } => VERSION_WITH_KEY,
-        Command::CreateSpace(..) | Command::AlterSpace(..) => VERSION,
+        Command::CreateSpace(..) | Command::AlterSpace(..) => VERSION_WITH_SPACES,
         Command::AddPartitions { .. } => VERSION_WITH_GROWTH,
         Command::Create { name, .. } if is_new_name(name) => VERSION_WITH_NAMES,
         Command::Create { name, .. } if name.starts_with('_') => VERSION_WITH_GROWTH,
@@ -221,7 +229,12 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         VERSION_WITH_ACCOUNTS => rkyv::from_bytes::<_, rancor::Error>(archive)
             .map(Command::Account)
             .map_err(MalformedCommand::Archive),
-        VERSION
+        VERSION => {
+            let stored = rkyv::from_bytes::<(Vec<u8>, Vec<LogProperty>), rancor::Error>(archive);
+            let (inner, properties) = stored.map_err(MalformedCommand::Archive)?;
+            Ok(Command::WithProperties(decode_inner(&inner)?, properties))
+        }
+        VERSION_WITH_SPACES
         | VERSION_WITH_KEY
         | VERSION_WITH_NAMES
         | VERSION_WITH_GROWTH
@@ -229,6 +242,14 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         VERSION_WITHOUT_LIFECYCLE => read::<ConfigWithoutLifecycle>(archive),
         VERSION_WITHOUT_KEYS => read::<ConfigWithoutKeys>(archive),
         other => Err(MalformedCommand::UnknownVersion { found: Some(other) }),
+    }
+}
+
+/// Decodes a command that another command wraps. It must not wrap a third, which bounds the recursion.
+fn decode_inner(bytes: &[u8]) -> Result<Box<Command>, MalformedCommand> {
+    match bytes {
+        [VERSION_WITH_SPACES | VERSION, ..] => Err(MalformedCommand::NotACreation),
+        _ => decode(bytes).map(Box::new),
     }
 }
 
@@ -258,11 +279,8 @@ where
             let (name, created_us, config, key) = *fields;
             Command::create(name, config.try_into()?, Timestamp::new(created_us), Some(key))
         }
-        StoredCommand::CreateSpace(fields) if fields.0.first() == Some(&VERSION) => {
-            return Err(MalformedCommand::NotACreation);
-        }
         StoredCommand::CreateSpace(fields) => {
-            Command::CreateSpace(Box::new(decode(&fields.0)?), fields.1)
+            Command::CreateSpace(decode_inner(&fields.0)?, fields.1)
         }
         StoredCommand::AlterSpace(fields) => Command::AlterSpace(LogId::new(fields.0), fields.1),
         StoredCommand::Rewrap(fields) => {

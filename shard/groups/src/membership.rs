@@ -8,6 +8,7 @@ mod assignors;
 mod classic;
 mod describe;
 mod late_commits;
+mod pattern;
 mod server_assigned;
 mod stored;
 
@@ -22,6 +23,7 @@ pub use classic::{Generation, JoinRequest, Protocol, RebalanceResult, Ticket};
 pub use describe::{GroupDescription, MemberDescription};
 pub use late_commits::CommitSource;
 use late_commits::LastCommits;
+pub use pattern::Pattern;
 pub(crate) use server_assigned::ServerAssignedGroup;
 pub use server_assigned::{Assignment, Heartbeat, JOIN_EPOCH, LEAVE_EPOCH};
 pub use stored::StoredGroups;

@@ -95,6 +95,7 @@ pub(crate) fn try_execute_immediately(
             Some(Ok(Response::ListSpaces(SpaceList { spaces })))
         }
         Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
+        Request::DescribeProperties(describe) => Some(logs::properties(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
         Request::DealIds(deal) => shard.issue_ids_now(*deal),
         Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),

@@ -101,6 +101,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::CreateEncryptedLog
         | Kind::CreateSpace
         | Kind::AlterLog
+        | Kind::ConfigureLog
         | Kind::AddPartitions
         | Kind::DeleteLog
             if !role.stores_records() =>

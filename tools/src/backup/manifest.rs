@@ -24,7 +24,7 @@ use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::{self, LogEntry};
 use pyralog_text::exit::{Failure, Status};
 use pyralog_wire::LogStorage;
-use pyralog_wire::message::{ChangeAccount, CounterMode, SpaceConfig, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, CounterMode, LogProperty, SpaceConfig, WrappedKey};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::BACKUP_MANIFEST_BYTES_MAX;
@@ -341,6 +341,14 @@ impl LogBackup {
         match catalog::decode(&bytes) {
             Ok(command) => command.creation(LogId::new(self.id)).ok_or_else(wrong),
             Err(error) => Err(format!("{}: {error}", wrong())),
+        }
+    }
+
+    /// Returns the log's properties.
+    pub(crate) fn properties(&self) -> Vec<LogProperty> {
+        match from_hex(&self.create).map(|bytes| catalog::decode(&bytes)) {
+            Some(Ok(catalog::Command::WithProperties(_, properties))) => properties,
+            _ => Vec::new(),
         }
     }
 

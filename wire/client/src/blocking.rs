@@ -125,6 +125,7 @@ waits! { Client(&self) {
     create_encrypted_log(log: &str, options: LogOptions, master: &str) -> LogDescription;
     rewrap_key(log: &str, master: &str) -> LogDescription;
     wrapped_key(log: &str, id: LogId) -> Option<WrappedKey>;
+    log_properties(log: &str) -> Vec<crate::LogProperty>;
     describe_log(log: &str) -> LogDescription;
     list_logs(prefix: &str) -> Vec<LogDescription>;
     alter_log(log: &str, changes: LogChanges) -> LogDescription;

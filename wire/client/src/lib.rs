@@ -124,10 +124,10 @@ pub use pyralog_wire::message::{
     Account, AccountKind, ChangeAccount, ClusterDescription, ClusterGroup, ClusterHealth,
     ClusterJoined, ClusterMember, ClusterNode, CompactionInfo, CounterConfig, CounterInfo,
     CounterMode, CreateSpace, DamagedRange, EpochBegan, Eviction, Gauge, LogDescription,
-    LogReplicas, LogRoute, MemberChange, MemberCondition, MemberHealth, MemberState, NodeHealth,
-    NodeStats, OffsetFound, PartitionDescription, PartitionInfo, PartitionReplicas, PartitionUsage,
-    Quota, ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats, SpaceConfig,
-    SpaceInfo, SpaceStats, StoreInfo, TreeInfo, WrappedKey,
+    LogProperty, LogReplicas, LogRoute, MemberChange, MemberCondition, MemberHealth, MemberState,
+    NodeHealth, NodeStats, OffsetFound, PartitionDescription, PartitionInfo, PartitionReplicas,
+    PartitionUsage, Quota, ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats,
+    SpaceConfig, SpaceInfo, SpaceStats, StoreInfo, TreeInfo, WrappedKey,
 };
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
 pub use pyralog_wire::resp::Reply;

@@ -5,8 +5,8 @@ use pyralog_formats::ids::LogId;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::limits::NAMES_PER_REQUEST_MAX;
 use pyralog_wire::message::{
-    AddPartitions, CreateEncryptedLog, CreateLogWith, DescribeKey, Health, LogDescription,
-    MeasureLogs, NodeHealth, PartitionUsage, RewrapKey, WrappedKey,
+    AddPartitions, CreateEncryptedLog, CreateLogWith, DescribeKey, DescribeProperties, Health,
+    LogDescription, LogProperty, MeasureLogs, NodeHealth, PartitionUsage, RewrapKey, WrappedKey,
 };
 use pyralog_wire::{LogOptions, name};
 
@@ -86,6 +86,21 @@ impl Client {
             Ok(found.key)
         } else {
             Err(ClientError::LogReplaced { name: log.to_owned() })
+        }
+    }
+
+    /// Returns the properties of a log, such as the configs that Kafka clients have set for it. A server of release 0.2
+    /// has none.
+    ///
+    /// # Errors
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
+    pub async fn log_properties(&self, log: &str) -> Result<Vec<LogProperty>, ClientError> {
+        let request = DescribeProperties { name: checked_log_name(log)? };
+        match name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await) {
+            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
+            response => {
+                Ok(answer!(DescribeProperties, response?, "the properties of a log")?.properties)
+            }
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use pyralog_wire::message::{ChangeAccount, ListAccounts};
+use pyralog_wire::message::{Account, ChangeAccount, ListAccounts};
 use pyralog_wire::rights::Permission::{self, Admin, Manage, Read, Write};
 use pyralog_wire::rights::{Grant, Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply};
@@ -44,6 +44,7 @@ const CREATE: i8 = 5;
 const DELETE: i8 = 6;
 const ALTER: i8 = 7;
 const DESCRIBE: i8 = 8;
+const CLUSTER_ACTION: i8 = 9;
 const DESCRIBE_CONFIGS: i8 = 10;
 const ALTER_CONFIGS: i8 = 11;
 const IDEMPOTENT_WRITE: i8 = 12;
@@ -65,13 +66,36 @@ fn operation(permission: Permission, scope: Scope) -> Option<i8> {
 /// Returns the operations that an account may perform on a topic, as a bit mask.
 pub(crate) fn operations_on(rights: &Rights, topic: &str) -> i32 {
     let may = |permission| rights.allow(permission, Scope::Log, topic);
-    let allowed: [(bool, &[i8]); 4] = [
-        (true, &[DESCRIBE, DESCRIBE_CONFIGS]),
+    mask(&[
+        (may(Read) || may(Write), &[DESCRIBE, DESCRIBE_CONFIGS]),
         (may(Read), &[READ]),
         (may(Write), &[WRITE]),
         (may(Manage), &[CREATE, DELETE, ALTER, ALTER_CONFIGS]),
-    ];
-    allowed.into_iter().filter(|it| it.0).flat_map(|it| it.1).map(|operation| 1 << operation).sum()
+    ])
+}
+
+/// Returns the operations that an account may perform on a group, as a bit mask.
+pub(crate) fn operations_on_group(rights: &Rights, group: &str) -> i32 {
+    let may = |permission| rights.allow(permission, Scope::Group, group);
+    mask(&[
+        (may(Read), &[READ, DESCRIBE, DESCRIBE_CONFIGS]),
+        (may(Manage), &[DELETE, ALTER_CONFIGS]),
+    ])
+}
+
+/// Returns the operations that an account may perform on the cluster, as a bit mask.
+pub(crate) fn operations_on_cluster(rights: &Rights) -> i32 {
+    let may = |permission| rights.allow(permission, Scope::Server, "");
+    mask(&[
+        (true, &[IDEMPOTENT_WRITE]),
+        (may(Read), &[DESCRIBE, DESCRIBE_CONFIGS]),
+        (may(Manage), &[CLUSTER_ACTION, ALTER_CONFIGS]),
+        (may(Admin), &[CREATE, ALTER]),
+    ])
+}
+
+fn mask(allowed: &[(bool, &[i8])]) -> i32 {
+    allowed.iter().filter(|it| it.0).flat_map(|it| it.1).map(|operation| 1 << operation).sum()
 }
 
 /// A grant and the account that holds it.
@@ -173,24 +197,26 @@ impl AclFilter {
 }
 
 impl Broker {
-    /// Returns the grants that the client may see and that have an equivalent ACL.
-    async fn acls(&self) -> Result<Vec<(Acl, AccountGrant)>, KafkaError> {
-        let (mut acls, mut after) = (Vec::new(), String::new());
+    /// Returns the accounts that the client may see.
+    pub(crate) async fn accounts(&self) -> Result<Vec<Account>, KafkaError> {
+        let mut accounts: Vec<Account> = Vec::new();
         loop {
-            let list = ListAccounts { after: after.clone() };
-            let (page, _) = ask!(self, ListAccounts, list).map_err(refusal)?;
-            for account in page.accounts {
-                after = account.name;
-                let held = account
-                    .grants
-                    .into_iter()
-                    .map(|grant| AccountGrant { account: after.clone(), grant });
-                acls.extend(held.filter_map(|held| Some((held.acl()?, held))));
-            }
+            let after = accounts.last().map(|it| it.name.clone()).unwrap_or_default();
+            let (page, _) = ask!(self, ListAccounts, ListAccounts { after }).map_err(refusal)?;
+            accounts.extend(page.accounts);
             if !page.more {
-                return Ok(acls);
+                return Ok(accounts);
             }
         }
+    }
+
+    /// Returns the grants that the client may see and that have an equivalent ACL.
+    async fn acls(&self) -> Result<Vec<(Acl, AccountGrant)>, KafkaError> {
+        let held =
+            self.accounts().await?.into_iter().flat_map(|Account { name, grants, .. }| {
+                grants.into_iter().map(move |grant| AccountGrant { account: name.clone(), grant })
+            });
+        Ok(held.filter_map(|held| Some((held.acl()?, held))).collect())
     }
 
     /// Creates the grant for an ACL. Returns `None` if the ACL has no equivalent grant.

@@ -18,11 +18,14 @@ pub(crate) struct Api {
     pub(crate) versions: RangeInclusive<i16>,
     /// The first flexible version, which uses varints and tagged fields.
     flexible: i16,
+    /// The version of requests to the coordinator. A coordinator of release 0.2 must be able to read it.
+    pub(crate) internal: i16,
 }
 
 macro_rules! apis {
-    ($($name:ident = $key:literal, $versions:expr, $flexible:literal;)+) => {
-        $(pub(crate) const $name: Api = Api { key: $key, versions: $versions, flexible: $flexible };)+
+    ($($name:ident = $key:literal, $min:literal..=$max:literal, $flexible:literal $(, internal $internal:literal)?;)+) => {
+        $(pub(crate) const $name: Api =
+            Api { key: $key, versions: $min..=$max, flexible: $flexible, internal: [$($internal,)? $max][0] };)+
         /// All supported APIs.
         pub(crate) const ALL: &[Api] = &[$($name,)+];
     };
@@ -30,46 +33,51 @@ macro_rules! apis {
 
 apis! {
     PRODUCE = 0, 3..=13, 9;
-    FETCH = 1, 4..=16, 12;
-    LIST_OFFSETS = 2, 1..=6, 6;
+    FETCH = 1, 4..=18, 12;
+    LIST_OFFSETS = 2, 1..=11, 6;
     METADATA = 3, 0..=13, 9;
-    OFFSET_COMMIT = 8, 2..=9, 8;
-    OFFSET_FETCH = 9, 1..=9, 6;
-    FIND_COORDINATOR = 10, 0..=4, 3;
+    OFFSET_COMMIT = 8, 2..=10, 8, internal 9;
+    OFFSET_FETCH = 9, 1..=10, 6, internal 9;
+    FIND_COORDINATOR = 10, 0..=6, 3;
     JOIN_GROUP = 11, 0..=9, 6;
     HEARTBEAT = 12, 0..=4, 4;
     LEAVE_GROUP = 13, 0..=5, 4;
     SYNC_GROUP = 14, 0..=5, 4;
-    DESCRIBE_GROUPS = 15, 0..=5, 5;
+    DESCRIBE_GROUPS = 15, 0..=6, 5, internal 5;
     LIST_GROUPS = 16, 0..=5, 3;
     SASL_HANDSHAKE = 17, 0..=1, 2;
-    API_VERSIONS = 18, 0..=4, 3;
+    API_VERSIONS = 18, 0..=5, 3;
     CREATE_TOPICS = 19, 2..=7, 5;
     DELETE_TOPICS = 20, 1..=6, 4;
     DELETE_RECORDS = 21, 0..=2, 2;
     INIT_PRODUCER_ID = 22, 0..=5, 2;
     OFFSET_FOR_LEADER_EPOCH = 23, 2..=4, 4;
-    ADD_PARTITIONS_TO_TXN = 24, 0..=3, 3;
+    ADD_PARTITIONS_TO_TXN = 24, 0..=5, 3, internal 3;
     ADD_OFFSETS_TO_TXN = 25, 0..=4, 3;
-    END_TXN = 26, 0..=4, 3;
-    WRITE_TXN_MARKERS = 27, 1..=1, 1;
-    TXN_OFFSET_COMMIT = 28, 0..=4, 3;
+    END_TXN = 26, 0..=5, 3, internal 4;
+    WRITE_TXN_MARKERS = 27, 1..=2, 1, internal 1;
+    TXN_OFFSET_COMMIT = 28, 0..=6, 3, internal 4;
     DESCRIBE_ACLS = 29, 1..=3, 2;
     CREATE_ACLS = 30, 1..=3, 2;
     DELETE_ACLS = 31, 1..=3, 2;
     DESCRIBE_CONFIGS = 32, 1..=4, 4;
     ALTER_CONFIGS = 33, 0..=2, 2;
-    DESCRIBE_LOG_DIRS = 35, 1..=4, 2;
+    DESCRIBE_LOG_DIRS = 35, 1..=5, 2;
     SASL_AUTHENTICATE = 36, 0..=2, 2;
     CREATE_PARTITIONS = 37, 0..=3, 2;
-    DELETE_GROUPS = 42, 0..=2, 2;
+    DELETE_GROUPS = 42, 0..=3, 2, internal 2;
     INCREMENTAL_ALTER_CONFIGS = 44, 0..=1, 1;
+    LIST_PARTITION_REASSIGNMENTS = 46, 0..=0, 0;
     OFFSET_DELETE = 47, 0..=0, 1;
+    DESCRIBE_CLIENT_QUOTAS = 48, 0..=1, 1;
+    DESCRIBE_USER_SCRAM_CREDENTIALS = 50, 0..=0, 0;
     DESCRIBE_CLUSTER = 60, 0..=2, 0;
     DESCRIBE_TRANSACTIONS = 65, 0..=0, 0;
-    LIST_TRANSACTIONS = 66, 0..=1, 0;
+    LIST_TRANSACTIONS = 66, 0..=2, 0, internal 1;
     CONSUMER_GROUP_HEARTBEAT = 68, 0..=1, 0;
     CONSUMER_GROUP_DESCRIBE = 69, 0..=1, 0;
+    LIST_CONFIG_RESOURCES = 74, 0..=1, 0;
+    DESCRIBE_TOPIC_PARTITIONS = 75, 0..=0, 0;
     SHARE_GROUP_HEARTBEAT = 76, 1..=1, 0;
     SHARE_GROUP_DESCRIBE = 77, 1..=1, 0;
     SHARE_FETCH = 78, 1..=2, 0;
@@ -119,12 +127,12 @@ impl RequestHead {
         Ok(Option::<String>::read(&mut reader)?.unwrap_or_default())
     }
 
-    /// Creates a header for the newest version of `api`.
+    /// Creates a header for the internal version of `api`.
     pub(crate) fn of(api: &'static Api) -> Self {
-        Self { api, version: *api.versions.end(), correlation: 0 }
+        Self { api, version: api.internal, correlation: 0 }
     }
 
-    /// Encodes a request to another core, in the newest version and without a length prefix.
+    /// Encodes a request to another core, in the internal version and without a length prefix.
     pub(crate) fn encode_internal_request(
         api: &'static Api,
         message: &impl Field,

@@ -97,6 +97,11 @@ pub(crate) fn authorize_request(
         | api::DELETE_RECORDS
         | api::CREATE_PARTITIONS
         | api::DESCRIBE_LOG_DIRS
+        | api::DESCRIBE_TOPIC_PARTITIONS
+        | api::LIST_PARTITION_REASSIGNMENTS
+        | api::LIST_CONFIG_RESOURCES
+        | api::DESCRIBE_CLIENT_QUOTAS
+        | api::DESCRIBE_USER_SCRAM_CREDENTIALS
         | api::DESCRIBE_ACLS
         | api::CREATE_ACLS
         | api::DELETE_ACLS => Ok(AuthorizationDecision::Delegated),

@@ -25,7 +25,8 @@ use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
 use crate::{
-    acls, brokers, configs, error, fetch, groups, login, offsets, produce, shares, topics,
+    acls, brokers, configs, error, fetch, groups, listings, login, offsets, produce, shares,
+    topics, versions,
 };
 
 /// The accounts and brokers that the core of a connection knows. The default methods describe a core without accounts.
@@ -54,6 +55,26 @@ pub trait Core {
     /// Returns the name of a log, even if the client may not see the log.
     fn name_of(&self, _log: LogId) -> Option<String> {
         None
+    }
+
+    /// Returns the value of a log's property, from this core's replica of the catalog.
+    fn property(&self, _log: LogId, _name: &str) -> Option<String> {
+        None
+    }
+
+    /// Returns whether all nodes support the properties of logs.
+    fn stores_properties(&self) -> bool {
+        false
+    }
+
+    /// Checks whether a change of the catalog would succeed, without executing or authorizing it.
+    fn check_change(&self, _change: Request) -> LocalBoxFuture<'_, Result<(), ErrorReply>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Returns the number of nodes that can store the replicas of a partition.
+    fn replicas_max(&self) -> usize {
+        1
     }
 
     /// Returns the brokers of the cluster, ordered by id.
@@ -143,21 +164,37 @@ impl Broker {
     /// # Errors
     /// Fails if the frame is malformed or unsupported. The caller must then close the connection.
     pub async fn begin(&self, frame: Bytes) -> Result<Pending, Malformed> {
-        let (head, mut reader) = RequestHead::read(frame.clone())?;
-        if self.login.get() == login::SaslState::Failed {
-            return Ok(close());
+        match self.login.get() {
+            login::SaslState::Failed => return Ok(close()),
+            login::SaslState::Unframed(_) => {
+                return Ok(login::authenticate_unframed(self, frame)
+                    .await
+                    .map_or_else(close, ready));
+            }
+            login::SaslState::Idle | login::SaslState::InProgress(_) => {}
         }
+        let (head, mut reader) = RequestHead::read(frame.clone())?;
         if !head.is_supported_version() {
             if *head.api != api::API_VERSIONS {
                 return Err(Malformed("unsupported API version"));
             }
-            let answer = versions(error::UNSUPPORTED_VERSION);
+            let answer = api_versions(error::UNSUPPORTED_VERSION);
             return Ok(ready(head.in_version(0).encode_response(&answer)));
         }
         let answer = match *head.api {
             api::API_VERSIONS => {
-                ApiVersionsRequest::read(&mut reader)?;
-                head.encode_response(&versions(error::NONE))
+                let ApiVersionsRequest { cluster_id, node_id, .. } = Field::read(&mut reader)?;
+                // A bootstrap port is not the port of a broker if each core has its own, so only the cluster is compared.
+                let is_misrouted =
+                    node_id >= 0 && cluster_id.is_some_and(|it| it != self.cluster_id());
+                head.encode_response(&if is_misrouted {
+                    ApiVersionsResponse {
+                        error_code: error::REBOOTSTRAP_REQUIRED,
+                        ..Default::default()
+                    }
+                } else {
+                    api_versions(error::NONE)
+                })
             }
             api::SASL_HANDSHAKE => head.encode_response(&login::handshake(
                 self,
@@ -167,13 +204,16 @@ impl Broker {
             api::SASL_AUTHENTICATE => {
                 head.encode_response(&login::authenticate(self, Field::read(&mut reader)?).await)
             }
+            _ if versions::is_translated(head) && self.core.rights().is_ok() => {
+                return versions::translate(self, head, reader);
+            }
             _ => return self.authorize_and_dispatch(head, reader, frame).await,
         };
         Ok(ready(answer))
     }
 
     /// Authorizes a request, and starts the parts that the client's account is allowed to perform.
-    async fn authorize_and_dispatch(
+    pub(crate) async fn authorize_and_dispatch(
         &self,
         head: RequestHead,
         reader: Reader,
@@ -212,8 +252,8 @@ impl Broker {
     ) -> Result<Pending, Malformed> {
         match head.api.key {
             0 => produce::produce(self, head, reader).await,
-            1 => self.answer(head, reader, fetch::fetch),
-            2 => self.answer(head, reader, offsets::list),
+            1 => self.answer(head, reader, |it, request| fetch::fetch(it, request, head.version)),
+            2 => self.answer(head, reader, |it, request| offsets::list(it, request, head.version)),
             3 => {
                 self.answer(head, reader, |it, request| topics::metadata(it, request, head.version))
             }
@@ -225,7 +265,9 @@ impl Broker {
                 Ok(Box::pin(fetch))
             }
             10 => self.answer(head, reader, groups::find),
-            15 => self.answer(head, reader, groups::describe),
+            15 => {
+                self.answer(head, reader, |it, request| groups::describe(it, request, head.version))
+            }
             16 => {
                 let list = self.answer(head, reader, groups::list)?;
                 Ok(self.if_coordinator(list, head.encode_response(&ListGroupsResponse::default())))
@@ -250,11 +292,16 @@ impl Broker {
             37 => self.answer(head, reader, topics::extend),
             42 => self.answer(head, reader, groups::delete),
             44 => self.answer(head, reader, configs::change),
+            46 => self.answer(head, reader, listings::reassignments),
+            48 => self.answer(head, reader, listings::quotas),
+            50 => self.answer(head, reader, listings::credentials),
             60 => self.answer(head, reader, brokers::cluster),
             66 => {
                 let none = head.encode_response(&ListTransactionsResponse::default());
                 Ok(self.if_coordinator(self.coordinate(frame), none))
             }
+            74 => self.answer(head, reader, listings::config_resources),
+            75 => self.respond_or_close(head, reader, listings::partitions),
             77 => self.answer(head, reader, shares::admin::describe),
             78 => self.answer(head, reader, shares::session::fetch),
             79 => self.answer(head, reader, shares::session::acknowledge),
@@ -271,6 +318,37 @@ impl Broker {
     ) -> Result<Pending, Malformed> {
         let answer = carry_out(self.clone(), Q::read(&mut reader)?);
         Ok(Box::pin(async move { Reply::Frame(head.encode_response_buffers(&answer.await)) }))
+    }
+
+    /// Works like [`Self::answer`], but closes the connection if the handler returns no response.
+    pub(crate) fn respond_or_close<Q: Field, A: Field, F: Future<Output = Option<A>> + 'static>(
+        &self,
+        head: RequestHead,
+        mut reader: Reader,
+        handler: impl FnOnce(Self, Q) -> F,
+    ) -> Result<Pending, Malformed> {
+        let response = handler(self.clone(), Q::read(&mut reader)?);
+        let reply = move |it| Reply::Frame(head.encode_response_buffers(&it));
+        Ok(Box::pin(async move { response.await.map_or(Reply::Close, reply) }))
+    }
+
+    /// Returns the error code for a partition as a client of a `Produce` or `Fetch` version understands it. `topic_id`
+    /// is 0 in the versions that name topics.
+    pub(crate) fn partition_code(
+        &self,
+        code: i16,
+        topic_id: u128,
+        knows_storage_error: bool,
+    ) -> i16 {
+        let is_deleted =
+            || self.log_of_id(topic_id).and_then(|log| self.visible_name(log)).is_none();
+        match code {
+            error::STORAGE_ERROR if !knows_storage_error => error::NOT_LEADER,
+            error::UNKNOWN_TOPIC_OR_PARTITION if topic_id != 0 && is_deleted() => {
+                error::UNKNOWN_TOPIC_ID
+            }
+            code => code,
+        }
     }
 
     pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> ResponseFuture {
@@ -319,6 +397,14 @@ impl Broker {
         }
     }
 
+    /// Returns the name of a log, unless the log does not exist or the client may not know that it does.
+    pub(crate) fn visible_name(&self, log: LogId) -> Option<String> {
+        let rights = self.core.rights().ok()?;
+        self.core
+            .name_of(log)
+            .filter(|name| rights.are_unlimited() || rights.show(Scope::Log, name))
+    }
+
     /// Returns the cluster id in the form that clients see.
     pub(crate) fn cluster_id(&self) -> String {
         format!("{:016x}", self.settings.cluster)
@@ -361,7 +447,7 @@ fn close() -> Pending {
     Box::pin(std::future::ready(Reply::Close))
 }
 
-fn versions(error_code: i16) -> ApiVersionsResponse {
+fn api_versions(error_code: i16) -> ApiVersionsResponse {
     let api_keys = api::ALL.iter().map(|api| ApiVersion {
         api_key: api.key,
         // Like Kafka 4, list versions of `Produce` that are rejected. librdkafka before 2.11 compresses only then.

@@ -1,6 +1,6 @@
 //! Broker metadata for clients: addresses, partition leaders and disk usage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_wire::ErrorReply;
@@ -9,12 +9,12 @@ use pyralog_wire::message::{MeasureLogs, PartitionUsage};
 use pyralog_wire::name::POSITIONS_LOG;
 
 use crate::broker::{Broker, Pending, ask, ready};
-use crate::error;
 use crate::messages::admin::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+use crate::{acls, error};
 
 /// The endpoint type for brokers in a [`DescribeClusterRequest`].
 const BROKERS: i8 = 1;
@@ -88,6 +88,8 @@ pub(crate) async fn cluster(
         cluster_id: broker.cluster_id(),
         controller_id,
         brokers: brokers.collect(),
+        cluster_authorized_operations: broker
+            .cluster_operations(request.include_cluster_authorized_operations),
         ..Default::default()
     }
 }
@@ -97,9 +99,10 @@ pub(crate) async fn log_dirs(
     broker: Broker,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let measured = broker.measure(
-        request.topics.map(|topics| topics.into_iter().map(|topic| topic.topic).collect()),
-    );
+    let wanted = request.topics.map(|topics| {
+        topics.into_iter().map(|it| (it.topic, it.partitions.into_iter().collect())).collect()
+    });
+    let measured = broker.measure(wanted);
     let (topics, error_code) = match measured.await {
         Ok(topics) => (topics, error::NONE),
         Err(refused) => (Vec::new(), error::of(&refused)),
@@ -116,6 +119,12 @@ pub(crate) fn controller(brokers: &[BrokerInfo]) -> i32 {
 }
 
 impl Broker {
+    /// Returns the field of a response that lists the client's operations on the cluster.
+    pub(crate) fn cluster_operations(&self, is_requested: bool) -> i32 {
+        let rights = self.core.rights().ok().filter(|_| is_requested);
+        rights.map_or(i32::MIN, |it| acls::operations_on_cluster(&it))
+    }
+
     /// Fails with `NOT_LEADER_OR_FOLLOWER` if the client should send requests for a partition to another node.
     pub(crate) fn check_leader(&self, log: LogId, partition: PartitionId) -> Result<(), i16> {
         match self.core.locate(log, partition) {
@@ -147,10 +156,10 @@ impl Broker {
     /// Returns the sizes of this broker's partitions of the `wanted` topics, or of all topics.
     async fn measure(
         &self,
-        wanted: Option<Vec<String>>,
+        wanted: Option<BTreeMap<String, BTreeSet<i32>>>,
     ) -> Result<Vec<DescribeLogDirsTopic>, ErrorReply> {
         let mut topics = self.all_topics().await?;
-        topics.retain(|topic| wanted.as_ref().is_none_or(|names| names.contains(&topic.name)));
+        topics.retain(|topic| wanted.as_ref().is_none_or(|names| names.contains_key(&topic.name)));
         let mut sizes: BTreeMap<LogId, Vec<PartitionUsage>> = BTreeMap::new();
         let mut left = &topics[..];
         while !left.is_empty() {
@@ -165,9 +174,13 @@ impl Broker {
             left =
                 &left[usize::try_from(measured.names).unwrap_or(usize::MAX).clamp(1, left.len())..];
         }
-        let topics = topics.into_iter().map(|topic| DescribeLogDirsTopic {
-            partitions: sizes.remove(&topic.log).into_iter().flatten().map(size).collect(),
-            name: topic.name,
+        let topics = topics.into_iter().map(|topic| {
+            // Some tools name only the topic, and expect all its partitions.
+            let indexes = wanted.as_ref().map(|it| &it[&topic.name]).filter(|it| !it.is_empty());
+            let all = sizes.remove(&topic.log).into_iter().flatten().map(size);
+            let partitions = all
+                .filter(|it| indexes.is_none_or(|indexes| indexes.contains(&it.partition_index)));
+            DescribeLogDirsTopic { partitions: partitions.collect(), name: topic.name }
         });
         Ok(topics.collect())
     }

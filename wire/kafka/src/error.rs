@@ -29,6 +29,7 @@ pub(crate) const REBALANCE_IN_PROGRESS: i16 = 27;
 pub(crate) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 pub(crate) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
 pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+pub(crate) const INVALID_TIMESTAMP: i16 = 32;
 pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
 pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
@@ -62,6 +63,7 @@ pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 pub(crate) const INVALID_RECORD: i16 = 87;
 pub(crate) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
 pub(crate) const PRODUCER_FENCED: i16 = 90;
+pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;
 pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
 pub(crate) const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
 pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
@@ -69,10 +71,12 @@ pub(crate) const UNRELEASED_INSTANCE: i16 = 111;
 pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
 pub(crate) const STALE_MEMBER_EPOCH: i16 = 113;
 pub(crate) const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+pub(crate) const TRANSACTION_ABORTABLE: i16 = 120;
 pub(crate) const INVALID_RECORD_STATE: i16 = 121;
 pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
 pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
 pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
+pub(crate) const REBOOTSTRAP_REQUIRED: i16 = 129;
 pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
 /// The reason why a request is rejected: a Kafka error code and a human-readable message.
@@ -156,6 +160,11 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::OverQuota) => POLICY_VIOLATION,
         _ => UNKNOWN,
     }
+}
+
+/// Converts an error to its Kafka code and its message.
+pub(crate) fn with_message(error: ErrorReply) -> KafkaError {
+    (of(&error), error.message)
 }
 
 /// Returns the Kafka error code for a failed append. The choice matters for librdkafka: after [`REQUEST_TIMED_OUT`] it

@@ -33,6 +33,8 @@ struct PartitionFetch {
     index: i32,
     offset: i64,
     bytes_max: u32,
+    /// The client's limit for the partition. `bytes_max` may be lower, to share the response among the partitions.
+    client_bytes_max: usize,
 }
 
 /// A response that is being filled.
@@ -46,14 +48,16 @@ struct PartialResponse {
 }
 
 impl PartialResponse {
-    /// Adds the result of a read to its partition. Only the first records may exceed the response's size limit (KIP-74).
+    /// Adds the result of a read to its partition. Only the first records may exceed the client's size limits (KIP-74).
     fn add(&mut self, read: PartitionFetch, mut data: PartitionData) {
         let (topic, partition) = read.response_index;
         let entry = &mut self.response.responses[topic].partitions[partition];
         let (len, has_records) = (data.records.len(), entry.records.len() > 0);
         let has_failed = data.error_code != error::NONE;
         let exceeds_partition = has_records && len > read.bytes_max as usize;
-        if exceeds_partition || self.bytes > 0 && self.bytes + len > self.bytes_max {
+        let exceeds_limit =
+            entry.records.len() + len > read.client_bytes_max || self.bytes + len > self.bytes_max;
+        if exceeds_partition || self.bytes > 0 && exceeds_limit {
             (data.records, self.is_final) = (Pieces::default(), true);
         }
         self.bytes += data.records.len();
@@ -71,7 +75,7 @@ impl PartialResponse {
 }
 
 /// Handles a `Fetch` request.
-pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchResponse {
+pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -> FetchResponse {
     let mut answer = FetchResponse::default();
     if request.session_id != 0 {
         // Fetch sessions are not supported. This error makes the client fall back to full fetches.
@@ -88,10 +92,17 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         let response_index = answer.responses.len();
         wanted.extend(topic.partitions.iter().enumerate().map(|(at, it)| {
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
-            let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share).max(1);
-            let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
+            let client_bytes_max = usize::try_from(it.partition_max_bytes).unwrap_or(0);
+            let bytes_max = u32::try_from(client_bytes_max.min(share).max(1)).unwrap_or(u32::MAX);
             let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
-            PartitionFetch { response_index: (response_index, at), log, index, offset, bytes_max }
+            PartitionFetch {
+                response_index: (response_index, at),
+                log,
+                index,
+                offset,
+                bytes_max,
+                client_bytes_max,
+            }
         }));
         answer.responses.push(FetchableTopicResponse {
             topic: topic.topic,
@@ -106,23 +117,41 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         bytes_max: bytes,
         is_final: false,
     };
+    let continuations = read_all(&broker, wanted, &mut partial).await;
+    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let wait_ms = u32::try_from(wait.min(WAIT_MAX).as_millis()).unwrap_or(u32::MAX);
+    if !partial.is_ready() && wait_ms > 0 {
+        wait_for_records(&broker, &continuations, wait_ms, &mut partial).await;
+    }
+    for topic in &mut partial.response.responses {
+        for partition in &mut topic.partitions {
+            partition.error_code =
+                broker.partition_code(partition.error_code, topic.topic_id, version >= 6);
+        }
+    }
+    partial.response
+}
+
+/// Reads all partitions without waiting, and returns the reads that continue where these have ended.
+async fn read_all(
+    broker: &Broker,
+    wanted: Vec<PartitionFetch>,
+    partial: &mut PartialResponse,
+) -> Vec<PartitionFetch> {
     // Each partition returns at least one whole batch, so the per-partition byte limits alone do not bound the
     // response. Once the total reaches `ANSWER_BYTES_MAX`, skip the remaining partitions. Clients put the skipped
     // partitions first in their next fetch.
-    let read_bytes = Cell::new(0);
+    let read_bytes = &Cell::new(0);
     let mut reading = stream::iter(wanted)
-        .map(|wanted| {
-            let (broker, read_bytes) = (&broker, &read_bytes);
-            async move {
-                if read_bytes.get() >= ANSWER_BYTES_MAX {
-                    let partition_index = wanted.index;
-                    let data = PartitionData { partition_index, ..Default::default() };
-                    return (wanted, data, wanted);
-                }
-                let (data, next) = read(broker, wanted, 0).await;
-                read_bytes.set(read_bytes.get() + data.records.len());
-                (wanted, data, next)
+        .map(|wanted| async move {
+            if read_bytes.get() >= ANSWER_BYTES_MAX {
+                let partition_index = wanted.index;
+                let data = PartitionData { partition_index, ..Default::default() };
+                return (wanted, data, wanted);
             }
+            let (data, next) = read(broker, wanted, 0).await;
+            read_bytes.set(read_bytes.get() + data.records.len());
+            (wanted, data, next)
         })
         .buffered(PARTITIONS_AT_ONCE);
     let mut continuations = Vec::new();
@@ -130,12 +159,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         partial.add(wanted, data);
         continuations.push(next);
     }
-    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let wait_ms = u32::try_from(wait.min(WAIT_MAX).as_millis()).unwrap_or(u32::MAX);
-    if !partial.is_ready() && wait_ms > 0 {
-        wait_for_records(&broker, &continuations, wait_ms, &mut partial).await;
-    }
-    partial.response
+    continuations
 }
 
 /// Continues to read the partitions until the response is ready, or `wait_ms` has passed.
@@ -169,13 +193,10 @@ pub(crate) async fn read_from(
     bytes_max: u32,
     wait_ms: u32,
 ) -> PartitionData {
-    read(
-        broker,
-        PartitionFetch { response_index: (0, 0), log: Ok(log), index, offset, bytes_max },
-        wait_ms,
-    )
-    .await
-    .0
+    let (response_index, client_bytes_max) = ((0, 0), bytes_max as usize);
+    let wanted =
+        PartitionFetch { response_index, log: Ok(log), index, offset, bytes_max, client_bytes_max };
+    read(broker, wanted, wait_ms).await.0
 }
 
 /// Reads a partition from an offset, and waits up to `wait_ms` for records. Also returns the read that continues this one.
@@ -231,10 +252,12 @@ async fn try_read(
         }
     };
     let (records, next) =
-        to_kafka_batches(&ours, wanted.bytes_max as usize).map_err(|problem| {
-            tracing::warn!(%problem, "cannot read records for a Kafka client");
-            error::CORRUPT_MESSAGE
-        })?;
+        to_kafka_batches(&ours, wanted.bytes_max as usize, broker.timestamp_type(log)).map_err(
+            |problem| {
+                tracing::warn!(%problem, "cannot read records for a Kafka client");
+                error::CORRUPT_MESSAGE
+            },
+        )?;
     let data = PartitionData {
         high_watermark: high.get().cast_signed(),
         last_stable_offset: high.get().cast_signed(),

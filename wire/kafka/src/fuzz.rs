@@ -15,19 +15,22 @@ use pyralog_wire::message::{
     Fetched, LogDescription, LogPage, LogRoute, OffsetFound, Routes, Truncated,
 };
 use pyralog_wire::rights::Rights;
-use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, LogOptions, Request, Response};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
 use crate::codec::{Field, Nullable, Pieces, Writer};
+use crate::configs::{Operation, TopicConfigs};
 use crate::coordinator::{Destination, GroupDecision, GroupRequest};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::access::*;
 use crate::messages::admin::*;
 use crate::messages::consumer_groups::*;
 use crate::messages::groups::*;
+use crate::messages::listings::*;
 use crate::messages::shares::*;
 use crate::messages::transactions::*;
+use crate::messages::translated::*;
 use crate::messages::*;
 use crate::shares::tests as shares;
 use crate::{Broker, Core, Reply, Settings};
@@ -118,11 +121,11 @@ fn frame<Q: RandomField + Field>(api: &Api, version: i16, dice: &mut Gen) -> Vec
 }
 
 macro_rules! requests {
-    ($($api:ident $request:ident;)+) => {
+    ($($api:ident $(@ $first:literal)? $request:ident;)+) => {
         /// Generates a random request for `api`. An API that is missing from this list gets a header without a real
         /// message.
         fn request(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> {
-            $(if *api == api::$api {
+            $(if *api == api::$api $(&& version >= $first)? {
                 return frame::<$request>(api, version, dice);
             })+
             frame::<Vec<i8>>(api, version, dice)
@@ -131,6 +134,15 @@ macro_rules! requests {
 }
 
 requests! {
+    OFFSET_COMMIT @ 10 CommitByIdRequest;
+    OFFSET_FETCH @ 10 OffsetsByIdRequest;
+    TXN_OFFSET_COMMIT @ 6 TxnCommitByIdRequest;
+    ADD_PARTITIONS_TO_TXN @ 4 AddToTransactionsRequest;
+    LIST_PARTITION_REASSIGNMENTS ListPartitionReassignmentsRequest;
+    DESCRIBE_CLIENT_QUOTAS DescribeClientQuotasRequest;
+    DESCRIBE_USER_SCRAM_CREDENTIALS DescribeUserScramCredentialsRequest;
+    LIST_CONFIG_RESOURCES ListConfigResourcesRequest;
+    DESCRIBE_TOPIC_PARTITIONS DescribeTopicPartitionsRequest;
     PRODUCE ProduceRequest;
     FETCH FetchRequest;
     LIST_OFFSETS ListOffsetsRequest;
@@ -302,6 +314,9 @@ impl Topics for Server {
 impl Server {
     /// Returns the coordinator's response, or `None` if the request waits for other members.
     fn coordinate(&self, frame: Vec<u8>) -> Option<Result<Vec<u8>, ErrorReply>> {
+        if let Ok((head, _)) = api::RequestHead::read(frame.clone().into()) {
+            assert!(head.version <= head.api.internal, "release 0.2 cannot read {head:?}");
+        }
         if Destination::of(&frame) == Destination::Transactions {
             return Some(Err(ErrorCode::Busy.into()));
         }
@@ -362,6 +377,10 @@ impl Host for Server {
 }
 
 impl Core for ClientRights {
+    fn name_of(&self, log: LogId) -> Option<String> {
+        (log == LOG).then(|| "a".to_owned())
+    }
+
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
         Ok(self.0.clone().unwrap_or_else(|| Rights::of_everybody().into()))
     }
@@ -414,6 +433,41 @@ fn a_refusal_of_the_longest_name_fits_its_answer() {
     let Some(Reply::Frame(frame)) = answer else { panic!("{answer:?}") };
     let answer: AlterConfigsResponse = head.decode_response(frame.concat()).unwrap();
     assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
+}
+
+#[test]
+fn a_cluster_without_properties_gets_released_requests_and_drops_no_config() {
+    let request = |name| {
+        let mut configs = TopicConfigs::of(LogConfig::default(), &[], LogConfig::default());
+        configs.apply(&[(name, Operation::Set("5"))]).unwrap();
+        let request = broker().configure_request("a", LogOptions::default(), &configs, None);
+        request.map(|it| it.kind()).map_err(|(code, _)| code)
+    };
+    assert_eq!(request("retention.ms"), Ok(Kind::CreateLogWith));
+    assert_eq!(request("max.message.bytes"), Err(crate::error::INVALID_CONFIG));
+}
+
+#[test]
+fn a_translated_request_is_authorized_and_hides_invisible_topics() {
+    let commit = |group: &str, rights: Rights| {
+        let broker = connect(Rc::new(Server::default()), Some(rights));
+        let partitions = vec![OffsetCommitRequestPartition::default()];
+        let topics = vec![CommitByIdTopic { topic_id: broker.topic_id(LOG), partitions }];
+        let request = CommitByIdRequest {
+            group_id: group.to_owned(),
+            generation_id: -1,
+            topics,
+            ..Default::default()
+        };
+        let head = api::RequestHead::of(&api::OFFSET_COMMIT).in_version(10);
+        let reply = broker.begin(head.request(&request).into()).now_or_never().unwrap().unwrap();
+        let Some(Reply::Frame(frame)) = reply.now_or_never() else { panic!("no response") };
+        let response: CommitByIdResponse = head.decode_response(frame.concat()).unwrap();
+        response.topics[0].partitions[0].error_code
+    };
+    assert_eq!(commit("a", limited()), crate::error::NONE);
+    assert_eq!(commit("b", limited()), crate::error::GROUP_AUTHORIZATION_FAILED);
+    assert_eq!(commit("a", Rights::default()), crate::error::UNKNOWN_TOPIC_ID);
 }
 
 /// Sends member requests that reach a queue with locked records. The fully random requests above seldom get that far.

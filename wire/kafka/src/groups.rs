@@ -120,7 +120,7 @@ impl Broker {
                     OffsetFetchResponsePartition { partition_index: index, ..Default::default() };
                 let (Ok(log), Ok(number)) = (log, u32::try_from(index)) else {
                     let denied = log.err().filter(|it| *it == error::TOPIC_AUTHORIZATION_FAILED);
-                    let error_code = denied.unwrap_or(error::UNKNOWN_TOPIC_OR_PARTITION);
+                    let error_code = denied.unwrap_or(error::NONE); // As in Kafka, an unknown topic has no offsets.
                     return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
                 // An error for one partition fails the whole group, because clients retry only group-level errors.

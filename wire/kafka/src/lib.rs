@@ -23,6 +23,7 @@ mod fetch;
 mod fuzz;
 mod groups;
 pub mod limits;
+mod listings;
 mod login;
 pub mod members;
 mod messages;
@@ -34,6 +35,7 @@ mod shares;
 pub mod source;
 mod topics;
 mod transaction_status;
+mod versions;
 
 pub use broker::{Broker, Core, Pending, Reply, Settings};
 pub use brokers::{BrokerInfo, LeaderLocation, PartitionLeader};

@@ -1,5 +1,6 @@
 //! SASL authentication. The core verifies the password, and this module enforces the order of the steps.
 
+use bytes::Bytes;
 use pyralog_wire::message::{Login, Mechanism};
 
 use crate::broker::{Broker, ask};
@@ -16,6 +17,9 @@ pub(crate) enum SaslState {
     Idle,
     /// The client has chosen this mechanism.
     InProgress(Mechanism),
+    /// The client has chosen this mechanism with version 0 of the handshake. Its SASL messages have a length prefix, but
+    /// no Kafka header.
+    Unframed(Mechanism),
     /// Authentication has failed. The next request closes the connection.
     Failed,
 }
@@ -30,9 +34,9 @@ pub(crate) fn handshake(
 ) -> SaslHandshakeResponse {
     let chosen = Mechanism::ALL.into_iter().find(|it| it.name() == request.mechanism);
     let (stage, error_code) = match (broker.login.get(), chosen) {
-        // Version 0 is rejected, because after such a handshake the SASL messages come without a Kafka header. That
-        // version is advertised only because librdkafka checks for it.
-        _ if version == 0 => (SaslState::Failed, error::UNSUPPORTED_VERSION),
+        (SaslState::Idle, Some(mechanism)) if version == 0 => {
+            (SaslState::Unframed(mechanism), error::NONE)
+        }
         (SaslState::Idle, Some(mechanism)) => (SaslState::InProgress(mechanism), error::NONE),
         (SaslState::Idle, None) => (SaslState::Idle, error::UNSUPPORTED_SASL_MECHANISM),
         _ => (SaslState::Failed, error::ILLEGAL_SASL_STATE),
@@ -40,6 +44,24 @@ pub(crate) fn handshake(
     broker.login.set(stage);
     let mechanisms = Mechanism::ALL.map(|it| it.name().to_owned()).into();
     SaslHandshakeResponse { error_code, mechanisms }
+}
+
+/// Handles a SASL message without a Kafka header, and returns the response with its length prefix. Returns `None` if
+/// the authentication has failed, which this protocol can only report by closing the connection.
+pub(crate) async fn authenticate_unframed(broker: &Broker, auth_bytes: Bytes) -> Option<Vec<u8>> {
+    let SaslState::Unframed(mechanism) = broker.login.get() else { return None };
+    broker.login.set(SaslState::InProgress(mechanism));
+    let response = authenticate(broker, SaslAuthenticateRequest { auth_bytes }).await;
+    match broker.login.get() {
+        SaslState::Failed => {
+            broker.log_client_error(&response.error_message.unwrap_or_default());
+            return None;
+        }
+        SaslState::InProgress(_) => broker.login.set(SaslState::Unframed(mechanism)),
+        SaslState::Idle | SaslState::Unframed(_) => {}
+    }
+    let len = u32::try_from(response.auth_bytes.len()).ok()?;
+    Some([&len.to_be_bytes()[..], &response.auth_bytes].concat())
 }
 
 /// Handles `SaslAuthenticate`, which is one step of the selected mechanism. After the last step, the connection has the

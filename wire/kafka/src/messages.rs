@@ -7,8 +7,10 @@ pub(crate) mod admin;
 pub(crate) mod consumer_groups;
 pub(crate) mod exchange;
 pub(crate) mod groups;
+pub(crate) mod listings;
 pub(crate) mod shares;
 pub(crate) mod transactions;
+pub(crate) mod translated;
 
 use bytes::Bytes;
 
@@ -20,6 +22,9 @@ messages! {
     ApiVersionsRequest {
         client_software_name: String [3..],
         client_software_version: String [3..],
+        /// The cluster and the broker that the client expects to have reached.
+        cluster_id: Option<String> [5..],
+        node_id: i32 [5..] = -1,
     }
 
     /// The supported version range of one API.
@@ -41,7 +46,7 @@ messages! {
         /// The requested topics, or `None` for all topics.
         topics: Option<Vec<MetadataRequestTopic>> [0..],
         allow_auto_topic_creation: bool [4..] = true,
-        _include_cluster_authorized_operations: bool [8..=10],
+        include_cluster_authorized_operations: bool [8..=10],
         include_topic_authorized_operations: bool [8..],
     }
 
@@ -248,6 +253,7 @@ messages! {
         _replica_id: i32 [1..] = -1,
         _isolation_level: i8 [2..],
         topics: Vec<ListOffsetsTopic> [1..],
+        _timeout_ms: i32 [10..],
     }
 
     /// The partitions to look up in one topic.
@@ -260,7 +266,7 @@ messages! {
     ListOffsetsPartition {
         partition_index: i32 [1..],
         _current_leader_epoch: i32 [4..] = -1,
-        /// The time in milliseconds. -1 requests the end offset, and -2 the start offset.
+        /// The time in milliseconds. Negative values request special offsets, such as -1 for the end.
         timestamp: i64 [1..],
     }
 
@@ -337,7 +343,7 @@ messages! {
         throttle_time_ms: i32 [0..],
         error_code: i16 [0..],
         producer_id: i64 [0..] = -1,
-        producer_epoch: i16 [0..],
+        producer_epoch: i16 [0..] = -1,
     }
 
     /// Creates topics.

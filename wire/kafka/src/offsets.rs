@@ -17,9 +17,21 @@ use crate::messages::{
 
 const END: i64 = -1;
 const BEGINNING: i64 = -2;
+const GREATEST_TIMESTAMP: i64 = -3;
+// The offsets of tiered storage. A client reads tiered records like local ones, so all records are reported as local.
+const LOCAL_BEGINNING: i64 = -4;
+const LAST_TIERED: i64 = -5;
+const FIRST_PENDING_UPLOAD: i64 = -6;
+
+/// The offset and the timestamp in a response if there is no such record.
+const NOT_FOUND: (i64, i64) = (-1, -1);
 
 /// Handles `ListOffsets`.
-pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(crate) async fn list(
+    broker: Broker,
+    request: ListOffsetsRequest,
+    version: i16,
+) -> ListOffsetsResponse {
     let mut answer = ListOffsetsResponse::default();
     for topic in request.topics {
         let log = broker.log(&topic.name, 0).await;
@@ -27,10 +39,10 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
             let broker = &broker;
             async move {
                 let found = match log {
-                    Ok(log) => find(broker, log, &asked).await,
+                    Ok(log) => look_up(broker, log, &asked, version).await,
                     Err(code) => Err(code),
                 };
-                let (offset, timestamp) = found.unwrap_or((-1, -1));
+                let (offset, timestamp) = found.unwrap_or(NOT_FOUND);
                 ListOffsetsPartitionResponse {
                     partition_index: asked.partition_index,
                     error_code: found.err().unwrap_or(error::NONE),
@@ -44,6 +56,34 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
         answer.topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
     }
     answer
+}
+
+/// Returns the offset and the timestamp for one partition of a `ListOffsets` request.
+async fn look_up(
+    broker: &Broker,
+    log: LogId,
+    asked: &ListOffsetsPartition,
+    version: i16,
+) -> Result<(i64, i64), i16> {
+    let at =
+        async |timestamp| find(broker, log, &ListOffsetsPartition { timestamp, ..*asked }).await;
+    match (asked.timestamp, version) {
+        (GREATEST_TIMESTAMP, 7..) => {
+            // Bisects the timestamps. A probe above the greatest one needs only the index.
+            let (mut greatest, mut high) = (NOT_FOUND, i64::MAX / 1000);
+            while greatest.1 < high {
+                let middle = high - (high - greatest.1) / 2;
+                match at(middle).await? {
+                    NOT_FOUND => high = middle - 1,
+                    found => greatest = found,
+                }
+            }
+            Ok(greatest)
+        }
+        (LOCAL_BEGINNING, 8..) => at(BEGINNING).await,
+        (LAST_TIERED, 9..) | (FIRST_PENDING_UPLOAD, 11..) => at(END).await.map(|_| NOT_FOUND),
+        (timestamp, _) => at(timestamp).await,
+    }
 }
 
 /// Handles `OffsetForLeaderEpoch` by reporting that every epoch extends to the end of its partition. That is safe
@@ -125,5 +165,5 @@ async fn find(
         }
         from = next_offset;
     }
-    Ok((-1, -1))
+    Ok(NOT_FOUND)
 }

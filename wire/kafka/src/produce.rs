@@ -6,6 +6,7 @@
 //! reports it when a batch does not match.
 
 mod duplicates;
+mod rules;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use futures_util::future::join_all;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, Producer};
 use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder, Session};
 use pyralog_formats::ids::{LogId, PartitionId};
+use pyralog_wire::limits::PAYLOAD_BYTES_MAX;
 use pyralog_wire::message::{Acks, Append, Appended, FetchFrom, FindOffset, ReadLevel};
 use pyralog_wire::name::user_of;
 use pyralog_wire::rights::{Permission, Scope};
@@ -30,6 +32,7 @@ use crate::messages::{
 };
 use duplicates::RecordChecksums;
 use pyralog_groups::producer_id::{self, Owner};
+use rules::BatchRules;
 
 /// The number of records per producer and partition after which Kafka's sequence numbers wrap to 0.
 const SEQUENCES: u64 = 1 << 31;
@@ -109,14 +112,7 @@ pub(crate) async fn produce(
     mut reader: Reader,
 ) -> Result<Pending, Malformed> {
     let request = ProduceRequest::read(&mut reader)?;
-    let acks = match request.acks {
-        0 | 1 => Ok(Acks::Leader),
-        -1 => Ok(Acks::Quorum),
-        other => {
-            let text = format!("acks={other}: expected 0, 1 or all");
-            Err((error::INVALID_REQUIRED_ACKS, text))
-        }
-    };
+    let acks = acks(request.acks);
     let expects_response = request.acks != 0;
     let transaction = request.transactional_id.unwrap_or_default();
     let terms = RequestTerms { version: head.version, expects_response, transaction };
@@ -128,6 +124,7 @@ pub(crate) async fn produce(
     let mut topics = Vec::new();
     for topic in request.topic_data {
         let log = broker.log(&topic.name, topic.topic_id).await;
+        let rules = log.map(|log| BatchRules::of(broker, log)).unwrap_or_default();
         let mut partitions = Vec::new();
         for PartitionProduceData { index, records } in topic.partition_data {
             let begun = match (&acks, log, partition(index)) {
@@ -136,7 +133,10 @@ pub(crate) async fn produce(
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
                     let records = records.unwrap_or_default();
-                    PendingProduce::new(broker, &terms, append, &records).await
+                    match rules.apply(&records) {
+                        Ok(records) => PendingProduce::new(broker, &terms, append, &records).await,
+                        Err(refused) => Err(refused),
+                    }
                 }
             };
             let broker = broker.clone();
@@ -145,7 +145,9 @@ pub(crate) async fn produce(
                     Ok(begun) => begun.finish(&broker).await,
                     Err(refused) => Err(refused),
                 };
-                let mut answer = partition_response(index, appended);
+                let mut answer = partition_response(index, appended, rules.append_time_ms);
+                answer.error_code =
+                    broker.partition_code(answer.error_code, topic.topic_id, head.version >= 4);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
                     // Include the log start offset, so that the producer resets its sequence numbers. Without that
                     // offset, the producer fails.
@@ -172,6 +174,14 @@ pub(crate) async fn produce(
     }))
 }
 
+fn acks(acks: i16) -> Result<Acks, ProduceError> {
+    match acks {
+        0 | 1 => Ok(Acks::Leader),
+        -1 => Ok(Acks::Quorum),
+        _ => Err((error::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
+    }
+}
+
 async fn log_start(broker: &Broker, log: Result<LogId, i16>, index: i32) -> Result<i64, i16> {
     let (log, partition) = (log?, partition(index)?);
     let find = FindOffset { log, partition, at: FetchFrom::Earliest, level: ReadLevel::default() };
@@ -182,11 +192,13 @@ async fn log_start(broker: &Broker, log: Result<LogId, i16>, index: i32) -> Resu
 fn partition_response(
     index: i32,
     appended: Result<Appended, ProduceError>,
+    append_time_ms: Option<i64>,
 ) -> PartitionProduceResponse {
     match appended {
         Ok(appended) => PartitionProduceResponse {
             index,
             base_offset: appended.base_offset.get().cast_signed(),
+            log_append_time_ms: append_time_ms.unwrap_or(-1),
             ..Default::default()
         },
         Err((error_code, text)) => PartitionProduceResponse {
@@ -265,9 +277,20 @@ impl PendingProduce {
             is_compared.then(|| RecordChecksums::of(&batch)).transpose().map_err(bad)?;
         // If the producer cannot be redirected, its records are forwarded to the leader.
         let can_redirect = terms.expects_response && !may_be_kafkajs;
-        let answer = match can_redirect.then(|| broker.check_leader(append.log, append.partition)) {
-            Some(Err(code)) => Err(code),
-            _ => Ok(broker.ask(append.into(), batch.keep(session).map_err(bad)?).await),
+        let is_leader =
+            if can_redirect { broker.check_leader(append.log, append.partition) } else { Ok(()) };
+        let answer = match is_leader {
+            Err(code) => Err(code),
+            Ok(()) => {
+                let batches = batch.keep(session).map_err(bad)?;
+                if batches.len() > PAYLOAD_BYTES_MAX as usize {
+                    let text = format!(
+                        "the records need more than {PAYLOAD_BYTES_MAX} bytes: send smaller batches"
+                    );
+                    return Err(bad(BadRecords::TooLarge(text)));
+                }
+                Ok(broker.ask(append.into(), batches).await)
+            }
         };
         Ok(Self { append, producer, is_transactional, session, checksums, answer })
     }

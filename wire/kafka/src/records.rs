@@ -18,6 +18,27 @@ use crate::codec::{COPY_BYTES_MAX, Pieces};
 /// The attributes of a transaction marker batch: transactional and control.
 const MARKER_ATTRIBUTES: i16 = 16 | 32;
 
+/// The attribute that makes the greatest timestamp of a batch the timestamp of all its records.
+const APPEND_TIME_ATTRIBUTE: u8 = 8;
+/// Byte position of the greatest timestamp in a batch.
+const GREATEST_TIME_AT: usize = 35;
+
+/// The meaning of the timestamps in a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimestampType {
+    Create,
+    /// The broker sets the timestamps. They are stored as create times, so the type is restored when a batch is read.
+    Append,
+}
+
+/// Makes `time_ms` the append time of all records in a Kafka batch.
+pub(crate) fn set_append_time(batch: &mut [u8], time_ms: i64) {
+    batch[ATTRIBUTES_AT + 1] |= APPEND_TIME_ATTRIBUTE;
+    batch[GREATEST_TIME_AT..][..8].copy_from_slice(&time_ms.to_be_bytes());
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    batch[CRC_AT..][..4].copy_from_slice(&crc.to_be_bytes());
+}
+
 /// Converts the verified batches in `ours` to Kafka's format. No buffer of `ours` may end in the middle of a batch.
 /// Only the first batch may make the result longer than `bytes_max`. Conversion decompresses records, so the size of
 /// `ours` does not bound the result. Also returns the offset after the last converted batch.
@@ -27,6 +48,7 @@ const MARKER_ATTRIBUTES: i16 = 16 | 32;
 pub(crate) fn to_kafka_batches(
     ours: &Pieces,
     bytes_max: usize,
+    timestamps: TimestampType,
 ) -> Result<(Pieces, Option<Offset>), BatchError> {
     let (mut pieces, mut out, mut decoder) = (Vec::new(), Vec::new(), Decoder::new());
     let (mut total, mut next) = (0, None);
@@ -43,6 +65,14 @@ pub(crate) fn to_kafka_batches(
             if header.body_kind != BodyKind::Kafka || header.flags.contains(Flags::CONTROL) {
                 let start = out.len();
                 convert(&batch, &mut decoder, &mut out)?;
+                if timestamps == TimestampType::Append
+                    && header.base_create_time == header.max_create_time
+                {
+                    set_append_time(
+                        &mut out[start..],
+                        header.max_create_time.get().div_euclid(1000),
+                    );
+                }
                 if fits(out.len() - start, header.next_offset()) {
                     continue;
                 }
@@ -81,7 +111,7 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
     let first_time = millis(header.base_create_time);
     put(23, &(header.offset_count() - 1).to_be_bytes());
     put(27, &first_time.to_be_bytes());
-    put(35, &millis(header.max_create_time).to_be_bytes());
+    put(GREATEST_TIME_AT, &millis(header.max_create_time).to_be_bytes());
     put(43, &[0xff; 14]); // no producer
     if header.flags.contains(Flags::CONTROL) {
         put(ATTRIBUTES_AT, &MARKER_ATTRIBUTES.to_be_bytes());

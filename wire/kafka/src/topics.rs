@@ -9,22 +9,24 @@ use pyralog_wire::message::{
     AddPartitions, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs, ListReplicas,
     ReadLevel, SetReplicas, TruncateLog,
 };
-use pyralog_wire::rights::{Permission, Scope};
-use pyralog_wire::{ErrorReply, LogConfig, LogOptions, name};
+use pyralog_wire::{ErrorReply, LogOptions, LogStorage, name};
 
 use crate::broker::{Broker, ask, partition};
+use crate::configs::{Operation, TopicConfigs};
+use crate::error::KafkaError;
 use crate::limits::PARTITIONS_AT_ONCE;
 use crate::messages::admin::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 };
 use crate::messages::{
-    CreatableTopic, CreatableTopicResult, CreatePartitionsRequest, CreatePartitionsResponse,
-    CreatePartitionsTopicResult, CreateTopicsRequest, CreateTopicsResponse, DeletableTopicResult,
-    DeleteTopicsRequest, DeleteTopicsResponse, MetadataRequest, MetadataResponse,
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
+    CreatePartitionsResponse, CreatePartitionsTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse, DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
+    MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
+    MetadataResponseTopic,
 };
-use crate::{acls, brokers, configs, error};
+use crate::{acls, brokers, error};
 
 /// The offset that means the end of the partition in a [`DeleteRecordsRequest`].
 const END: i64 = -1;
@@ -73,7 +75,7 @@ impl Broker {
         }))
     }
 
-    async fn describe(&self, name: String, may_create: bool) -> MetadataResponseTopic {
+    pub(crate) async fn describe(&self, name: String, may_create: bool) -> MetadataResponseTopic {
         let mut found = self.topic(&name).await;
         if may_create && matches!(found, Ok(None)) && !KAFKA_INTERNAL_TOPICS.contains(&&*name) {
             let create = CreateLogWith { name: name.clone(), options: LogOptions::default() };
@@ -129,7 +131,15 @@ pub(crate) async fn metadata(
     // In version 0, an empty list requests all topics.
     request.topics.take_if(|topics| version == 0 && topics.is_empty());
     let rights = broker.core.rights().ok().filter(|_| request.include_topic_authorized_operations);
+    let operations = broker.cluster_operations(request.include_cluster_authorized_operations);
     let mut answer = find(&broker, request).await;
+    answer.cluster_authorized_operations = operations;
+    if version < 12 {
+        // Only later versions allow a topic without a name.
+        for topic in &mut answer.topics {
+            topic.name.get_or_insert_default();
+        }
+    }
     let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
     let leaders: BTreeSet<i32> = partitions.map(|it| it.leader_id).collect();
     let brokers = broker.core.brokers();
@@ -182,8 +192,8 @@ async fn find(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
     answer
 }
 
-/// Converts the parameters of a `CreateTopics` entry into log options.
-fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (i16, String)> {
+/// Checks the name and the replicas of a new topic, and returns its number of partitions, unless that is the default.
+fn check_new(broker: &Broker, topic: &CreatableTopic) -> Result<Option<u32>, KafkaError> {
     if KAFKA_INTERNAL_TOPICS.contains(&&*topic.name) {
         return Err((error::INVALID_TOPIC, "this server has no such internal topic".to_owned()));
     }
@@ -192,19 +202,22 @@ fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (
             "manual replica assignment is not supported: specify a replication factor instead";
         return Err((error::INVALID_REPLICA_ASSIGNMENT, text.to_owned()));
     }
-    let partitions = match topic.num_partitions {
-        -1 => None,
+    let is_in_memory = broker.settings.log_defaults.storage == LogStorage::Memory;
+    let (factor, max) =
+        (topic.replication_factor, if is_in_memory { 1 } else { broker.core.replicas_max() });
+    if factor != -1 && !usize::try_from(factor).is_ok_and(|it| (1..=max).contains(&it)) {
+        let text = format!(
+            "the replication factor is {factor}, but this cluster can store at most {max}; a replication factor of 1 is always accepted"
+        );
+        return Err((error::INVALID_REPLICATION_FACTOR, text));
+    }
+    match topic.num_partitions {
+        -1 => Ok(None),
+        count @ 1.. => Ok(Some(count.unsigned_abs())),
         count => {
-            let invalid = |_| (error::INVALID_PARTITIONS, format!("{count} partitions"));
-            Some(u32::try_from(count).map_err(invalid)?)
+            Err((error::INVALID_PARTITIONS, format!("a topic cannot have {count} partitions")))
         }
-    };
-    let invalid = |text| (error::INVALID_CONFIG, text);
-    let wanted = topic.configs.iter().map(|it| (&*it.name, it.value.as_deref()));
-    let changeable = configs::changes(wanted, defaults, defaults).map_err(invalid)?;
-    let options = LogOptions { partitions, changeable, ..LogOptions::default() };
-    options.over(*defaults).check().map_err(|error| invalid(error.to_string()))?;
-    Ok(options)
+    }
 }
 
 /// Handles `CreateTopics`.
@@ -228,18 +241,34 @@ impl Broker {
         topic: &CreatableTopic,
         validate_only: bool,
     ) -> Result<CreatableTopicResult, (i16, String)> {
-        let (name, defaults) = (topic.name.clone(), &self.settings.log_defaults);
-        let options = options(topic, defaults)?;
-        let (config, topic_id) = if validate_only {
-            self.require(Permission::Manage, Scope::Log, &name)?;
-            (options.over(*defaults), 0)
-        } else {
-            let create = CreateLogWith { name: name.clone(), options };
-            let created = ask!(self, CreateLogWith, create);
-            let (log, _) = created.map_err(|refused| (error::of(&refused), refused.message))?;
-            self.replicate(&name, topic.replication_factor).await?;
-            (log.config, self.topic_id(log.id))
+        let (name, defaults) = (topic.name.clone(), self.settings.log_defaults);
+        let partitions = check_new(self, topic)?;
+        let mut configs = TopicConfigs::of(defaults, &[], defaults);
+        let wanted = topic
+            .configs
+            .iter()
+            .map(|it| (&*it.name, Operation::set_or_reset(it.value.as_deref())));
+        configs.apply(&wanted.collect::<Vec<_>>()).map_err(|text| (error::INVALID_CONFIG, text))?;
+        let options = LogOptions {
+            partitions,
+            changeable: configs.creation_settings(),
+            ..LogOptions::default()
         };
+        let request = self.configure_request(&name, options, &configs, None)?;
+        let (config, topic_id) = match self.change_topic(&name, request, validate_only).await? {
+            None => (options.over(defaults), 0),
+            Some(log) => {
+                self.replicate(&name, topic.replication_factor).await?;
+                self.set_write_quorum(&name, None, &configs).await?;
+                (log.config, self.topic_id(log.id))
+            }
+        };
+        let configs = configs.entries().into_iter().map(|it| CreatableTopicConfigs {
+            name: it.name,
+            value: it.value,
+            config_source: it.config_source,
+            ..Default::default()
+        });
         // With a replication factor of 1 or less, the topic gets the cluster's default. Only the catalog knows that
         // value, so look it up for the response.
         let mut replication_factor = topic.replication_factor.max(1);
@@ -254,7 +283,7 @@ impl Broker {
             topic_id,
             num_partitions: config.partitions.cast_signed(),
             replication_factor,
-            configs: Some(configs::new_topic_config_entries(&config, defaults)),
+            configs: Some(configs.collect()),
             ..Default::default()
         })
     }
@@ -308,13 +337,18 @@ pub(crate) async fn extend(
     for topic in request.topics {
         let name = topic.name;
         let partitions = u32::try_from(topic.count).unwrap_or(0);
-        let extended = if request.validate_only {
-            broker.require(Permission::Manage, Scope::Log, &name)
-        } else {
-            let added =
-                ask!(broker, AddPartitions, AddPartitions { name: name.clone(), partitions });
-            added.map(drop).map_err(|refused| (error::of(&refused), refused.message))
+        let extended = async {
+            let log = broker.existing_log(&name).await?;
+            let now = log.config.partitions;
+            if partitions <= now {
+                let text =
+                    format!("the topic has {now} partitions, and the new number must be higher");
+                return Err((error::INVALID_PARTITIONS, text));
+            }
+            let add = AddPartitions { name: name.clone(), partitions };
+            broker.change_topic(&name, add.into(), request.validate_only).await.map(drop)
         };
+        let extended = extended.await;
         let (error_code, error_message) = error::to_error_fields(extended);
         answer.results.push(CreatePartitionsTopicResult { name, error_code, error_message });
     }

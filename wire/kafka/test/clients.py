@@ -209,8 +209,8 @@ def administrators_make_change_and_delete_topics(address: str) -> None:
     assert again is not None
     assert again.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS, again
     odd = name("odd")
-    refused = admin.create_topics([NewTopic(odd, 1, config={"unclean.leader.election.enable": "true"})])
-    assert "is not supported" in str(refused[odd].exception(PATIENCE))
+    refused = admin.create_topics([NewTopic(odd, 1, config={"colour": "red"})])
+    assert "colour is not a topic config" in str(refused[odd].exception(PATIENCE))
     admin.create_partitions([NewPartitions(topic, 5)])[topic].result(PATIENCE)
     assert len(admin.list_topics(topic, PATIENCE).topics[topic].partitions) == 5
     admin.delete_topics([topic])[topic].result(PATIENCE)

@@ -8,13 +8,14 @@ use crate::error::{ErrorCode, ErrorReply};
 use crate::kind::Kind;
 use crate::limits::{
     CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, FETCH_BYTES_MAX, IDS_PER_REQUEST_MAX,
-    LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOGIN_BYTES_MAX, NAMES_PER_REQUEST_MAX,
-    NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX, PARTITIONS_MAX,
-    PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
+    LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOG_PROPERTIES_BYTES_MAX, LOGIN_BYTES_MAX,
+    NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX,
+    PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
-    ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom, FollowLeader,
-    GroupHeartbeat, Hello, MemberIntent, ReadTree, Request, SetReplicas, Transact, TransactionStep,
+    ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom,
+    FollowLeader, GroupHeartbeat, Hello, LogProperty, MemberIntent, ReadTree, Request, SetReplicas,
+    Transact, TransactionStep,
 };
 use crate::name::{self, NameError};
 
@@ -119,6 +120,8 @@ impl Request {
                 name::check_new(&create.name)?;
                 check_master_key_name(&create.master)
             }
+            Self::ConfigureLog(configure) => configure.check(),
+            Self::DescribeProperties(describe) => Ok(name::check_existing(&describe.name)?),
             Self::CreateSpace(create) => {
                 name::check(&create.name)?;
                 create.master.as_deref().map_or(Ok(()), check_master_key_name)
@@ -176,6 +179,17 @@ impl Hello {
         let max = CLIENT_TEXT_BYTES_MAX as u64;
         in_range("bytes of client", self.client.len() as u64, 0, max)?;
         in_range("bytes of client_version", self.client_version.len() as u64, 0, max)
+    }
+}
+
+impl ConfigureLog {
+    fn check(&self) -> Result<(), ErrorReply> {
+        match self.previous {
+            Some(_) => name::check_changeable(&self.name)?,
+            None => name::check_new(&self.name)?,
+        }
+        let bytes = LogProperty::total_bytes(&self.properties) as u64;
+        Ok(crate::config::range("bytes of properties", bytes, 0, LOG_PROPERTIES_BYTES_MAX as u64)?)
     }
 }
 

@@ -19,14 +19,10 @@ use std::time::Duration;
 
 use pyralog_formats::ids::LogId;
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use regex::bytes::{Regex, RegexBuilder};
 
 use super::assignors::{Assignor, AssignorMember};
-use super::{ClientInfo, Context, GroupKind, Groups, MemberRef, Topics};
-use crate::limits::{
-    GROUPS_MAX, MEMBERS_MAX, PATTERN_BYTES_MAX, PATTERN_MEMORY_MAX, SESSION_MAX,
-    SHARE_NAME_BYTES_MAX,
-};
+use super::{ClientInfo, Context, GroupKind, Groups, MemberRef, Pattern, Topics};
+use crate::limits::{GROUPS_MAX, MEMBERS_MAX, SESSION_MAX, SHARE_NAME_BYTES_MAX};
 use crate::{CoordinatorError, PartitionKey, Rejection, shares};
 
 /// The member epoch in a heartbeat that joins the group.
@@ -74,13 +70,6 @@ pub struct Assignment {
     /// The assigned partitions, in order. Set only if they have changed, if the member is joining, or if the heartbeat
     /// had a rebalance timeout, topics and owned partitions.
     pub partitions: Option<Vec<PartitionKey>>,
-}
-
-/// A regular expression for topic names. An empty `text` means that there is no pattern.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Pattern {
-    pub(super) text: String,
-    regex: Option<Regex>,
 }
 
 /// A group member. It exclusively owns the partitions in `assigned` and `revoked`, except in a share group.
@@ -563,24 +552,5 @@ impl HeartbeatOptions {
             assignor: assignor.transpose()?,
             pattern: pattern.map(|text| Pattern::new(text)).transpose()?,
         })
-    }
-}
-
-impl Pattern {
-    fn new(text: &str) -> Result<Self, Rejection> {
-        if text.is_empty() {
-            return Ok(Self::default());
-        }
-        let refuse = |problem| (CoordinatorError::InvalidPattern, problem);
-        if text.len() > PATTERN_BYTES_MAX {
-            return Err(refuse(format!(
-                "the regular expression is longer than {PATTERN_BYTES_MAX} bytes"
-            )));
-        }
-        // As in Kafka, the pattern must match the whole name.
-        let mut builder = RegexBuilder::new(&format!("^(?:{text})$"));
-        builder.unicode(false).size_limit(PATTERN_MEMORY_MAX).dfa_size_limit(PATTERN_MEMORY_MAX);
-        let regex = builder.build().map_err(|problem| refuse(problem.to_string()))?;
-        Ok(Self { text: text.to_owned(), regex: Some(regex) })
     }
 }

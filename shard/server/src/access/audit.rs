@@ -64,6 +64,11 @@ impl AuditedChange {
             Request::AlterSpace(alter) => format!("{} {:?}", alter.name, alter.config),
             Request::RewrapKey(rewrap) => format!("{} with {}", rewrap.name, rewrap.master),
             Request::AlterLog(alter) => format!("{} {:?}", alter.name, alter.changes),
+            Request::ConfigureLog(it) => {
+                let properties =
+                    it.properties.iter().map(|it| format!(" {}={}", it.name, it.value));
+                it.name.clone() + &properties.collect::<Vec<_>>().concat()
+            }
             Request::AddPartitions(add) => format!("{} to {}", add.name, add.partitions),
             Request::DeleteLog(delete) => delete.name.clone(),
             Request::TruncateLog(it) => {

@@ -8,10 +8,11 @@ use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
     AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, CatalogSection,
-    ChangeAccount, CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog,
-    DescribeKey, DescribeLog, DescribePartition, FetchBatch, FetchEncrypted, FindFile, FindOffset,
-    FindReplicas, FindStableOffset, GetCheckpoint, ListReplicas, MeasureLogs, Metadata,
-    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
+    ChangeAccount, ConfigureLog, CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace,
+    DeleteLog, DescribeKey, DescribeLog, DescribePartition, DescribeProperties, FetchBatch,
+    FetchEncrypted, FindFile, FindOffset, FindReplicas, FindStableOffset, GetCheckpoint,
+    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
+    SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -117,6 +118,7 @@ impl PermissionChecker<'_> {
             }
             Request::DescribeLog(DescribeLog { name })
             | Request::DescribeKey(DescribeKey { name })
+            | Request::DescribeProperties(DescribeProperties { name })
             | Request::ListReplicas(ListReplicas { name })
             | Request::DescribePartition(DescribePartition { name, .. }) => {
                 self.check_log_visible(name)
@@ -179,6 +181,7 @@ impl PermissionChecker<'_> {
             | Request::CreateSpace(CreateSpace { name, .. })
             | Request::AlterSpace(AlterSpace { name, .. })
             | Request::AlterLog(AlterLog { name, .. })
+            | Request::ConfigureLog(ConfigureLog { name, .. })
             | Request::AddPartitions(AddPartitions { name, .. })
             | Request::SetReplicas(SetReplicas { name, .. })
             | Request::DeleteLog(DeleteLog { name }) => on_log(Manage)(name),

@@ -119,6 +119,7 @@ async fn build_change_response(
         Kind::CreateLog => Response::CreateLog(description),
         Kind::CreateLogWith => Response::CreateLogWith(description),
         Kind::CreateEncryptedLog => Response::CreateEncryptedLog(description),
+        Kind::ConfigureLog => Response::ConfigureLog(description),
         Kind::CreateSpace => Response::CreateSpace(description),
         Kind::AlterSpace => Response::AlterSpace(description),
         Kind::RewrapKey => Response::RewrapKey(description),

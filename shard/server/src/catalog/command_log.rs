@@ -102,7 +102,7 @@ impl CatalogLog {
         let persisted = self.append(shard, command).await;
         let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
         let makes = matches!(
-            command,
+            command.without_properties(),
             Command::Create { .. }
                 | Command::CreateEncrypted { .. }
                 | Command::CreateSpace(..)

@@ -407,7 +407,7 @@ impl Cluster {
         let command = propose::command(&self.shard, request).await?;
         let created =
             command.creation(pyralog_log::ids::LogId::ZERO).map(|(entry, _)| entry.config);
-        let part = match command {
+        let part = match *command.without_properties() {
             _ if let Some(config) = created.filter(can_have_replicas) => {
                 let place = self.place_new(config.partitions)?.encode();
                 ChangePart::Placed { creation: command, place }
@@ -417,7 +417,7 @@ impl Cluster {
             {
                 return Err(objects::cannot_be_shared());
             }
-            command => ChangePart::Log(command),
+            _ => ChangePart::Log(command),
         };
         let mut parts = vec![part];
         parts.extend(

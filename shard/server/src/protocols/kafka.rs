@@ -29,11 +29,12 @@ use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{IoError, IoErrorKind, time};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorReply, LogOptions, LogStorage};
+use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
 
 use self::brokers::BrokerView;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
+use crate::catalog::changes::propose::{self, PROPERTIES_FEATURE_LEVEL};
 use crate::config::DataConfig;
 use crate::connection::{ListenerKind, run_until_interrupted};
 use crate::groups::host::LocalHost;
@@ -94,6 +95,28 @@ impl Core for KafkaCore {
 
     fn name_of(&self, log: LogId) -> Option<String> {
         self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone())
+    }
+
+    fn property(&self, log: LogId, name: &str) -> Option<String> {
+        self.shard.catalog.borrow().property(log, name).map(str::to_owned)
+    }
+
+    fn stores_properties(&self) -> bool {
+        self.shard
+            .directory
+            .as_ref()
+            .is_none_or(|it| it.members().level() >= PROPERTIES_FEATURE_LEVEL)
+    }
+
+    fn check_change(&self, change: Request) -> LocalBoxFuture<'_, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            change.check()?;
+            propose::command(&self.shard, &change).await.map(drop)
+        })
+    }
+
+    fn replicas_max(&self) -> usize {
+        self.shard.directory.as_ref().map_or(1, |it| it.members().by_slot().len())
     }
 
     fn brokers(&self) -> Vec<BrokerInfo> {

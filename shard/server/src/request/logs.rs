@@ -8,8 +8,9 @@ use std::rc::Rc;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_runtime::time;
 use pyralog_wire::message::{
-    DescribeLog, FindReplicas, KeyDescription, ListLogs, LogDescription, LogPage, LogRoute,
-    LogsMeasured, MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound, Routes,
+    DescribeLog, FindReplicas, KeyDescription, ListLogs, LogDescription, LogPage, LogProperties,
+    LogRoute, LogsMeasured, MeasureLogs, Metadata, PartitionInfo, PartitionUsage, ReplicasFound,
+    Routes,
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
@@ -66,6 +67,14 @@ pub(super) fn describe_key(shard: &Shard, name: &str) -> Result<Response, ErrorR
     let catalog = shard.catalog.borrow();
     let log = catalog.by_name(name).ok_or_else(|| unknown_log(name))?.id;
     Ok(Response::DescribeKey(KeyDescription { log, key: catalog.key(log).cloned() }))
+}
+
+/// Returns the properties of a log.
+pub(super) fn properties(shard: &Shard, name: &str) -> Result<Response, ErrorReply> {
+    let catalog = shard.catalog.borrow();
+    let entry = catalog.by_name(name).ok_or_else(|| unknown_log(name))?;
+    let (log, properties) = (entry.id, catalog.properties(entry.id).to_vec());
+    Ok(Response::DescribeProperties(LogProperties { log, config: entry.config, properties }))
 }
 
 /// Returns one page of the list of logs.

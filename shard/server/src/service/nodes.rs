@@ -104,6 +104,7 @@ impl Shard {
             Request::Metadata(metadata) => metadata.names.iter().any(is_unknown),
             Request::DescribeLog(describe) => is_unknown(&describe.name),
             Request::DescribeKey(describe) => is_unknown(&describe.name),
+            Request::DescribeProperties(describe) => is_unknown(&describe.name),
             Request::ListReplicas(list) => is_unknown(&list.name),
             Request::DescribePartition(describe) => is_unknown(&describe.name),
             Request::ListLogs(_) | Request::ListSpaces(_) => true,

@@ -267,8 +267,12 @@ pub(super) fn delete_groups(
     request: &mut DeleteGroupsRequest,
 ) -> FilteredRequest<DeleteGroupsResponse> {
     FilteredRequest::of(&mut request.groups_names, list!(DeleteGroupsResponse.results), |group| {
-        let (error_code, _) = judge.require(Manage, Scope::Group, group).err()?;
-        Some(DeletableGroupResult { group_id: group.clone(), error_code })
+        let (error_code, text) = judge.require(Manage, Scope::Group, group).err()?;
+        Some(DeletableGroupResult {
+            group_id: group.clone(),
+            error_code,
+            error_message: Some(text),
+        })
     })
 }
 

@@ -80,7 +80,7 @@ impl GroupRequest<'_> {
                 let error_code = error::code_of(self.groups.classic_heartbeat(&member, now));
                 respond(head, &HeartbeatResponse { throttle_time_ms: 0, error_code })
             }
-            13 => respond(head, &self.leave(Field::read(&mut reader)?)),
+            13 => respond(head, &self.leave(Field::read(&mut reader)?, head.version)),
             14 => {
                 let it = SyncGroupRequest::read(&mut reader)?;
                 let member =
@@ -145,7 +145,7 @@ impl GroupRequest<'_> {
         respond(head, &JoinGroupResponse { error_code, member_id, ..Default::default() })
     }
 
-    fn leave(&mut self, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    fn leave(&mut self, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
         let mut answer = LeaveGroupResponse::default();
         let one = MemberIdentity { member_id: request.member_id, ..Default::default() };
         for it in if request.members.is_empty() { vec![one] } else { request.members } {
@@ -157,10 +157,9 @@ impl GroupRequest<'_> {
                 error_code,
             });
         }
-        // Only the error of a single non-static member is also the error of the whole response. Otherwise errors are
-        // reported per member.
-        if let [MemberResponse { group_instance_id: None, error_code, .. }] = answer.members[..] {
-            answer.error_code = error_code;
+        // Before version 3, a request has one member, and the response has no list of members.
+        if version < 3 {
+            answer.error_code = answer.members[0].error_code;
         }
         answer
     }
@@ -212,8 +211,8 @@ impl GroupRequest<'_> {
                 let partition_index = it.partition_index;
                 let offset = stored_offset(it.committed_offset)
                     .zip(Some(it.committed_metadata.as_deref().unwrap_or_default()));
-                let partition =
-                    allowed.map_err(error::code).and(self.partition(&topic.name, partition_index));
+                let partition = self.partition(&topic.name, partition_index);
+                let partition = partition.and_then(|it| allowed.map(|_| it).map_err(error::code));
                 let pushed = partition.map(|it| batch.push(&offset_key(group_id, it), offset));
                 let error_code = pushed.map_or_else(|code| code, error::code_of);
                 OffsetCommitResponsePartition { partition_index, error_code }
@@ -266,7 +265,11 @@ impl GroupRequest<'_> {
     ) -> GroupDecision {
         let answer = |error_code| {
             let names = request.groups_names.iter().cloned();
-            let results = names.map(|group_id| DeletableGroupResult { group_id, error_code });
+            let results = names.map(|group_id| DeletableGroupResult {
+                group_id,
+                error_code,
+                error_message: None,
+            });
             DeleteGroupsResponse { results: results.collect(), ..Default::default() }
         };
         if request.groups_names.iter().any(|name| self.groups.has_members(name)) {

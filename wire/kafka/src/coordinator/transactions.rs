@@ -300,6 +300,7 @@ impl TransactionRequest<'_> {
             state_filters: states,
             producer_id_filters: producers,
             duration_filter_ms,
+            ..
         } = request;
         let all = match self.transactions.states().await {
             Ok(all) => all,

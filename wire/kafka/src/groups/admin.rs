@@ -11,11 +11,11 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 use crate::api::{self, Api, RequestHead};
 use crate::broker::Broker;
 use crate::codec::Field;
-use crate::error;
 use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
     DescribeGroupsResponse, DescribedGroup, ListGroupsRequest, ListGroupsResponse, ListedGroup,
 };
+use crate::{acls, error};
 
 /// The state of a group without members.
 const EMPTY: &str = "Empty";
@@ -132,15 +132,26 @@ pub(crate) async fn list(broker: Broker, request: ListGroupsRequest) -> ListGrou
 pub(crate) async fn describe(
     broker: Broker,
     mut request: DescribeGroupsRequest,
+    version: i16,
 ) -> DescribeGroupsResponse {
     request.groups.sort();
     request.groups.dedup();
-    let groups = broker.described_groups(&request).await.unwrap_or_else(|refused| {
+    let rights = broker.core.rights().ok().filter(|_| request.include_authorized_operations);
+    let mut groups = broker.described_groups(&request).await.unwrap_or_else(|refused| {
         tracing::debug!(%refused, "cannot describe groups");
         let error_code = error::COORDINATOR_NOT_AVAILABLE;
         let failed = |group_id| DescribedGroup { error_code, group_id, ..Default::default() };
         request.groups.into_iter().map(failed).collect()
     });
+    for group in &mut groups {
+        if version >= 6 && group.group_state == DEAD {
+            group.error_code = error::GROUP_ID_NOT_FOUND;
+            group.error_message = Some(format!("there is no group {:.1024}", group.group_id));
+        }
+        if let Some(rights) = rights.as_ref().filter(|_| group.error_code == error::NONE) {
+            group.authorized_operations = acls::operations_on_group(rights, &group.group_id);
+        }
+    }
     DescribeGroupsResponse { groups, ..Default::default() }
 }
 
@@ -153,7 +164,7 @@ pub(crate) async fn delete(broker: Broker, request: DeleteGroupsRequest) -> Dele
             tracing::debug!(%refused, "cannot delete a group");
             error::COORDINATOR_NOT_AVAILABLE
         });
-        answer.results.push(DeletableGroupResult { group_id, error_code });
+        answer.results.push(DeletableGroupResult { group_id, error_code, error_message: None });
     }
     answer
 }

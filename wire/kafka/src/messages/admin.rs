@@ -145,7 +145,7 @@ messages! {
 
     /// Requests the list of brokers.
     DescribeClusterRequest {
-        _include_cluster_authorized_operations: bool [0..],
+        include_cluster_authorized_operations: bool [0..],
         endpoint_type: i8 [1..] = 1,
         _include_fenced_brokers: bool [2..],
     }
@@ -180,7 +180,7 @@ messages! {
     /// A topic whose size is requested.
     DescribableLogDirTopic {
         topic: String [1..],
-        _partitions: Vec<i32> [1..],
+        partitions: Vec<i32> [1..],
     }
 
     /// The response to a [`DescribeLogDirsRequest`].
@@ -198,6 +198,7 @@ messages! {
         /// The size of the volume, or -1 if it is not reported.
         total_bytes: i64 [4..] = -1,
         usable_bytes: i64 [4..] = -1,
+        is_cordoned: bool [5..],
     }
 
     /// The partition sizes of one topic.

@@ -233,7 +233,7 @@ messages! {
     /// Requests the state and members of groups.
     DescribeGroupsRequest {
         groups: Vec<String> [0..],
-        _include_authorized_operations: bool [3..],
+        include_authorized_operations: bool [3..],
     }
 
     /// The response to a [`DescribeGroupsRequest`].
@@ -245,6 +245,7 @@ messages! {
     /// A group with its members.
     DescribedGroup {
         error_code: i16 [0..],
+        error_message: Option<String> [6..],
         group_id: String [0..],
         group_state: String [0..],
         protocol_type: String [0..],
@@ -278,6 +279,7 @@ messages! {
     DeletableGroupResult {
         group_id: String [0..],
         error_code: i16 [0..],
+        error_message: Option<String> [3..],
     }
 
     /// Deletes committed offsets of a group.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kafka_protocol::messages as theirs;
-use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use super::*;
@@ -12,11 +12,17 @@ use crate::codec::{Field, Reader, Writer};
 
 /// Checks that this crate decodes a request encoded by `kafka-protocol`, and that `kafka-protocol` decodes a response
 /// encoded by this crate. In both cases no bytes may be left over.
-fn exchange<OurQ: Field, OurA: Field + Default, TheirQ: Encodable + Default, TheirA: Decodable>(
+fn exchange<
+    OurQ: Field,
+    OurA: Field + Default,
+    TheirQ: Encodable + Message + Default,
+    TheirA: Decodable,
+>(
     api: &Api,
     fill: impl Fn(&mut TheirQ, i16),
 ) {
-    for version in api.versions.clone() {
+    // `wire/kafka/test/differential.py` covers the newer versions.
+    for version in api.versions.clone().filter(|it| *it <= api.internal.min(TheirQ::VERSIONS.max)) {
         let mut request = TheirQ::default();
         fill(&mut request, version);
         let mut bytes = Vec::new();
@@ -417,7 +423,7 @@ fn every_version_of_a_transactional_offset_commit_response_has_its_partitions() 
     let partitions = vec![OffsetCommitResponsePartition { partition_index: 3, error_code: 0 }];
     let topics = vec![OffsetCommitResponseTopic { name: "orders".to_owned(), partitions }];
     let response = transactions::TxnOffsetCommitResponse { throttle_time_ms: 0, topics };
-    for version in api::TXN_OFFSET_COMMIT.versions.clone() {
+    for version in 0..=api::TXN_OFFSET_COMMIT.internal {
         let mut writer =
             Writer::new(Vec::new(), version, api::TXN_OFFSET_COMMIT.is_flexible(version));
         response.write(&mut writer);

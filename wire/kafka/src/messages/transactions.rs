@@ -71,6 +71,7 @@ messages! {
         _transaction_result: bool [0..],
         topics: Vec<WritableTxnMarkerTopic> [0..],
         coordinator_epoch: i32 [0..],
+        _transaction_version: i8 [2..],
     }
 
     /// The partitions of one topic that get the marker.
@@ -139,6 +140,7 @@ messages! {
         state_filters: Vec<String> [0..],
         producer_id_filters: Vec<i64> [0..],
         duration_filter_ms: i64 [1..] = -1,
+        transactional_id_pattern: Option<String> [2..],
     }
 
     /// The response to a [`ListTransactionsRequest`].

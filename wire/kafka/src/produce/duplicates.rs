@@ -9,14 +9,14 @@
 use pyralog_formats::batch::Record;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, PREFIX_BYTES};
 use pyralog_formats::ids::Offset;
-use pyralog_formats::limits::BATCH_BYTES_MAX;
+use pyralog_formats::limits::KAFKA_RECORDS_BYTES_MAX;
 use pyralog_wire::message::{Append, FetchBatch};
 use pyralog_wire::{ErrorCode, Response};
 
 use super::ProduceError;
 use crate::broker::Broker;
 use crate::error;
-use crate::records::to_kafka_batches;
+use crate::records::{TimestampType, to_kafka_batches};
 
 /// A checksum for each record of a batch, in order.
 #[derive(Debug)]
@@ -25,7 +25,9 @@ pub(super) struct RecordChecksums(Vec<u32>);
 impl RecordChecksums {
     pub(super) fn of(batch: &KafkaBatch<'_>) -> Result<Self, BadRecords> {
         let mut checksums = Vec::new();
-        batch.each(BATCH_BYTES_MAX, |_, record| record.map(|it| checksums.push(checksum(it))))?;
+        batch.each(KAFKA_RECORDS_BYTES_MAX, |_, record| {
+            record.map(|it| checksums.push(checksum(it)))
+        })?;
         Ok(Self(checksums))
     }
 
@@ -55,8 +57,10 @@ impl RecordChecksums {
                 _ => return Err(unreadable()),
             };
             let next = fetched.next_offset.max(fetched.low);
-            let stored =
-                to_kafka_batches(&stored, usize::MAX).ok().map(|it| it.0).filter(|_| next > offset);
+            let stored = to_kafka_batches(&stored, usize::MAX, TimestampType::Create)
+                .ok()
+                .map(|it| it.0)
+                .filter(|_| next > offset);
             if !self.matches(base, &stored.ok_or_else(unreadable)?.joined()) {
                 let text =
                     "different records already have these sequence numbers: use a new producer";
@@ -71,7 +75,7 @@ impl RecordChecksums {
     fn matches(&self, base: Offset, fetched: &[u8]) -> bool {
         let Some(batch) = first_batch(fetched).filter(|it| !it.is_control()) else { return true };
         let mut is_equal = true;
-        let read = batch.each(BATCH_BYTES_MAX, |delta, record| {
+        let read = batch.each(KAFKA_RECORDS_BYTES_MAX, |delta, record| {
             let index = usize::try_from(batch.base_offset() + delta - base.get().cast_signed());
             if let Some(sent) = index.ok().and_then(|index| self.0.get(index)) {
                 is_equal &= *sent == checksum(record?);

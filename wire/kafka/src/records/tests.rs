@@ -12,7 +12,7 @@ use kafka_protocol::records::{
 use pyralog_formats::batch::kafka::{BadRecords, ConversionCompression, Producer, to_columns};
 use pyralog_formats::batch::{ArrowRows, Buffer, Codec, Owner, Session, reflag, seal};
 use pyralog_formats::ids::Offset;
-use pyralog_formats::limits::BATCH_BYTES_MAX;
+use pyralog_formats::limits::{BATCH_BYTES_MAX, KAFKA_RECORDS_BYTES_MAX};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use super::*;
@@ -70,7 +70,10 @@ fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
 }
 
 fn read(ours: &[u8]) -> Bytes {
-    to_kafka_batches(&ours.to_vec().into(), usize::MAX).unwrap().0.joined()
+    to_kafka_batches(&ours.to_vec().into(), usize::MAX, super::TimestampType::Create)
+        .unwrap()
+        .0
+        .joined()
 }
 
 #[test]
@@ -252,8 +255,18 @@ fn whatever_is_taken_can_be_read_over_both_protocols() {
 }
 
 #[test]
-fn records_that_unpack_to_more_than_a_batch_are_refused() {
-    let zeros = vec![0; 4 * BATCH_BYTES_MAX];
+fn compressed_records_that_exceed_one_batch_are_split() {
+    let large =
+        |number| Theirs { value: Some(vec![0; BATCH_BYTES_MAX / 3].into()), ..record(number, -1) };
+    let plain = encode(&[0, 1, 2, 3].map(large));
+    let ours = keep(&batch(4, 4, &compress(4, &plain[HEADER_BYTES..]))).unwrap();
+    let counts = Items::new(&ours).batches().map(|it| it.unwrap().header().record_count);
+    assert_eq!(counts.collect::<Vec<_>>(), [2, 2]);
+}
+
+#[test]
+fn records_that_decompress_beyond_the_limit_are_rejected() {
+    let zeros = vec![0; KAFKA_RECORDS_BYTES_MAX + 1];
     for codec in 1..5 {
         let bomb = batch(codec, 1, &compress(codec, &zeros));
         let refused = keep(&bomb).unwrap_err().to_string();

@@ -89,6 +89,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("fetch-encrypted", fetch.into(), 0),
         ("create-encrypted-log", create.into(), 0),
         ("rewrap-key", RewrapKey { name: name(), master: master() }.into(), 0),
+        ("configure-log", configure().into(), 0),
+        ("describe-properties", DescribeProperties { name: name() }.into(), 0),
         ("describe-key", DescribeKey { name: name() }.into(), 0),
         (
             "export-catalog",
@@ -156,6 +158,8 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("stable-offset", Response::FindStableOffset(StableOffset { high, hides_commit: true }), 0),
         ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
         ("key-rewrapped", Response::RewrapKey(description(Vec::new())), 0),
+        ("log-configured", Response::ConfigureLog(super::description(Vec::new())), 0),
+        ("log-properties", Response::DescribeProperties(properties()), 0),
         ("key-description", Response::DescribeKey(KeyDescription { log: LOG, key }), 0),
         ("catalog-export", Response::ExportCatalog(export()), 0),
     ]
@@ -177,4 +181,18 @@ fn export() -> CatalogExport {
         counters: vec![counter],
         next: orders(),
     }
+}
+
+fn properties() -> LogProperties {
+    let property = LogProperty { name: "flush.messages".to_owned(), value: "1".to_owned() };
+    LogProperties {
+        log: LOG,
+        config: pyralog_wire::LogConfig::default(),
+        properties: vec![property],
+    }
+}
+
+fn configure() -> ConfigureLog {
+    let (options, properties) = (pyralog_wire::LogOptions::default(), properties().properties);
+    ConfigureLog { name: super::orders(), options, properties, previous: Some(Vec::new()) }
 }

@@ -16,7 +16,7 @@ use crate::batch::{
     PushError, RowsBuilder, Session, header, seal_after_gap,
 };
 use crate::ids::Timestamp;
-use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
+use crate::limits::{BATCH_BYTES_MAX, KAFKA_RECORDS_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 
 /// Selects whether the converted columns are compressed when the Kafka records were compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl KafkaBatch<'_> {
     ) -> Result<Option<BatchHeader>, BadRecords> {
         let (mut count, mut bytes, mut is_in_order) = (0, EMPTY_BYTES, true);
         let (mut first, mut last) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
-        self.each(BATCH_BYTES_MAX, |delta, record| {
+        self.each(KAFKA_RECORDS_BYTES_MAX, |delta, record| {
             let record = record?;
             bytes += max_size_increase(record).map_err(too_large)?;
             is_in_order &= delta == i64::from(count);
@@ -124,7 +124,7 @@ impl KafkaBatch<'_> {
             }
             Ok::<_, BadRecords>(())
         };
-        self.each(BATCH_BYTES_MAX, |_delta, record| {
+        self.each(KAFKA_RECORDS_BYTES_MAX, |_delta, record| {
             let record = record?;
             match builder.push(record) {
                 Err(PushError::Full) => {

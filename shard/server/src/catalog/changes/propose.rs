@@ -7,9 +7,9 @@
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
-use pyralog_wire::message::{AddPartitions, AlterLog, CreateSpace};
+use pyralog_wire::message::{AddPartitions, ConfigureLog, CreateSpace};
 use pyralog_wire::name;
-use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage, Request};
+use pyralog_wire::{ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Request};
 
 use crate::catalog::{Command, LogEntry, is_new_name};
 use crate::cluster::Directory;
@@ -17,6 +17,7 @@ use crate::config::DataConfig;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
+use crate::service::busy;
 use crate::shard::Shard;
 
 /// The first [`FEATURE_LEVEL`] that allows the log names matched by [`is_new_name`].
@@ -27,6 +28,9 @@ const ACCOUNTS_FEATURE_LEVEL: u32 = 4;
 
 /// The first [`FEATURE_LEVEL`] that supports key-value spaces.
 const SPACES_FEATURE_LEVEL: u32 = 5;
+
+/// The first [`FEATURE_LEVEL`] that supports the properties of logs.
+pub(crate) const PROPERTIES_FEATURE_LEVEL: u32 = 6;
 
 /// Builds and validates the command for a request, without changing any state.
 ///
@@ -68,7 +72,8 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             let id = entry_of(shard, &rewrap.name)?.id;
             Command::Rewrap { id, key: shard.wrap_key(Some(id), &rewrap.master).await? }
         }
-        Request::AlterLog(alter) => alter_command(shard, alter)?,
+        Request::AlterLog(alter) => alter_command(shard, &alter.name, &alter.changes)?,
+        Request::ConfigureLog(configure) => configure_command(shard, configure).await?,
         Request::AddPartitions(add) => add_command(shard, add)?,
         Request::DeleteLog(delete) => Command::Delete { id: entry_of(shard, &delete.name)?.id },
         Request::ChangeAccount(change) => {
@@ -155,9 +160,28 @@ async fn create_command(
     Ok(Command::create(name.to_owned(), config, shard.wall(), key))
 }
 
-fn alter_command(shard: &Shard, alter: &AlterLog) -> Result<Command, ErrorReply> {
-    let entry = entry_of(shard, &alter.name)?;
-    let changed = entry.config.changed(&alter.changes);
+async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Command, ErrorReply> {
+    let ConfigureLog { name, options, properties, previous } = request;
+    require_level(shard, PROPERTIES_FEATURE_LEVEL, "this setting", ErrorCode::InvalidConfig)?;
+    let Some(previous) = previous else {
+        let config = options.over(shard.config.log_defaults);
+        return Ok(create_command(shard, name, config, None).await?.with_properties(properties));
+    };
+    let LogEntry { id, config, .. } = entry_of(shard, name)?;
+    if shard.catalog.borrow().properties(id) != previous {
+        return Err(busy("another request has changed the properties of the log"));
+    }
+    let alter = if options.changeable == LogChanges::default() {
+        Command::Alter { id, config }
+    } else {
+        alter_command(shard, name, &options.changeable)?
+    };
+    Ok(Command::WithProperties(Box::new(alter), properties.clone()))
+}
+
+fn alter_command(shard: &Shard, name: &str, changes: &LogChanges) -> Result<Command, ErrorReply> {
+    let entry = entry_of(shard, name)?;
+    let changed = entry.config.changed(changes);
     let config =
         changed.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
     require_memory(shard, &config, Some(&entry.config))?;
@@ -186,7 +210,9 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
             let Some(config) = config else { return Ok(()) };
             disk_space::require(shard, &config, partitions.saturating_sub(config.partitions)).await
         }
-        Command::CreateSpace(creation, _) => Box::pin(require_space(shard, creation)).await,
+        Command::CreateSpace(inner, _) | Command::WithProperties(inner, _) => {
+            Box::pin(require_space(shard, inner)).await
+        }
         Command::Alter { .. }
         | Command::AlterSpace(..)
         | Command::Rewrap { .. }

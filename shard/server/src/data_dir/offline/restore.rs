@@ -23,7 +23,7 @@ use pyralog_seq::obelisk::Mode;
 use pyralog_seq::obelisk_file::{ObeliskFile, Options};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
-use pyralog_wire::message::{ChangeAccount, CounterConfig, SpaceConfig, WrappedKey};
+use pyralog_wire::message::{ChangeAccount, CounterConfig, LogProperty, SpaceConfig, WrappedKey};
 
 use super::{NoopCompletions, OfflineError, on_a_core, partition_directory};
 use crate::catalog::command_log::{SEGMENT_BYTES, command_batch};
@@ -61,6 +61,8 @@ pub struct RestoreLog {
     pub key: Option<WrappedKey>,
     /// The key-value space configuration, if the log stores a key-value space.
     pub space: Option<SpaceConfig>,
+    /// The log's properties.
+    pub properties: Vec<LogProperty>,
     /// The log's replica count and write quorum, if it had several replicas. They are applied once the server has grown
     /// into a cluster.
     pub replicas: Option<(u32, u32)>,
@@ -352,8 +354,9 @@ fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Comma
             push(Command::Create { name, config, created: *created })?;
             push(Command::Delete { id: LogId::new(missing) })?;
         }
-        let create =
-            Command::create(name.clone(), *config, *created, log.key.clone()).of_space(log.space);
+        let create = Command::create(name.clone(), *config, *created, log.key.clone())
+            .of_space(log.space)
+            .with_properties(&log.properties);
         push(create).map_err(|refusal| format!("log {name}: {refusal}"))?;
         next = LogId::new(id.get() + 1);
     }
@@ -451,7 +454,14 @@ mod tests {
         let (name, config) = (format!("log-{id}"), LogConfig::default());
         let created = Timestamp::new(1);
         let entry = LogEntry { id: LogId::new(id), name, config, created };
-        RestoreLog { entry, key: None, space: None, replicas: None, partitions: Vec::new() }
+        RestoreLog {
+            entry,
+            key: None,
+            space: None,
+            properties: Vec::new(),
+            replicas: None,
+            partitions: Vec::new(),
+        }
     }
 
     #[test]

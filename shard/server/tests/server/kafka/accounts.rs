@@ -145,7 +145,14 @@ fn a_connection_is_served_from_its_login_until_that_ends() {
     assert!(!early.is_served(), "creating the first account locks out unauthenticated clients");
     let stranger = || Client::connect(&guarded.server);
     assert_eq!(stranger().choose("GSSAPI", 1), 33);
-    assert_eq!(stranger().choose("PLAIN", 0), 35);
+    for (password, is_valid) in [(PASSWORD, true), ("another password", false)] {
+        // After version 0 of the handshake, a token has a length but no Kafka header.
+        let (mut old, token) = (stranger(), format!("\0bob\0{password}"));
+        assert_eq!(old.choose("PLAIN", 0), 0);
+        let len = u32::try_from(token.len()).unwrap().to_be_bytes();
+        old.0.write_all(&[&len, token.as_bytes()].concat()).unwrap();
+        assert_eq!((old.0.read_exact(&mut [0; 4]).is_ok(), old.is_served()), (is_valid, is_valid));
+    }
     assert_eq!(stranger().authenticate(format!("\0bob\0{PASSWORD}")).0, 34);
     let mut wrong = stranger();
     assert_eq!(wrong.log_in("bob", "another password").0, 58);

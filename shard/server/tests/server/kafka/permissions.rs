@@ -179,8 +179,11 @@ fn about_records() -> Vec<Case> {
 }
 
 fn about_topics() -> Vec<Case> {
-    let created =
-        new!(create_topics_request::CreatableTopic { name: name("T"), num_partitions: 1 });
+    let created = new!(create_topics_request::CreatableTopic {
+        name: name("T"),
+        num_partitions: 1,
+        replication_factor: 1
+    });
     let extended =
         new!(create_partitions_request::CreatePartitionsTopic { name: name("T"), count: 9 });
     let mut cases = vec![
@@ -380,6 +383,20 @@ fn about_transactions() -> Vec<Case> {
     ]
 }
 
+fn about_listings() -> Vec<Case> {
+    let partitions = new!(DescribeTopicPartitionsRequest { response_partition_limit: 9 });
+    vec![
+        Case::new(0, partitions).about("of all topics").shows("T"),
+        Case::new(1, new!(ListConfigResourcesRequest { resource_types: vec![2] })).shows("T"),
+        Case::new(0, new!(ListPartitionReassignmentsRequest { topics: None })),
+        Case::new(1, new!(DescribeClientQuotasRequest { strict: false }))
+            .about("of the own account"),
+        Case::new(0, new!(DescribeUserScramCredentialsRequest { users: None }))
+            .about("of other accounts")
+            .shows("root"),
+    ]
+}
+
 fn about_acls() -> Vec<Case> {
     let created = new!(create_acls_request::AclCreation {
         resource_type: 2,
@@ -452,6 +469,7 @@ fn every_request_takes_what_the_manual_says() {
         about_share_groups,
         about_transactions,
         about_acls,
+        about_listings,
     ];
     let cases: Vec<Case> = all.into_iter().flat_map(|cases| cases()).collect();
 

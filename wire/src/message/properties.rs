@@ -1,0 +1,59 @@
+//! Messages about the properties of a log: settings that the catalog stores as text, next to the [`LogConfig`].
+//!
+//! The layout of `LogConfig` is frozen, so further settings are properties. The Kafka listener stores topic configs in
+//! them, under Kafka's names.
+
+use pyralog_formats::ids::LogId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::config::{LogConfig, LogOptions};
+
+/// A named setting of a log. The catalog stores this type unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LogProperty {
+    /// The name.
+    pub name: String,
+    /// The value.
+    pub value: String,
+}
+
+impl LogProperty {
+    /// Returns the encoded size of a list of properties, in bytes.
+    #[must_use]
+    pub fn total_bytes(properties: &[Self]) -> usize {
+        let fixed = size_of::<ArchivedLogProperty>();
+        properties.iter().map(|it| fixed + it.name.len() + it.value.len()).sum()
+    }
+}
+
+/// Creates or alters a log and replaces its properties, atomically. The response is the log's description.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ConfigureLog {
+    /// The name of the log.
+    pub name: String,
+    /// The settings of a new log. For an existing log, only the changeable settings apply.
+    pub options: LogOptions,
+    /// The complete new list of properties.
+    pub properties: Vec<LogProperty>,
+    /// The properties that the existing log must still have, or `None` to create the log. If the log has other
+    /// properties, the request fails with `Busy`.
+    pub previous: Option<Vec<LogProperty>>,
+}
+
+/// Requests the properties of a log.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct DescribeProperties {
+    /// The name of the log.
+    pub name: String,
+}
+
+/// The response to [`DescribeProperties`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LogProperties {
+    /// The id of the log.
+    pub log: LogId,
+    /// The configuration of the log, from the same version of the catalog as the properties.
+    pub config: LogConfig,
+    /// The properties, in the order in which they were set.
+    pub properties: Vec<LogProperty>,
+}
