@@ -233,7 +233,7 @@ impl Transactions {
     /// Returns the audience of a settled batch.
     pub(crate) fn readers(&self, header: &BatchHeader) -> BatchVisibility {
         let offsets = header.owner.base_offset..header.next_offset();
-        match header.flags {
+        match header.flags.without(Flags::LARGE) {
             _ if header.outcome().is_some() => BatchVisibility::Hidden,
             Flags::TRANSACTIONAL if self.has_aborted(&offsets) => BatchVisibility::Hidden,
             Flags::NONE | Flags::TRANSACTIONAL => BatchVisibility::Visible,
@@ -311,7 +311,8 @@ pub(crate) fn release(
     if !is_transactional_data(header) {
         return Ok(());
     }
-    reflag(batch, if readers == BatchVisibility::Visible { Flags::NONE } else { Flags::CONTROL })
+    let audience = if readers == BatchVisibility::Visible { Flags::NONE } else { Flags::CONTROL };
+    reflag(batch, header.flags.without(Flags::TRANSACTIONAL).with(audience))
 }
 
 /// Returns whether a batch holds records of a transaction, so that its visibility depends on a marker.

@@ -10,7 +10,8 @@ mod usage;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogStorage, PartitionInfo,
+    ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty, LogStorage,
+    PartitionInfo,
 };
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_formats::time_spec::rfc3339;
@@ -105,7 +106,8 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
     let usages = usage::of_partitions(&connected.client, &log)?;
     let key = connected.client.wrapped_key(name, log.id).map_err(|error| explain(&error))?;
-    print(session.output, &log, &usages, key.map(|key| key.master))
+    let properties = connected.client.log_properties(name).map_err(|error| explain(&error))?;
+    print(session.output, &log, &usages, key.map(|key| key.master), &properties)
 }
 
 /// Describes a log. If some partitions are unavailable, returns a description without partition details instead of
@@ -236,11 +238,16 @@ fn print(
     log: &LogDescription,
     usages: &[Usage],
     master: Option<String>,
+    properties: &[LogProperty],
 ) -> Result<(), Failure> {
+    let allows_large_records = LogProperty::allow_large_records(properties);
     if output.json() {
         let mut document = log_json(log, Some(usages));
         if let Some(master) = master {
             document["master_key"] = master.into();
+        }
+        if allows_large_records {
+            document["large_records"] = true.into();
         }
         return output.document(&document);
     }
@@ -250,6 +257,9 @@ fn print(
         .line(&output.paint(TextStyle::Faint, &format!("id {}, created {created} UTC", log.id)))?;
     if let Some(master) = master {
         output.line(&format!("encrypted at rest, under the master key {master}"))?;
+    }
+    if allows_large_records {
+        output.line("accepts large records")?;
     }
     let rows: Vec<Vec<String>> = log
         .partitions

@@ -19,11 +19,14 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use pyralog_client::blocking::Producer;
-use pyralog_client::{ClientError, Codec, PartitionId, Partitioner, ProducerConfig, Record};
+use pyralog_client::{
+    ClientError, Codec, LogProperty, PartitionId, Partitioner, ProducerConfig, Record,
+};
 use pyralog_formats::quantity::counted;
 use pyralog_http::json_record::InRecord;
 use pyralog_http::lines::Lines;
 use pyralog_log::ids::Timestamp;
+use pyralog_log::limits::LARGE_BATCH_BYTES_MAX;
 use pyralog_text::exit::{Failure, Status};
 
 use crate::args::{Compression, InputFormat, ProduceArgs};
@@ -68,14 +71,18 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         ));
     }
     let sources = InputSource::all(&args.files)?;
-    let layout = LineFormat::of(args);
+    let mut layout = LineFormat::of(args);
     for source in sources.iter().filter(|source| source.is_file()) {
         input::check(source, &layout).map_err(|error| unreadable(source.name(), &error))?;
     }
     let total_bytes = InputSource::total_bytes(&sources);
     let connected = connect(session, &args.client)?;
     let config = producer_config(args)?;
-    let client = connected.client.with_acks(args.acks.into());
+    let mut client = connected.client.with_acks(args.acks.into());
+    // If this request fails, creating the producer reports the cause.
+    if client.log_properties(&args.log).is_ok_and(|it| LogProperty::allow_large_records(&it)) {
+        (client, layout.record_bytes_max) = (client.with_large_records(), LARGE_BATCH_BYTES_MAX);
+    }
     let conditional = ConditionalAppend::of(args, &client, &config)?;
     let producer = client.producer(&args.log, config).map_err(|error| explain(&error))?;
     let mut work = ProduceLoop {

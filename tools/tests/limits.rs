@@ -26,6 +26,8 @@ const SECTIONS: [Section; 8] = [
             ("Value", "formats", "VALUE_BYTES_MAX"),
             ("Headers of a record", "formats", "HEADERS_PER_RECORD_MAX"),
             ("All headers of a record together", "formats", "HEADER_BYTES_PER_RECORD_MAX"),
+            ("Key, value and headers of a large record", "formats", "LARGE_RECORD_BYTES_MAX"),
+            ("Headers of a large record", "formats", "LARGE_HEADERS_MAX"),
             ("Records in a batch", "formats", "RECORDS_PER_BATCH_MAX"),
             ("Batch, stored or unpacked", "formats", "BATCH_BYTES_MAX"),
             ("Batches of one request together", "log", "APPEND_BYTES_MAX"),

@@ -8,7 +8,9 @@ use pyralog_formats::limits::{COMPARED, declare_limits};
 /// Oldest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// Newest protocol version that this build supports.
-pub const PROTOCOL_VERSION_MAX: u16 = 2;
+pub const PROTOCOL_VERSION_MAX: u16 = 3;
+/// Oldest protocol version whose clients can decode batches with large records.
+pub const LARGE_RECORDS_VERSION: u16 = 3;
 
 const HEADER_LEN: u32 = 32;
 

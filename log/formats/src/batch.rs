@@ -46,6 +46,7 @@ mod mirror_builder;
 mod restamp;
 mod rows;
 pub(crate) mod single_record;
+mod size_limits;
 mod stream;
 mod transaction;
 
@@ -58,8 +59,8 @@ pub use codec::Decoder;
 pub use compactor::BatchCompactor;
 pub use error::{BatchError, ColumnFault};
 pub use header::{
-    Batch, BatchHeader, Owner, Session, record_count, seal, seal_after_gap, total_len,
-    verify_header,
+    Batch, BatchHeader, Owner, Session, has_large_records, record_count, seal, seal_after_gap,
+    total_len, verify_header,
 };
 pub use kinds::{BodyKind, Codec, Flags};
 pub use mirror_builder::{MirrorBatchBuilder, nothing_in};

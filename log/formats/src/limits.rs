@@ -87,7 +87,7 @@ declare_limits! {
 
     /// Maximum length of a record value.
     ///
-    /// 4 MiB is half the maximum batch size. Larger objects belong in external files that a record refers to.
+    /// 4 MiB is half the maximum batch size. A log can allow larger records ([`LARGE_RECORD_BYTES_MAX`]).
     pub const VALUE_BYTES_MAX: usize = 4 << 20, "bytes";
 
     /// Maximum number of headers in a record. Tracing and routing use only a few. 64 leaves headroom, but prevents
@@ -124,6 +124,18 @@ declare_limits! {
     ///
     /// Producers limit only the compressed size. 32 MiB is the size of the largest uncompressed Kafka request.
     pub const KAFKA_RECORDS_BYTES_MAX: usize = 32 << 20, "bytes";
+
+    /// Maximum length of a batch with large records. It is the largest payload of a frame.
+    pub const LARGE_BATCH_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX, "bytes";
+
+    /// Maximum total size of the key, value and headers of a large record. Each header counts 9 extra bytes.
+    ///
+    /// The remaining 4 KiB of its batch hold the batch header, the padding of the columns, and the overhead of
+    /// encryption.
+    pub const LARGE_RECORD_BYTES_MAX: usize = LARGE_BATCH_BYTES_MAX - (4 << 10), "bytes";
+
+    /// Maximum number of headers in a large record. A reader needs 32 bytes for each header.
+    pub const LARGE_HEADERS_MAX: usize = 1 << 16, "headers";
 
     /// Maximum number of chunk runs that a slice discloses.
     ///

@@ -27,8 +27,9 @@ use pyralog_links::outbox::{Outbox, OutboxChunk};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time::{self, Monotonic};
+use pyralog_wire::limits::LARGE_RECORDS_VERSION;
 use pyralog_wire::message::Relay;
-use pyralog_wire::message::Welcome;
+use pyralog_wire::message::{Hello, Welcome};
 use pyralog_wire::server::{
     RequestToken, ServerConfig as ProtocolConfig, ServerConnection, ServerStep,
 };
@@ -83,6 +84,7 @@ pub(crate) struct Connection {
     /// Notified when `end` or `shrink` has changed.
     wake: Event,
     end: Cell<CloseState>,
+    reads_large_records: Cell<bool>,
     accepted: Monotonic,
     received: Cell<Monotonic>,
     frame_since: Cell<Option<Monotonic>>,
@@ -129,6 +131,7 @@ impl Connection {
             capacity_freed: Event::new(),
             wake: Event::new(),
             end: Cell::new(CloseState::Open),
+            reads_large_records: Cell::new(false),
             accepted: now,
             received: Cell::new(now),
             frame_since: Cell::new(None),
@@ -208,7 +211,8 @@ impl Connection {
     }
 
     /// Responds to the `Hello`.
-    pub(crate) fn welcome(&self, welcome: Welcome) {
+    pub(crate) fn welcome(&self, hello: &Hello, welcome: Welcome) {
+        self.reads_large_records.set(hello.protocol_max >= LARGE_RECORDS_VERSION);
         let mut protocol = self.protocol.borrow_mut();
         let Protocol { machine, outbox } = &mut *protocol;
         machine.welcome(welcome, outbox.tail());
@@ -417,6 +421,10 @@ impl Caller for Connection {
 
     fn is_node(&self) -> bool {
         self.is_member() && !self.is_proxy()
+    }
+
+    fn reads_large_records(&self) -> bool {
+        self.reads_large_records.get()
     }
 
     fn reads_any_body(&self) -> bool {

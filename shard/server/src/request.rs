@@ -20,6 +20,7 @@ pub(crate) mod errors;
 mod export;
 mod fetch;
 mod keys;
+pub(crate) mod large_records;
 mod logs;
 mod node;
 mod proofs;

@@ -63,6 +63,9 @@ pub(crate) struct CreateArgs {
     /// Maintain a key index, so that `log get` finds the newest record of a key without a scan
     #[arg(long)]
     pub(crate) key_index: bool,
+    /// Accept records over 4 MiB or with more than 64 headers; clients before 0.3 cannot read them
+    #[arg(long)]
+    pub(crate) large_records: bool,
     /// Encrypt the records at rest with this master key of the server; encryption cannot be turned on or off later
     #[arg(long, value_name = "KEY", conflicts_with = "memory")]
     pub(crate) encrypt: Option<String>,
@@ -207,6 +210,9 @@ pub(crate) struct AlterArgs {
     /// Enable or disable the key index
     #[arg(long, value_name = "on|off", value_enum)]
     pub(crate) key_index: Option<Switch>,
+    /// Accept or reject new records over 4 MiB or with more than 64 headers
+    #[arg(long, value_name = "on|off", value_enum)]
+    pub(crate) large_records: Option<Switch>,
     /// Switch an encrypted log to another master key; no records are rewritten
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt: Option<String>,

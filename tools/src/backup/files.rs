@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use pyralog_formats::hex::to_hex;
 use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES};
 use pyralog_log::ids::Offset;
-use pyralog_log::limits::BATCH_BYTES_MAX;
+use pyralog_log::limits::LARGE_BATCH_BYTES_MAX;
 use pyralog_runtime::file::blocking;
 use pyralog_text::exit::Failure;
 
@@ -92,7 +92,7 @@ impl BatchFileReader {
             Ok(header) => header.total_len(),
             Err(error) => return Ok(BatchReadResult::Broken(error.to_string())),
         };
-        assert!(total <= BATCH_BYTES_MAX, "a parsed header is within the limit");
+        assert!(total <= LARGE_BATCH_BYTES_MAX, "a parsed header is within the limit");
         if self.fill(HEADER_BYTES, total)? < total {
             return Ok(BatchReadResult::Broken(
                 "the file ends in the middle of a batch".to_owned(),

@@ -29,7 +29,9 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         ..LogChanges::default()
     });
     let has_changes = changes != LogChanges::default();
-    let has_others = args.partitions.or(args.replicas.replicas).is_some() || args.encrypt.is_some();
+    let has_others = args.partitions.or(args.replicas.replicas).is_some()
+        || args.encrypt.is_some()
+        || args.large_records.is_some();
     if !has_changes && !has_others {
         return Err(Failure::usage(format!("no change was specified for {}", args.name))
             .hint("`pyralog log alter --help` shows what can be changed"));
@@ -68,6 +70,11 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     if let Some(master) = &args.encrypt {
         log = client.rewrap_key(&args.name, master).map_err(|it| report(&made, explain(&it)))?;
         made.push("the new master key".to_owned());
+    }
+    if let Some(switch) = args.large_records {
+        let allowed = client.allow_large_records(&args.name, switch == Switch::On);
+        allowed.map_err(|it| report(&made, explain(&it)))?;
+        made.push("the new record size limit".to_owned());
     }
     set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;
     if output.json() {

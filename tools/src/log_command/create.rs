@@ -38,6 +38,12 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
             output.note(&format!("{} was created, but its replicas were not set:", args.name));
         })?;
     }
+    if created.is_ok() && args.large_records {
+        client.allow_large_records(&args.name, true).map_err(|error| {
+            output.note(&format!("{} was created, but does not accept large records:", args.name));
+            explain(&error)
+        })?;
+    }
     match created {
         Ok(log) if output.json() => output.document(&log_json(&log, None)),
         Ok(log) => {

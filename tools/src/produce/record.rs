@@ -23,6 +23,7 @@ pub(super) struct LineFormat {
     tombstones: bool,
     text: bool,
     pub(super) charset: Option<Charset>,
+    pub(super) record_bytes_max: usize,
 }
 
 /// A parsed input line.
@@ -49,6 +50,7 @@ impl LineFormat {
             tombstones: args.tombstones,
             text: args.text || matches!(args.encoding, Some(Charset::Named(_))),
             charset: args.encoding,
+            record_bytes_max: RECORD_BYTES_MAX,
         }
     }
 
@@ -70,7 +72,7 @@ impl LineFormat {
     /// Returns the maximum length in bytes of a line that can become a record.
     pub(super) fn line_bytes_max(&self) -> usize {
         // In JSON, the escape sequence for a control character takes six bytes.
-        RECORD_BYTES_MAX * if self.format == InputFormat::Json { 7 } else { 1 }
+        self.record_bytes_max * if self.format == InputFormat::Json { 7 } else { 1 }
     }
 
     /// Parses a line.

@@ -186,3 +186,23 @@ fn a_program_may_print_the_master_keys_and_what_is_wrong_is_said() {
         assert!(done.code != 0 && done.stderr.contains(words), "{command:?}: {}", done.stderr);
     }
 }
+
+#[test]
+fn the_largest_record_survives_a_crash_and_a_restore() {
+    let place = EncryptionFixture::new();
+    let served = place.serve("data", &[]);
+    let large = "x".repeat(pyralog_log::limits::LARGE_RECORD_BYTES_MAX - 1);
+    let text = format!("a:before\nk:{large}\nz:after\n");
+    fill(&served, "plain", &["--large-records", "--key-index"], &text);
+    fill(&served, "secret", &["--large-records", "--encrypt", "old"], &text);
+    served.kill();
+    let served = place.serve("data", &[]);
+    assert!(served.run(&["log", "get", "plain", "k"]).text().contains(&large));
+    served.run(&["backup", &place.text("backup")]).text();
+    run(&["restore", &place.text("backup"), "--data-dir", &place.text("restored")]).text();
+    let restored = place.serve("restored", &[]);
+    for log in ["plain", "secret"] {
+        assert!(read(&restored, log, &[]) == format!("before\n{large}\nafter\n"), "{log}");
+        assert_eq!(restored.run(&["log", "describe", log, "--json"]).json()["large_records"], true);
+    }
+}

@@ -126,6 +126,7 @@ waits! { Client(&self) {
     rewrap_key(log: &str, master: &str) -> LogDescription;
     wrapped_key(log: &str, id: LogId) -> Option<WrappedKey>;
     log_properties(log: &str) -> Vec<crate::LogProperty>;
+    allow_large_records(log: &str, allows: bool) -> ();
     describe_log(log: &str) -> LogDescription;
     list_logs(prefix: &str) -> Vec<LogDescription>;
     alter_log(log: &str, changes: LogChanges) -> LogDescription;
@@ -211,6 +212,12 @@ impl Client {
     #[must_use]
     pub fn with_acks(&self, acks: Acks) -> Self {
         Self { inner: self.inner.with_acks(acks), engine: Arc::clone(&self.engine) }
+    }
+
+    /// See [`crate::Client::with_large_records`].
+    #[must_use]
+    pub fn with_large_records(&self) -> Self {
+        Self { inner: self.inner.with_large_records(), engine: Arc::clone(&self.engine) }
     }
 
     /// See [`crate::Client::with_bounded_reads`].

@@ -160,8 +160,13 @@ impl ConditionalWriter {
     ) -> Result<Vec<u8>, ClientError> {
         let invalid = |problem: String| ClientError::config("records", problem);
         let (codec, batch_bytes_max, now) = (self.config.codec, BATCH_BYTES_MAX, self.client.now());
-        let mut builder =
-            RowsBuilder::new(BuilderConfig { codec, batch_bytes_max, ..BuilderConfig::default() });
+        let flags = self.client.terms().batch_flags;
+        let mut builder = RowsBuilder::new(BuilderConfig {
+            codec,
+            batch_bytes_max,
+            flags,
+            ..BuilderConfig::default()
+        });
         for Record { key, value, headers, create_time, partition } in records {
             if let Some(other) = partition.filter(|it| *it != self.config.partition) {
                 return Err(invalid(format!("this writer cannot append to partition {other}")));

@@ -2,11 +2,13 @@
 //! [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::LogId;
+use pyralog_formats::limits::LARGE_BATCH_BYTES_MAX;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::limits::NAMES_PER_REQUEST_MAX;
 use pyralog_wire::message::{
-    AddPartitions, CreateEncryptedLog, CreateLogWith, DescribeKey, DescribeProperties, Health,
-    LogDescription, LogProperty, MeasureLogs, NodeHealth, PartitionUsage, RewrapKey, WrappedKey,
+    AddPartitions, ConfigureLog, CreateEncryptedLog, CreateLogWith, DescribeKey,
+    DescribeProperties, Health, LogDescription, LogProperty, MeasureLogs, NodeHealth,
+    PartitionUsage, RewrapKey, WrappedKey,
 };
 use pyralog_wire::{LogOptions, name};
 
@@ -102,6 +104,24 @@ impl Client {
                 Ok(answer!(DescribeProperties, response?, "the properties of a log")?.properties)
             }
         }
+    }
+
+    /// Sets whether a log accepts [large records](Client::with_large_records). This replaces the `max.message.bytes`
+    /// that Kafka clients have set for the log.
+    ///
+    /// # Errors
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
+    /// The server rejects the request while any node runs a release before 0.3.
+    pub async fn allow_large_records(&self, log: &str, allows: bool) -> Result<(), ClientError> {
+        let mut properties = self.log_properties(log).await?;
+        let previous = Some(properties.clone());
+        let name = LogProperty::MESSAGE_BYTES.to_owned();
+        properties.retain(|it| it.name != name);
+        let value = LARGE_BATCH_BYTES_MAX.to_string();
+        properties.extend(allows.then_some(LogProperty { name, value }));
+        let (name, options) = (log.to_owned(), LogOptions::default());
+        let request = ConfigureLog { name, options, properties, previous };
+        name_unknown_log(log, self.call(request, RetrySafety::NotIdempotent).await).map(drop)
     }
 
     /// Increases the number of partitions of a log to a total of `partitions`. Many keys then map to a different

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
-use pyralog_formats::batch::{PushError, Record as Row, RowsBuilder};
+use pyralog_formats::batch::{BuilderConfig, PushError, Record as Row, RowsBuilder};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::PARTITIONS_MAX;
 use tokio::sync::{mpsc, oneshot};
@@ -50,6 +50,7 @@ pub(crate) struct ProducerShared {
     /// The time at which the dispatcher's clock was zero, measured by the host's clock.
     pub(crate) began: Duration,
     pub(crate) config: ProducerConfig,
+    builder: BuilderConfig,
 }
 
 impl ProducerShared {
@@ -138,6 +139,7 @@ impl Producer {
             ledger: ProducerCounters::default(),
             host: Arc::clone(client.host()),
             began: client.host().now(),
+            builder: BuilderConfig { flags: client.terms().batch_flags, ..config.builder() },
             config,
         });
         let (clock, token) = (client.clock(), client.token(&log));
@@ -426,7 +428,7 @@ impl Producer {
             (open.ordinal, open.opened) = (ordinal, opened);
             return open;
         }
-        let builder = RowsBuilder::new(self.shared.config.builder());
+        let builder = RowsBuilder::new(self.shared.builder);
         Box::new(OpenBatchBuilder {
             builder,
             ordinal,

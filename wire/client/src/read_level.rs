@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pyralog_formats::batch::Flags;
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{self, FindReplicas, Ping, Response};
@@ -46,6 +47,8 @@ pub(crate) struct RequestOptions {
     reads: ReadLevel,
     /// See [`Client::with_bounded_reads`].
     pub(crate) has_bounded_reads: bool,
+    /// The flags for batch builders; see [`Client::with_large_records`].
+    pub(crate) batch_flags: Flags,
 }
 
 impl Client {
@@ -92,6 +95,14 @@ impl Client {
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
         self.with_terms(RequestOptions { has_bounded_reads: true, ..self.terms().clone() })
+    }
+
+    /// Returns a client whose producers and writers accept records of almost 16 MiB, with up to 65,536 headers. Use it
+    /// only for logs that [allow large records](Client::allow_large_records), because other logs reject the whole batch
+    /// of such a record. The new client shares this client's connections.
+    #[must_use]
+    pub fn with_large_records(&self) -> Self {
+        self.with_terms(RequestOptions { batch_flags: Flags::LARGE, ..self.terms().clone() })
     }
 
     /// Returns a client with the default acks and read level, for operations that must not miss any record.

@@ -229,7 +229,7 @@ impl TransactionalProducer {
             Row { key: record.key, value: record.value, create_time, headers: record.headers };
         loop {
             let config = BuilderConfig {
-                flags: Flags::TRANSACTIONAL,
+                flags: Flags::TRANSACTIONAL.with(self.client.terms().batch_flags),
                 codec: self.config.codec,
                 ..BuilderConfig::default()
             };

@@ -24,8 +24,8 @@ declare_limits! {
     /// many clients.
     pub const ANSWER_BYTES_MAX: usize = 8 << 20, "bytes";
 
-    /// Maximum value of a topic's `max.message.bytes`. It is the maximum size of a record's value.
-    pub const MESSAGE_BYTES_MAX: usize = pyralog_formats::limits::VALUE_BYTES_MAX, "bytes";
+    /// Maximum value of a topic's `max.message.bytes`. It is the maximum size of a batch with large records.
+    pub const MESSAGE_BYTES_MAX: usize = pyralog_formats::limits::LARGE_BATCH_BYTES_MAX, "bytes";
 
     /// Maximum number of partitions in a `DescribeTopicPartitions` response, as in Kafka.
     pub const PAGE_PARTITIONS_MAX: usize = 2000, "partitions";

@@ -4,6 +4,7 @@
 //! them, under Kafka's names.
 
 use pyralog_formats::ids::LogId;
+use pyralog_formats::limits::VALUE_BYTES_MAX;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::config::{LogConfig, LogOptions};
@@ -18,6 +19,17 @@ pub struct LogProperty {
 }
 
 impl LogProperty {
+    /// The name of the property that limits the size of a Kafka batch, in bytes.
+    pub const MESSAGE_BYTES: &str = "max.message.bytes";
+
+    /// Returns whether a log with these properties accepts large records. It does if its [`Self::MESSAGE_BYTES`] exceeds
+    /// the ordinary limit for values.
+    #[must_use]
+    pub fn allow_large_records(properties: &[Self]) -> bool {
+        let limit = properties.iter().find(|it| it.name == Self::MESSAGE_BYTES);
+        limit.and_then(|it| it.value.parse().ok()) > Some(VALUE_BYTES_MAX)
+    }
+
     /// Returns the encoded size of a list of properties, in bytes.
     #[must_use]
     pub fn total_bytes(properties: &[Self]) -> usize {

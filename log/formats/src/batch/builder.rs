@@ -10,15 +10,15 @@ use super::codec::Compressor;
 use super::columns::{BinaryColumn, CreateTimes, HeaderColumns, pad};
 use super::directory::{COLUMNS, ColumnKind, Extents, LENGTH_BYTES};
 use super::layout::{HEADER_VALUES, KEYS};
+use super::size_limits::{HEADER_OVERHEAD_BYTES, SizeLimits, check_large};
 use super::{
     ALIGNMENT, BatchError, BatchHeader, BodyKind, Codec, Flags, HEADER_BYTES, Owner, Session,
     header,
 };
 use crate::ids::Timestamp;
 use crate::limits::{
-    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DIRECTORY_BYTES_MAX, HEADER_BYTES_PER_RECORD_MAX,
-    HEADERS_PER_RECORD_MAX, KEY_BYTES_MAX, RECORD_BYTES_MAX, RECORDS_PER_BATCH_MAX,
-    VALUE_BYTES_MAX,
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DIRECTORY_BYTES_MAX, LARGE_BATCH_BYTES_MAX,
+    RECORD_BYTES_MAX, RECORDS_PER_BATCH_MAX,
 };
 
 /// Bytes reserved for the header and the directory before the value bytes.
@@ -63,7 +63,7 @@ pub struct BuilderConfig {
     pub records_max: usize,
     /// The schema id of the values, or zero if they have no schema.
     pub schema_id: u32,
-    /// The batch flags (transactional, control).
+    /// The batch flags. [`Flags::LARGE`] allows large records, and is set only on the batches that have one.
     pub flags: Flags,
 }
 
@@ -113,7 +113,8 @@ impl std::error::Error for PushError {}
 
 /// Collects records into successive batches that have a rows body.
 ///
-/// Invariant: `bytes` is an upper bound on the length of the finished batch, and is at most [`BATCH_BYTES_MAX`].
+/// Invariant: `bytes` is an upper bound on the length of the finished batch. It exceeds [`BATCH_BYTES_MAX`] only for a
+/// single large record.
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder};
@@ -144,6 +145,8 @@ pub struct RowsBuilder {
     headers: HeaderColumns,
     /// Whether any record has headers. If none does, the header columns stay empty.
     headed: bool,
+    /// Whether any record exceeds the ordinary limits.
+    is_large: bool,
     /// The offset deltas of the kept records, and the number of offsets that the batch spans. Set only while a batch is
     /// being rewritten without some of its records.
     thinned: Option<(Vec<u8>, u32)>,
@@ -177,6 +180,7 @@ impl RowsBuilder {
             create_times: CreateTimes::default(),
             headers: HeaderColumns::default(),
             headed: false,
+            is_large: false,
             thinned: None,
         };
         builder.clear();
@@ -213,13 +217,14 @@ impl RowsBuilder {
     /// Returns [`PushError::Full`] if the batch must be finished first, and [`PushError::TooLarge`] if the record
     /// cannot fit in any batch. The builder is unchanged in both cases.
     pub fn push(&mut self, record: &Record<'_>) -> Result<(), PushError> {
-        let payload = check_record(record)?;
+        let (payload, is_large) = check_record(record, self.config.flags)?;
         let grown = self.bytes + self.growth(record, payload);
         let full = grown > self.config.batch_bytes_max || self.len == self.config.records_max;
         if !self.is_empty() && (full || !self.create_times.fits_in_span(record.create_time)) {
             return Err(PushError::Full);
         }
-        debug_assert!(grown <= BATCH_BYTES_MAX, "a batch of {grown} bytes exceeds the limit");
+        debug_assert!(grown <= LARGE_BATCH_BYTES_MAX, "a batch of {grown} bytes exceeds the limit");
+        self.is_large |= is_large;
         self.values.push(record.value);
         if record.key.is_some() && !self.keyed {
             self.keyed = true;
@@ -308,6 +313,7 @@ impl RowsBuilder {
         self.create_times.clear();
         self.headers.clear();
         self.headed = false;
+        self.is_large = false;
         self.thinned = None;
     }
 
@@ -328,12 +334,12 @@ impl RowsBuilder {
         if self.thinned.is_some() {
             growth += 4;
         }
-        growth + record.headers.len() * 9
+        growth + record.headers.len() * HEADER_OVERHEAD_BYTES
     }
 
     /// Returns the batch header, without the lengths and checksum.
     fn build_header(&self, session: Option<Session>) -> BatchHeader {
-        let span = self.create_times.span.unwrap_or_default();
+        let (span, flags) = (self.create_times.span.unwrap_or_default(), self.config.flags);
         let record_count =
             u32::try_from(self.len).expect("the record count is at most RECORDS_PER_BATCH_MAX");
         let offset_count = self.thinned.as_ref().map_or(record_count, |(_, count)| *count);
@@ -343,7 +349,7 @@ impl RowsBuilder {
             body_crc: 0,
             codec: self.config.codec,
             body_kind: BodyKind::Rows,
-            flags: self.config.flags,
+            flags: if self.is_large { flags } else { flags.without(Flags::LARGE) },
             body_len: 0,
             uncompressed_len: 0,
             record_count,
@@ -396,27 +402,22 @@ fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &
     extents.set(kind, start..start + column.len());
 }
 
-/// Checks a record against the per-record limits. Returns the number of bytes that the record adds to
-/// [`RowsBuilder::bytes`], assuming that the batch already has key and header columns.
+/// Checks a record against the limits for large records. Returns the number of bytes that the record adds to
+/// [`RowsBuilder::bytes`], assuming that the batch already has key and header columns, and whether the record is large.
 #[cfg(feature = "kafka")]
 #[inline]
-pub(super) fn max_size_increase(record: &Record<'_>) -> Result<usize, PushError> {
-    Ok(check_record(record)? + 4 + 4 + 1 + 4 + 4 + record.headers.len() * 9)
+pub(super) fn max_size_increase(record: &Record<'_>) -> Result<(usize, bool), PushError> {
+    let (payload, is_large) = check_record(record, Flags::LARGE)?;
+    Ok((payload + 4 + 4 + 1 + 4 + 4 + record.headers.len() * HEADER_OVERHEAD_BYTES, is_large))
 }
 
-/// Checks a record against the per-record limits and returns its payload size in bytes.
+/// Checks a record against the limits that `flags` allow. Returns its payload size in bytes, and whether it is large.
 #[inline]
-fn check_record(record: &Record<'_>) -> Result<usize, PushError> {
-    let at_most = |what, max, found| {
-        if found <= max { Ok(found) } else { Err(PushError::TooLarge { what, max, found }) }
-    };
-    let key = at_most("the key", KEY_BYTES_MAX, record.key.map_or(0, <[u8]>::len))?;
-    let value = at_most("the value", VALUE_BYTES_MAX, record.value.map_or(0, <[u8]>::len))?;
-    at_most("the number of headers", HEADERS_PER_RECORD_MAX, record.headers.len())?;
-    let length = |header: &(&str, Option<&[u8]>)| header.0.len() + header.1.map_or(0, <[u8]>::len);
-    let headers = record.headers.iter().map(length).sum();
-    at_most("the length of the headers", HEADER_BYTES_PER_RECORD_MAX, headers)?;
-    Ok(key + value + headers)
+fn check_record(record: &Record<'_>, flags: Flags) -> Result<(usize, bool), PushError> {
+    match SizeLimits::ORDINARY.check(record) {
+        Err(_) if flags.contains(Flags::LARGE) => Ok((check_large(record)?, true)),
+        checked => Ok((checked?, false)),
+    }
 }
 
 /// Writes the header and checksum of a batch and leaves the batch in `out`. `plain` holds space for the header,
@@ -470,7 +471,7 @@ impl ArrowBody<'_> {
     /// Returns [`BatchError::TooLarge`], [`BatchError::Empty`] or [`BatchError::CreateTimes`] if the body is invalid,
     /// or one of the session errors of [`RowsBuilder::finish_into`].
     pub fn finish(&self, session: Option<Session>) -> Result<Vec<u8>, BatchError> {
-        let (max, found) = (header::BODY_BYTES_MAX, self.ipc.len());
+        let (max, found) = (SizeLimits::ORDINARY.body_bytes, self.ipc.len());
         let Some(len) = u32::try_from(found).ok().filter(|_| found <= max) else {
             return Err(BatchError::TooLarge { what: "body length", max, found });
         };

@@ -14,7 +14,7 @@ use core::fmt;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-use super::header::{BODY_BYTES_MAX, header_bytes_mut, write_body_crc};
+use super::header::{header_bytes_mut, write_body_crc};
 use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_after_gap};
 
 /// Random bytes that are generated for a single encryption.
@@ -72,7 +72,8 @@ impl SecretKey {
         out: &mut Vec<u8>,
     ) -> Result<(), BatchError> {
         let (plain, start) = (batch.header(), out.len());
-        let (found, max) = (plain.body_len as usize, BODY_BYTES_MAX - ENCRYPTION_BYTES);
+        let (found, max) =
+            (plain.body_len as usize, plain.flags.limits().body_bytes - ENCRYPTION_BYTES);
         if plain.body_kind == BodyKind::Encrypted {
             return Err(BatchError::BodyKind { found: plain.body_kind.code() });
         }

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::ids::{Epoch, Offset, SessionId, Timestamp};
 use crate::layout::{i64_at, put, u32_at, u64_at};
-use crate::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
+use crate::limits::RECORDS_PER_BATCH_MAX;
 
 // Byte positions of the fields. The `batch` module has a diagram of the layout.
 const HEADER_CRC: usize = 4;
@@ -30,9 +30,6 @@ const SESSION_ID: usize = 104;
 const FIRST_SEQUENCE: usize = 112;
 const SESSION_EPOCH: usize = 120;
 const REMOVED: usize = 124;
-
-/// The maximum length of a body in bytes, stored or uncompressed: the batch size limit minus the header.
-pub(super) const BODY_BYTES_MAX: usize = BATCH_BYTES_MAX - HEADER_BYTES;
 
 /// The producer session and sequence number that make appends exactly-once. The record at `base_offset + i` has the
 /// sequence number `first_sequence + i`.
@@ -80,7 +77,7 @@ pub struct BatchHeader {
     pub codec: Codec,
     /// The format of the body.
     pub body_kind: BodyKind,
-    /// The batch flags (transactional, control).
+    /// The batch flags.
     pub flags: Flags,
     /// The stored length of the body in bytes, without padding.
     pub body_len: u32,
@@ -194,8 +191,9 @@ impl BatchHeader {
 
     /// Checks that the fields are consistent with each other.
     fn check(&self) -> Result<(), BatchError> {
-        at_most("body length", self.body_len, BODY_BYTES_MAX)?;
-        at_most("uncompressed body length", self.uncompressed_len, BODY_BYTES_MAX)?;
+        let body_bytes_max = self.flags.limits().body_bytes;
+        at_most("body length", self.body_len, body_bytes_max)?;
+        at_most("uncompressed body length", self.uncompressed_len, body_bytes_max)?;
         at_most("record count", self.record_count, RECORDS_PER_BATCH_MAX)?;
         if self.record_count == 0 {
             return Err(BatchError::Empty);
@@ -494,7 +492,20 @@ fn at_most(what: &'static str, found: u32, max: usize) -> Result<(), BatchError>
     if found <= max { Ok(()) } else { Err(BatchError::TooLarge { what, max, found }) }
 }
 
-/// Fails if any byte in `start..end` is not zero.
+/// Returns whether a batch in the payload of an append has [large records](Flags::LARGE). Reads two fields of each header,
+/// and validates nothing.
+#[must_use]
+pub fn has_large_records(mut batches: &[u8]) -> bool {
+    while let Some(line) = batches.first_chunk::<HEADER_BYTES>() {
+        if line[FLAGS] & Flags::LARGE.bits() != 0 {
+            return true;
+        }
+        batches = batches.get(total_len(u32_at(line, BODY_LEN))..).unwrap_or_default();
+    }
+    false
+}
+
+/// Fails if any byte in `start..end` is not zero. The range has at most [`ALIGNMENT`] bytes.
 #[inline]
 fn check_all_zero(bytes: &[u8], start: usize, end: usize) -> Result<(), BatchError> {
     let bytes = &bytes[start..end];

@@ -17,7 +17,7 @@ use std::{fmt, io};
 
 use super::{Codec, Record};
 use crate::ids::Timestamp;
-use crate::limits::HEADERS_PER_RECORD_MAX;
+use crate::limits::LARGE_HEADERS_MAX;
 use compression::Compression;
 pub use stored::{ConversionCompression, to_columns};
 
@@ -233,7 +233,7 @@ impl From<UnsupportedHeaders> for BadRecords {
     fn from(unfit: UnsupportedHeaders) -> Self {
         match unfit {
             UnsupportedHeaders::Count(count) => Self::TooLarge(format!(
-                "a record has {count} headers, at most {HEADERS_PER_RECORD_MAX} are allowed"
+                "a record has {count} headers, at most {LARGE_HEADERS_MAX} are allowed"
             )),
             UnsupportedHeaders::Name => {
                 Self::Invalid("the name of a header is not UTF-8".to_owned())
@@ -263,7 +263,7 @@ impl<'a> KafkaRecordReader<'a> {
         let count = usize::try_from(fields.number::<32>()?).ok()?;
         let found = DecodedKafkaRecord { time, delta, key, value, unsupported_headers: None };
         headers.clear();
-        if count > HEADERS_PER_RECORD_MAX {
+        if count > LARGE_HEADERS_MAX {
             return Some(DecodedKafkaRecord {
                 unsupported_headers: Some(UnsupportedHeaders::Count(count)),
                 ..found

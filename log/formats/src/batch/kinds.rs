@@ -1,5 +1,7 @@
 //! The header fields that describe a batch body: codec, kind and flags.
 
+use super::size_limits::SizeLimits;
+
 /// The compression codec of a batch body. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -98,6 +100,8 @@ impl Flags {
     pub const TRANSACTIONAL: Self = Self(1);
     /// The records are internal control records, not user data.
     pub const CONTROL: Self = Self(2);
+    /// A record exceeds the ordinary limits for its value or headers. Releases before 0.3 cannot read such a batch.
+    pub const LARGE: Self = Self(4);
 
     /// Returns the encoded flag bits.
     #[must_use]
@@ -108,13 +112,24 @@ impl Flags {
     /// Returns the flags that `bits` encodes, or `None` if an unknown bit is set.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
-        if bits <= 3 { Some(Self(bits)) } else { None }
+        if bits <= 7 { Some(Self(bits)) } else { None }
     }
 
     /// Returns the union of these flags and `other`.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Returns these flags without those in `other`.
+    #[must_use]
+    pub const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
+    /// Returns the size limits of a batch with these flags.
+    pub(super) const fn limits(self) -> &'static SizeLimits {
+        if self.contains(Self::LARGE) { &SizeLimits::LARGE } else { &SizeLimits::ORDINARY }
     }
 
     /// Returns whether every flag in `other` is set.

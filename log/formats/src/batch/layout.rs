@@ -6,12 +6,11 @@
 use std::ops::Range;
 
 use super::directory::{ColumnKind, Extents};
+use super::size_limits::SizeLimits;
 use super::{BatchError, BatchHeader, BodyKind, ColumnFault};
 use crate::ids::{Offset, Timestamp};
 use crate::layout::u32_at;
-use crate::limits::{
-    HEADER_BYTES_PER_RECORD_MAX, HEADERS_PER_RECORD_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
-};
+use crate::limits::KEY_BYTES_MAX;
 
 /// The kinds of the three columns that store binary entries: bytes, offsets and validity.
 #[derive(Clone, Copy)]
@@ -79,8 +78,9 @@ impl Layout {
         }
         let extents = Extents::read(body)?;
         let len = header.record_count as usize;
-        let columns = Columns { body, extents };
-        columns.check_binary(VALUES, len, VALUE_BYTES_MAX)?;
+        let limits = header.flags.limits();
+        let columns = Columns { body, extents, limits };
+        columns.check_binary(VALUES, len, limits.value_bytes)?;
         if columns.any(&[KEYS.bytes, KEYS.offsets, KEYS.validity]) {
             columns.check_binary(KEYS, len, KEY_BYTES_MAX)?;
         }
@@ -99,6 +99,7 @@ impl Layout {
 struct Columns<'a> {
     body: &'a [u8],
     extents: Extents,
+    limits: &'static SizeLimits,
 }
 
 impl<'a> Columns<'a> {
@@ -173,15 +174,15 @@ impl<'a> Columns<'a> {
             .checked_sub(1)
             .ok_or(kind.fault(ColumnFault::Length { expected: 4, found: key_offsets.len() }))?;
         let kind = ColumnKind::HeaderOffsets;
-        let offsets = self.check_offsets(kind, records, entries, HEADERS_PER_RECORD_MAX)?;
+        let offsets = self.check_offsets(kind, records, entries, self.limits.headers)?;
         self.check_header_keys(entries)?;
-        self.check_binary(HEADER_VALUES, entries, HEADER_BYTES_PER_RECORD_MAX)?;
+        self.check_binary(HEADER_VALUES, entries, self.limits.header_bytes)?;
         let value_offsets = self.required_column(HEADER_VALUES.offsets)?;
         for index in 0..records {
             let Range { start, end } = range_at(offsets, index);
             let bytes = |offsets| span_at(offsets, start, end).len();
             let (max, found) =
-                (HEADER_BYTES_PER_RECORD_MAX, bytes(key_offsets) + bytes(value_offsets));
+                (self.limits.header_bytes, bytes(key_offsets) + bytes(value_offsets));
             if found > max {
                 return Err(kind.fault(ColumnFault::TooLarge { index, max, found }));
             }
@@ -193,7 +194,7 @@ impl<'a> Columns<'a> {
     fn check_header_keys(&self, entries: usize) -> Result<(), BatchError> {
         let (bytes, kind) =
             (self.required_column(ColumnKind::HeaderKeyBytes)?, ColumnKind::HeaderKeyOffsets);
-        let max = HEADER_BYTES_PER_RECORD_MAX;
+        let max = self.limits.header_bytes;
         let offsets = self.check_offsets(kind, entries, bytes.len(), max)?;
         let text = std::str::from_utf8(bytes).map_err(|error| {
             ColumnKind::HeaderKeyBytes.fault(ColumnFault::Utf8 { position: error.valid_up_to() })

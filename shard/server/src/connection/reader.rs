@@ -131,10 +131,10 @@ impl Reader {
                 }
                 ServerStep::Pause => self.pause().await,
                 ServerStep::Consumed(count) => self.buffer.consume(count),
-                ServerStep::Hello { consumed, .. } => {
+                ServerStep::Hello { hello, consumed } => {
                     self.buffer.consume(consumed);
                     let welcome = self.shard.welcome(self.connection.port());
-                    self.connection.welcome(welcome);
+                    self.connection.welcome(&hello, welcome);
                 }
                 ServerStep::Request { admitted, payload, consumed } => {
                     self.connection.note_partial(false);

@@ -8,13 +8,14 @@
 
 use std::rc::Rc;
 
-use pyralog_log::batch::Items;
+use pyralog_log::batch::{Items, has_large_records};
 use pyralog_log::ids::Offset;
 use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionAppendRequest};
 use pyralog_runtime::spawn;
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
+use super::large_records;
 use super::read_level::unconfirmed_leader;
 use crate::cluster::LeaderEpoch;
 use crate::encryption;
@@ -76,7 +77,7 @@ pub(crate) fn submit_to_partition(
         }
     };
     let (payload, is_verified) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
-    if let Some(error) = oversized_batch_error(&shard, payload) {
+    if let Err(error) = check_size(&shard, owned, payload) {
         pending.refuse(error);
         return Ok(());
     }
@@ -144,6 +145,14 @@ fn reject(shard: Rc<Shard>, owned: &OwnedPartition, key: u64, error: AppendError
         }
     };
     spawn(task).detach(); // The task owns the operation.
+}
+
+/// Checks that the log and every node of the cluster accept batches of this size.
+fn check_size(shard: &Shard, owned: &OwnedPartition, payload: &[u8]) -> Result<(), ErrorReply> {
+    if has_large_records(payload) {
+        return large_records::check_allowed(shard, owned);
+    }
+    oversized_batch_error(shard, payload).map_or(Ok(()), Err)
 }
 
 /// Returns an error if a batch is too large for an older node of the cluster to replicate.

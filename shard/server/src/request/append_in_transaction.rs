@@ -63,7 +63,8 @@ fn check_batches(request: &AppendInTransaction, payload: &[u8]) -> Result<(), Er
     for batch in Items::new(payload).batches() {
         let batch = batch.map_err(|it| ErrorReply::new(ErrorCode::InvalidBatch, it.to_string()))?;
         let header = batch.header();
-        if header.flags != Flags::TRANSACTIONAL || header.session.is_none_or(|it| it.id != own) {
+        let flags = header.flags.without(Flags::LARGE);
+        if flags != Flags::TRANSACTIONAL || header.session.is_none_or(|it| it.id != own) {
             let text = "each batch must have only the transactional flag, and the producer session of its transaction";
             return Err(ErrorReply::new(ErrorCode::InvalidBatch, text));
         }

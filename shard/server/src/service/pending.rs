@@ -24,6 +24,7 @@ use crate::connection::run_until_interrupted;
 use crate::limits::{FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
 use crate::metrics::Counter;
 use crate::protocols::kafka::conversion;
+use crate::request::large_records;
 use crate::shard::message::Forward;
 use crate::shard::{Phase, Shard};
 
@@ -41,6 +42,11 @@ pub(crate) trait Caller: fmt::Debug {
     /// transit.
     fn has_made_batches(&self) -> bool {
         false
+    }
+
+    /// Returns whether the caller can decode batches with large records.
+    fn reads_large_records(&self) -> bool {
+        true
     }
 
     /// Returns whether the caller accepts batches in their stored form, including those in Kafka's format.
@@ -339,6 +345,9 @@ impl PendingRequest {
         };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
         match outcome {
+            Ok(reply) if !self.caller.reads_large_records() && large_records::are_in(&reply) => {
+                self.respond_once(Err(large_records::client_too_old()));
+            }
             Ok(reply) if conversion::has_kafka_batches(&reply) && !reads_all() => {
                 let converting = async move {
                     let reply =

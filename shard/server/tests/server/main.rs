@@ -10,6 +10,7 @@ mod durable;
 mod files;
 mod groups;
 mod kafka;
+mod large_records;
 mod node;
 mod permissions;
 mod pressure;

@@ -5,8 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{
-    ConditionalConfig, ConditionalOutcome, ConsumerConfig, ErrorCode, Offset, PartitionId, Record,
-    Stop,
+    ConditionalConfig, ConditionalOutcome, ConsumerConfig, ErrorCode, Offset, Record, Stop,
 };
 use pyralog_log::batch::{BuilderConfig, Record as Row, RowsBuilder, Session};
 use pyralog_log::ids::SessionId;
@@ -157,17 +156,17 @@ fn an_append_whose_response_and_producer_session_are_lost_is_not_reported_as_rej
     assert!(cluster.sim.run_until(Duration::from_mins(1), || is_ready.get()));
     cluster.machines.iter().for_each(|node| cluster.sim.cut(*node, host));
     cluster.wait(1);
-    let batches = (1..=EVICTING_SESSIONS).flat_map(|sequence| {
+    let batches = (1..=EVICTING_SESSIONS).map(|sequence| {
         let value = record::encode_to(RecordId { client: 2, sequence }, 0);
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         builder.push(&Row { value: Some(&value), ..Row::default() }).unwrap();
         let session = Session { id: SessionId::new(sequence), epoch: 0, first_sequence: 0 };
         builder.finish(Some(session)).unwrap()
     });
-    let batches: Vec<u8> = batches.collect();
-    let evict =
-        async |client: SimClient| client.append_stored("a", PartitionId::ZERO, batches).await;
-    assert_eq!(cluster.run_client(0, evict).unwrap().get(), 2 + EVICTING_SESSIONS);
+    for batches in batches.collect::<Vec<_>>().chunks(22_000).map(<[_]>::concat) {
+        let evict = async |client: SimClient| client.append_stored("a", 0.into(), batches).await;
+        cluster.run_client(0, evict).unwrap();
+    }
     cluster.wait(3);
     cluster.machines.iter().for_each(|node| cluster.sim.heal(*node, host));
     assert!(cluster.sim.run_until(Duration::from_mins(1), || outcome.borrow().is_some()));

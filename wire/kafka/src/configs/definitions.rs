@@ -8,7 +8,7 @@ use pyralog_wire::{LogChanges, LogConfig, LogStorage};
 use ValueType::{Boolean, Int, List, Long, Ratio, Word};
 
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
-pub(crate) const MESSAGE_BYTES: &str = "max.message.bytes";
+pub(crate) const MESSAGE_BYTES: &str = pyralog_wire::message::LogProperty::MESSAGE_BYTES;
 pub(crate) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(crate) const TIERED: &str = "remote.storage.enable";
 pub(crate) const TIMESTAMP_AFTER: &str = "message.timestamp.after.max.ms";

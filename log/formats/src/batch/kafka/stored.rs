@@ -30,7 +30,8 @@ pub enum ConversionCompression {
 impl KafkaBatch<'_> {
     /// Validates a batch from a producer and returns the bytes to append: an unsealed batch with the Kafka batch as its
     /// body. If the records do not fit in one columnar batch, or the header is not in the form that readers expect, the
-    /// records are instead converted to as many columnar batches as needed.
+    /// records are instead converted to as many columnar batches as needed. A batch with large records gets
+    /// [`Flags::LARGE`], so that a log that does not allow them can reject it.
     ///
     /// # Errors
     /// Fails with the reason why the batch is rejected.
@@ -41,7 +42,7 @@ impl KafkaBatch<'_> {
         }
         let flags = if self.is_transactional() { Flags::TRANSACTIONAL } else { Flags::NONE };
         let Some(header) = self.validate_as_body(flags, session)? else {
-            return self.columns(self.codec(), flags, session);
+            return self.columns(self.codec(), flags.with(Flags::LARGE), session);
         };
         header.check_producer().map_err(invalid)?;
         let mut line = [0; HEADER_BYTES];
@@ -60,14 +61,18 @@ impl KafkaBatch<'_> {
     /// Validates every record. Returns the Pyralog header, or `None` if the batch cannot be stored unchanged as a body.
     fn validate_as_body(
         &self,
-        flags: Flags,
+        mut flags: Flags,
         session: Option<Session>,
     ) -> Result<Option<BatchHeader>, BadRecords> {
         let (mut count, mut bytes, mut is_in_order) = (0, EMPTY_BYTES, true);
         let (mut first, mut last) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
         self.each(KAFKA_RECORDS_BYTES_MAX, |delta, record| {
             let record = record?;
-            bytes += max_size_increase(record).map_err(too_large)?;
+            let (increase, is_large) = max_size_increase(record).map_err(too_large)?;
+            bytes += increase;
+            if is_large {
+                flags = flags.with(Flags::LARGE);
+            }
             is_in_order &= delta == i64::from(count);
             count += 1;
             (first, last) = (first.min(record.create_time), last.max(record.create_time));

@@ -2,7 +2,7 @@
 
 use super::super::{Batch, BatchCompactor, BuilderConfig, HEADER_BYTES, Record, Rows, RowsBuilder};
 use super::*;
-use crate::limits::DIRECTORY_BYTES_MAX;
+use crate::limits::{DIRECTORY_BYTES_MAX, HEADER_BYTES_PER_RECORD_MAX};
 
 /// Returns the header and body of a batch that has every column. It contains nine of its original ten records.
 fn full() -> (BatchHeader, Vec<u8>) {

@@ -1,0 +1,40 @@
+//! Keeps large records out of logs that do not allow them, and away from nodes and clients that cannot decode them.
+
+use pyralog_log::batch::{Flags, Items};
+use pyralog_wire::message::LogProperty;
+use pyralog_wire::{ErrorCode, ErrorReply, Integrity, Response};
+
+use crate::partitions::OwnedPartition;
+use crate::service::CoreReply;
+use crate::shard::Shard;
+
+/// Checks that a log accepts large records. A log can have properties only if all nodes support large records.
+pub(super) fn check_allowed(shard: &Shard, owned: &OwnedPartition) -> Result<(), ErrorReply> {
+    let name = owned.name();
+    let cause = if owned.config().integrity != Integrity::None {
+        format!("{name} has proofs, which do not support large records")
+    } else if !LogProperty::allow_large_records(shard.catalog.borrow().properties(owned.log())) {
+        format!("allow large records with `pyralog log alter {name} --large-records on`")
+    } else {
+        return Ok(());
+    };
+    let text = format!(
+        "a record has a value over 4 MiB, more than 64 headers, or headers over 256 KiB: {cause}"
+    );
+    Err(ErrorReply::new(ErrorCode::BatchTooLarge, text))
+}
+
+/// Returns whether a response contains large records.
+pub(crate) fn are_in(reply: &CoreReply) -> bool {
+    let mut batches = reply.payload.pieces().flat_map(|it| Items::new(it).batches().flatten());
+    matches!(
+        reply.response,
+        Response::Fetch(_) | Response::FetchKey(_) | Response::FetchEncrypted(_)
+    ) && batches.any(|batch| batch.header().flags.contains(Flags::LARGE))
+}
+
+pub(crate) fn client_too_old() -> ErrorReply {
+    let text = "the log has large records (over 4 MiB or with more than 64 headers), which this client \
+                cannot read: upgrade the client to Pyralog 0.3 or later";
+    ErrorReply::new(ErrorCode::InvalidRequest, text)
+}
