@@ -85,7 +85,10 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let (pem, key) = authority.sign(params, "Pyralog server", args.days)?;
     blocking::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
-    write_key(&folder.join(AUTHORITY_KEY_FILE), &authority.key)?;
+    // The key of an existing CA stays where its owner keeps it, because it can impersonate any user.
+    if args.authority.is_none() {
+        write_key(&folder.join(AUTHORITY_KEY_FILE), &authority.key)?;
+    }
     write_certificate(&folder.join(AUTHORITY_FILE), &authority.pem)?;
     write_key(&folder.join(KEY_FILE), &key)?;
     write_certificate(&folder.join(CERTIFICATE_FILE), &pem)
@@ -160,7 +163,7 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
             "user {user:?}: expected 1 to {USER_BYTES_MAX} letters, digits or characters of -_.@"
         )));
     }
-    let authority = Authority::read(folder)?;
+    let authority = Authority::read(args.authority.as_deref().unwrap_or(folder))?;
     let [file, key_file] = ["pem", "key"].map(|end| args.out.join(format!("{user}.{end}")));
     if let Some(taken) = [&file, &key_file].into_iter().find(|path| path.exists()) {
         return Err(Failure::failed(format!("{} already exists", taken.display()))
@@ -250,7 +253,7 @@ impl Authority {
             let path = folder.join(name);
             std::fs::read_to_string(&path).map_err(|error| {
                 Failure::failed(format!("cannot read the certificate authority file {}: {error}", path.display()))
-                    .hint("`pyralog tls init` creates ca.pem and ca.key in the tls subdirectory of the data directory")
+                    .hint("if you keep ca.pem and ca.key elsewhere, name that directory with --authority DIR; the first `pyralog tls init` creates them")
             })
         };
         let (pem, key) = (read(AUTHORITY_FILE)?, read(AUTHORITY_KEY_FILE)?);

@@ -4,6 +4,7 @@
 //! [`Certificate::rustls`]. A thread reads the files every [`CERTIFICATE_PERIOD`] and compares their contents, because
 //! modification times do not reveal a retargeted symlink.
 
+mod key;
 mod x509;
 
 use std::fmt;
@@ -17,9 +18,10 @@ use pyralog_formats::time_spec::rfc3339;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{cipher_suite, default_provider};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{Error, RootCertStore, ServerConfig, version};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
 use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATE_PERIOD, EXPIRY_WARNING_DAYS};
@@ -34,6 +36,9 @@ pub const AUTHORITY_FILE: &str = "ca.pem";
 pub const CERTIFICATE_FILE: &str = "server.pem";
 /// The file name of the server's private key in [`DIRECTORY`].
 pub const KEY_FILE: &str = "server.key";
+
+/// The UTF-8 byte order mark, which Windows editors put at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The number of seconds in a day.
 pub const DAY_SECONDS: u64 = 86_400;
@@ -95,7 +100,7 @@ impl Certificate {
         Files::read(config, data)?.as_ref().map(Files::parse).transpose()
     }
 
-    /// Returns the rustls configuration: TLS 1.3 only, without session resumption.
+    /// Returns the rustls configuration: TLS 1.3 and 1.2, without session resumption.
     #[must_use]
     pub fn rustls(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.rustls)
@@ -122,8 +127,17 @@ impl Certificate {
             let when = if self.expires < now { "has expired" } else { "expires" };
             warnings.push(format!("the certificate {file} {when} on {date}: {renew}"));
         }
+        if self.names.is_empty() {
+            warnings.push(format!(
+                "the certificate {file} has no subject alternative name, so many clients reject \
+                 it: replace it with one that lists the server's host names"
+            ));
+        }
         warnings.extend(self.exposed_key.iter().map(|key| {
-            format!("every user on this host can read {}: run chmod 600 on it", key.display())
+            format!(
+                "the key file {} has read permission for all users: run chmod 600 on it",
+                key.display()
+            )
         }));
         warnings
     }
@@ -284,13 +298,13 @@ impl Files {
 
     fn parse(&self) -> Result<Certificate, TlsError> {
         let (chain, mut subjects) = self.certificate.certificates()?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(|_| {
-            tls_error(&self.key.path, "expected a private key in PEM format, without a password")
-        })?;
         let provider = provider();
+        let key = key::load(&self.key.bytes, &chain[0], &provider);
+        let key =
+            key.map_err(|it| tls_error(&self.key.path, it.explain(&self.certificate.path)))?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .expect("the provider has TLS 1.3 cipher suites");
+            .with_safe_default_protocol_versions()
+            .expect("the provider has cipher suites for TLS 1.3 and 1.2");
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(file) => {
@@ -301,16 +315,8 @@ impl Files {
                 builder.with_client_cert_verifier(verifier.map_err(|it| tls_error(&file.path, it))?)
             }
         };
-        let mut rustls = builder.with_single_cert(chain, key).map_err(|error| {
-            let file = self.certificate.path.display();
-            let problem = match error {
-                Error::InconsistentKeys(_) => {
-                    format!("the key does not match the certificate {file}")
-                }
-                error => format!("cannot be used with {file}: {error}"),
-            };
-            tls_error(&self.key.path, problem)
-        })?;
+        let certified = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+        let mut rustls = builder.with_cert_resolver(Arc::new(certified));
         rustls.ignore_client_order = true;
         // Disable session resumption, because a resumed TLS session would stay valid after the trusted CAs change.
         rustls.session_storage = Arc::new(NoServerSessionStorage {});
@@ -338,26 +344,42 @@ impl File {
         if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
             return Err(tls_error(&path, "too large for a certificate or a key"));
         }
+        if bytes.starts_with(BYTE_ORDER_MARK) {
+            bytes.drain(..BYTE_ORDER_MARK.len());
+        }
         Ok(Self { path, bytes, is_public: mode & 0o004 != 0 })
     }
 
     /// Parses the certificates in the file and their subjects. Fails unless there is at least one.
     fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Vec<Subject>), TlsError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
-        let chain = chain.unwrap_or_default();
+        let mut chain = chain.unwrap_or_default();
+        if chain.is_empty() {
+            chain.push(self.bytes.clone().into()); // The file may hold one certificate in DER format.
+        }
         match chain.iter().map(|der| Subject::from_der(der)).collect::<Option<Vec<_>>>() {
-            Some(subjects) if !subjects.is_empty() => Ok((chain, subjects)),
-            _ => Err(tls_error(&self.path, "expected certificates in PEM format")),
+            Some(subjects) => Ok((chain, subjects)),
+            None => Err(tls_error(
+                &self.path,
+                "expected certificates in PEM format (BEGIN CERTIFICATE): convert a PKCS #12 file \
+                 with `openssl pkcs12 -nokeys -in FILE`, and others with `openssl x509 -in FILE`",
+            )),
         }
     }
 }
 
-/// Returns a provider with the TLS 1.3 cipher suites. The suite that is fastest on servers comes first.
+/// Returns a provider with only forward-secret AEAD cipher suites. The cipher that is fastest on servers comes first.
 fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
         cipher_suite::TLS13_AES_256_GCM_SHA384,
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        cipher_suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+        cipher_suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+        cipher_suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ];
     Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
 }

@@ -38,7 +38,7 @@ pub(crate) struct TlsInitArgs {
     /// Additional host name or address that clients use to reach this server (repeatable)
     #[arg(long, value_name = "NAME_OR_IP", value_delimiter = ',')]
     pub(crate) host: Vec<String>,
-    /// Use another node's certificate authority: a directory with copies of its ca.pem and ca.key
+    /// Use the certificate authority in this directory (ca.pem and ca.key); its key is not copied
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: Option<PathBuf>,
     /// Validity of the certificate in days; Apple systems reject more than the default
@@ -63,6 +63,9 @@ pub(crate) struct TlsIssueArgs {
     /// Output directory for the certificate and the key
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) out: PathBuf,
+    /// Use the certificate authority in this directory (ca.pem and ca.key)
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority: Option<PathBuf>,
     /// Validity of the certificate in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = value_parser!(u64).range(1..=AUTHORITY_DAYS))]
     pub(crate) days: u64,

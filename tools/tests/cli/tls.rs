@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use pyralog_auth::tls::{Subject, now};
@@ -146,6 +147,9 @@ fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
         cipher_suite::TLS13_AES_128_GCM_SHA256,
         cipher_suite::TLS13_AES_256_GCM_SHA384,
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+        cipher_suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
     ] {
         assert_eq!(over_tls(&data, kafka, cipher, &KAFKA_REQUEST, 10)[4..], KAFKA_ANSWER);
         assert_eq!(over_tls(&data, http, cipher, &get("/logs"), 12), b"HTTP/1.1 200");
@@ -252,14 +256,125 @@ fn a_client_is_told_what_is_wrong_with_a_certificate() {
 }
 
 #[test]
+fn certificate_logins_and_registry_changes_are_audited() {
+    let data = Data::with_certificate();
+    let (ca, authority) = (data.file("ca.pem"), format!("tls.client_ca={}", data.file("ca.pem")));
+    let served = RunningTestServer::start(data.path(), &["--set", &authority]);
+    let password =
+        |user| served.run_with(&["user", "add", user, "--password-stdin"], b"a password");
+    password("ann").text();
+    let files = |user: &str| ["pem", "key"].map(|end| data.file(&format!("{user}.{end}")));
+    for user in ["ann", "bob", "eve"] {
+        data.tls(&["issue", user, "--out", &data.file("")]).text();
+    }
+    let run_as = |user, words: &[&str]| {
+        let [pem, key] = files(user);
+        let [pem, key] = [format!("client.certificate={pem}"), format!("client.key={key}")];
+        served.run(&[words, &["--ca", &ca, "--set", &pem, "--set", &key]].concat())
+    };
+    run_as("eve", &["whoami"]).failed(1);
+    run_as("ann", &["user", "add", "bob", "write:schema:s"]).text();
+    for subject in ["secret", "s", "s"] {
+        let [pem, key] = files("bob");
+        let url = format!("https://{}/subjects/{subject}/versions", port(&served, "http"));
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--tls-max", "1.2", "--cacert", &ca, "--cert", &pem, "--key", &key]);
+        curl.args(["-H", "Content-Type: application/json", "-d", r#"{"schema":"\"int\""}"#, &url]);
+        assert!(curl.output().unwrap().status.success());
+    }
+    let line = |line: &str| {
+        let it: Value = serde_json::from_str(line).unwrap();
+        let words = ["event", "account", "protocol", "request"].map(|field| it[field].as_str());
+        words.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    };
+    let expected = [
+        "login_failed eve native",
+        "login ann native",
+        "login bob http",
+        "denied bob http HTTP",
+        "change bob http POST /subjects/s/versions",
+    ];
+    until(|| {
+        let log = run_as("ann", &["consume", "_audit", "--from", "earliest"]).text();
+        let lines: Vec<_> = log.lines().map(line).collect();
+        assert!(lines.iter().filter(|it| it.contains("POST")).count() <= 1, "{lines:?}");
+        expected.iter().all(|expected| lines.iter().any(|it| it == expected))
+    });
+}
+
+/// Creates `NAME.key` and the self-signed `NAME.pem` in the formats that users bring.
+const OPENSSL_FILES: &str = r"set -e
+    new() { name=$1; shift; openssl req -x509 -nodes -subj /CN=a -keyout $name.key -out $name.pem $*; }
+    ec='-newkey ec -pkeyopt ec_paramgen_curve'
+    new named $ec:P-256 -addext subjectAltName=IP:127.0.0.1
+    new misnamed $ec:P-256 -addext subjectAltName=DNS:other.example
+    new rsa -newkey rsa:2048; new short -newkey rsa:1024; new ed -newkey ed25519
+    new p384 $ec:P-384; new p521 $ec:P-521
+    for name in keytool bom der secret other; do cp named.pem $name.pem; done
+    openssl ec -in named.key -no_public | openssl pkcs8 -topk8 -nocrypt -out keytool.key
+    openssl ec -in p384.key -no_public -out bare.key; cp p384.pem bare.pem
+    openssl ec -in misnamed.key -no_public -out other.key
+    for end in key pem; do (printf '\357\273\277'; cat named.$end) > bom.$end; done
+    openssl pkey -in named.key -outform der -out der.key
+    openssl pkey -in named.key -aes128 -passout pass:word -out secret.key
+    openssl req -new -subj /CN=a -key named.key -out csr; cp named.key expired.key; cp named.key old.key
+    openssl x509 -req -in csr -key named.key -out old.pem
+    echo basicConstraints=CA:TRUE > ca; openssl x509 -req -in csr -key named.key -extfile ca -days -1 -out expired.pem";
+
+#[test]
+fn files_from_openssl_work_or_are_explained() {
+    let data = Data::empty();
+    if Command::new("openssl").arg("version").output().is_err() {
+        return pyralog_skip::skip("openssl");
+    }
+    let made = Command::new("sh").args(["-c", OPENSSL_FILES]).current_dir(data.path()).output();
+    assert!(made.as_ref().unwrap().status.success(), "{made:?}");
+    let file = |name: &str, end: &str| format!("{}/{name}.{end}", data.path().display());
+    let settings = |name| {
+        [format!("tls.certificate={}", file(name, "pem")), format!("tls.key={}", file(name, "key"))]
+    };
+    let status = |name, trusted| {
+        let [pem, key] = settings(name);
+        let flags = ["--memory-only", "--set", &pem, "--set", &key];
+        RunningTestServer::start(data.path(), &flags).run(&[
+            "status",
+            "--ca",
+            &file(trusted, "pem"),
+        ])
+    };
+    for name in ["named", "rsa", "ed", "keytool", "bare", "bom", "der"] {
+        status(name, name).text();
+    }
+    assert!(status("misnamed", "misnamed").failed(3).contains("not valid for 127.0.0.1"));
+    assert!(status("expired", "expired").failed(3).contains("has expired"));
+    assert!(status("named", "misnamed").failed(3).contains("self-signed"));
+    let show = |name| {
+        let [pem, key] = settings(name);
+        data.tls(&["show", "--set", &pem, "--set", &key])
+    };
+    assert!(show("old").text().contains("no subject alternative name"));
+    for (name, problem) in [
+        ("p521", "is not supported"),
+        ("short", "is not supported"),
+        ("secret", "protected by a password"),
+        ("other", "does not match"),
+    ] {
+        assert!(show(name).failed(1).contains(problem), "{name}");
+    }
+}
+
+#[test]
 fn nodes_share_an_authority_and_settings_name_other_files() {
     let (first, second) = (Data::with_certificate(), Data::empty());
     second.tls(&["init", "--authority", &first.file("")]).text();
     let refusal = Data::with_certificate().tls(&["init", "--authority", &first.file("")]).failed(1);
     assert!(refusal.contains("has another authority"), "{refusal}");
-    for key in ["ca.key", "server.key"] {
-        assert_eq!(fs::metadata(second.file(key)).unwrap().permissions().mode() & 0o777, 0o600);
+    for key in [first.file("ca.key"), second.file("server.key")] {
+        assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
     }
+    assert!(!Path::new(&second.file("ca.key")).exists());
+    assert!(second.tls(&["init"]).failed(1).contains("--authority"));
+    second.tls(&["issue", "bob", "--authority", &first.file(""), "--out", &second.file("")]).text();
     let certificate = format!("tls.certificate={}", second.file("server.pem"));
     let key = |data: &Data| format!("tls.key={}", data.file("server.key"));
     let flags = ["--memory-only", "--set", &certificate, "--set"];

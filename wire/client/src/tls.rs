@@ -1,5 +1,7 @@
 //! TLS for client connections: trusted certificate authorities, client certificates, and errors that suggest a remedy.
 
+mod verifier;
+
 use std::io::{self, IoSlice};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
@@ -16,12 +18,11 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error, RootCertStore,
-};
+use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 
 use crate::error::ClientError;
 use crate::host::Stream;
+use verifier::ServerVerifier;
 
 /// The number of bytes received or sent per system call. Without this buffer, rustls makes at least one call per 16 KiB
 /// TLS record.
@@ -46,8 +47,8 @@ impl RefUnwindSafe for Tls {}
 impl UnwindSafe for Tls {}
 
 impl Tls {
-    /// Trusts only the certificate authorities in a PEM file, such as the `ca.pem` from `pyralog tls init`. Blocks
-    /// while it reads the file.
+    /// Trusts only the certificate authorities in a PEM file, such as the `ca.pem` from `pyralog tls init`. The file
+    /// may also hold the server's own self-signed certificate. Blocks while it reads the file.
     ///
     /// # Errors
     /// Returns [`ClientError::Config`] if the file cannot be read or contains no certificate.
@@ -65,18 +66,16 @@ impl Tls {
     }
 
     fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, ClientError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities);
-        if roots.is_empty() {
-            return Err(ClientError::config(
-                "client.ca",
-                "no usable certificate authority was found",
-            ));
-        }
-        let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let provider = Arc::new(default_provider());
+        let verifier =
+            ServerVerifier::new(authorities, Arc::clone(&provider)).ok_or_else(|| {
+                ClientError::config("client.ca", "no usable certificate authority was found")
+            })?;
+        let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the default cipher suites support the default protocol versions")
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
         config.resumption = Resumption::disabled();
         Ok(Self(Arc::new(config)))
@@ -96,15 +95,24 @@ impl Tls {
         let chain = certificates("client.certificate", certificate)?;
         let refused =
             |text| ClientError::config("client.key", format!("{}: {text}", path.display()));
-        let key = PrivateKeyDer::from_pem_file(path).map_err(|error| {
-            refused(format!("cannot read a private key in PEM format: {error}"))
+        let key = PrivateKeyDer::from_pem_slice(&read_pem("client.key", path)?).map_err(|_| {
+            refused("expected a private key in PEM format, without a password".to_owned())
         })?;
         let key =
             CertifiedKey::from_der(chain, key, self.0.crypto_provider()).map_err(|error| {
-                refused(format!(
-                    "the key cannot be used with the certificate {}: {error}",
-                    certificate.display()
-                ))
+                let certificate = certificate.display();
+                refused(match error {
+                Error::InconsistentKeys(_) => {
+                    format!("the key does not match the certificate {certificate}")
+                }
+                Error::InvalidCertificate(_) => {
+                    format!("{certificate} is not an X.509 version 3 certificate: issue a new one")
+                }
+                _ => "the key is not supported: use RSA with 2048, 3072 or 4096 bits, ECDSA with \
+                      P-256 or P-384, or Ed25519; if keytool created an ECDSA key, convert it with \
+                      `openssl ec -text -in FILE`"
+                    .to_owned(),
+            })
             })?;
         Arc::make_mut(&mut self.0).client_auth_cert_resolver =
             Arc::new(SingleCertAndKey::from(key));
@@ -152,12 +160,19 @@ fn certificates(
     setting: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, ClientError> {
-    let problem = match CertificateDer::pem_file_iter(path).and_then(Iterator::collect) {
+    let problem = match CertificateDer::pem_slice_iter(&read_pem(setting, path)?).collect() {
         Ok(found) if !Vec::is_empty(&found) => return Ok(found),
         Ok(_) => "expected certificates in PEM format".to_owned(),
         Err(error) => error.to_string(),
     };
     Err(ClientError::config(setting, format!("{}: {problem}", path.display())))
+}
+
+/// Reads a text file, without the byte order mark that Windows editors put at its start.
+fn read_pem(setting: &'static str, path: &Path) -> Result<Vec<u8>, ClientError> {
+    let bytes = std::fs::read(path)
+        .map_err(|error| ClientError::config(setting, format!("{}: {error}", path.display())))?;
+    Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec())
 }
 
 /// Replaces a known TLS error with an `InvalidData` error that suggests a remedy. Other errors, including socket
@@ -186,6 +201,12 @@ fn explain(error: io::Error) -> io::Error {
         )) => {
             "the server's certificate has expired, or a clock is wrong: run `pyralog tls init` on \
              the server to renew the certificate"
+                .to_owned()
+        }
+        Some(Error::InvalidCertificate(CertificateError::Other(_))) => {
+            "the server's certificate cannot be verified: if it is self-signed, pass the \
+             certificate itself with --ca FILE; if it has X.509 version 1, issue a new one with \
+             subject alternative names"
                 .to_owned()
         }
         Some(Error::AlertReceived(
