@@ -32,6 +32,23 @@ pub trait Service: Send + Sync + 'static {
     /// Returns a service whose calls are authorized against the guest's account. The service that the server originally
     /// provides has unlimited rights.
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service>;
+
+    /// Records an action of the guest in the audit log. Use it for actions that the calling thread authorizes or
+    /// executes itself. The future resolves when the record is in the log, or after a timeout.
+    fn audit(&self, _action: GuestAction) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// An administrative change or a denied request, for [`Service::audit`].
+#[derive(Clone, Debug)]
+pub struct GuestAction {
+    /// The name of the request.
+    pub request: String,
+    /// The object of the change.
+    pub what: String,
+    /// The reason why the action failed, if it did.
+    pub error: Option<ErrorReply>,
 }
 
 /// A client on whose behalf a thread makes calls.

@@ -60,7 +60,8 @@ impl RegistryRequest {
     }
 
     /// Returns whether the query parameter `option` is `true`.
-    pub(crate) fn is_option_set(&self, option: &str) -> bool {
+    #[must_use]
+    pub fn is_option_set(&self, option: &str) -> bool {
         self.options.get(option).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 }

@@ -6,6 +6,7 @@
 //! | [`login`] | password verification, and throttling of failed logins |
 //! | [`required_permissions`] | the permission that each request requires |
 //! | [`quota`] | quota accounting and enforcement per user |
+//! | [`waiting_reads`] | the fetches that wait for records, which end when their permission is revoked |
 //! | [`audit`] | the audit log of logins, denials and changes |
 //!
 //! A request is authorized once, on the core that receives it. Requests forwarded by other cores or nodes, and the
@@ -17,6 +18,7 @@ mod login;
 pub(crate) mod principal;
 pub(crate) mod quota;
 mod required_permissions;
+pub(crate) mod waiting_reads;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +28,7 @@ use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{AccountPage, ListAccounts};
+use pyralog_wire::message::{AccountPage, Fetch, ListAccounts};
 use pyralog_wire::name::user_of;
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::service::Guest;
@@ -45,6 +47,7 @@ pub(crate) struct Access {
     logins: login::Logins,
     pub(crate) meters: quota::Meters,
     pub(crate) audit: audit::Audit,
+    pub(crate) waiting_reads: waiting_reads::WaitingReads,
     /// The last time at which the core saw that the server has no accounts.
     pub(crate) open_until: Cell<Monotonic>,
     /// Notified on every catalog change, because the accounts may have changed.
@@ -59,6 +62,8 @@ pub(crate) enum CompletionAction {
     /// Checks again, before fetched records are sent, that the principal may read this log. The permission may have
     /// been revoked, because a fetch can wait for a minute.
     Deliver(LogId),
+    /// Works like `Deliver` for the [waiting read](waiting_reads) with this key.
+    DeliverWatched(u64),
     /// Charges the reply to the quota. The reply is delivered even if the login session has ended, because it may hold
     /// the only copy of a value that was popped from a key-value space.
     Charge,
@@ -79,7 +84,11 @@ pub(crate) async fn admit(
     let shard = Rc::clone(pending.shard());
     match authorize_request(&shard, &visitor, request, payload).await {
         Ok(AccessDecision::Execute(afterwards)) => {
-            pending.on_completion = afterwards;
+            if let Request::Fetch(Fetch { log, wait_ms: 1.., .. }) = request {
+                pending.watch_read_permission(*log);
+            } else {
+                pending.on_completion = afterwards;
+            }
             return Some(pending);
         }
         Ok(AccessDecision::Respond(response)) => pending.answer(Ok((*response).into())),
@@ -115,6 +124,7 @@ async fn authorize_request(
     if let Request::Login(step) = request {
         return answer(Response::Login(Box::pin(login::step(shard, visitor, step)).await?));
     }
+    audit::certificate_login(shard, visitor);
     let standing = match visitor.current_authorization(shard) {
         // A joining node authenticates with the cluster token instead of an account.
         Err(_) if matches!(request, Request::Ping(_) | Request::JoinCluster(_)) => None,
@@ -152,11 +162,8 @@ async fn authorize_request(
         (Request::AskSpace(asked), _) => {
             Ok(AccessDecision::Execute(CompletionAction::Deliver(asked.log)))
         }
-        (Request::Append(_) | Request::AppendIf(_) | Request::AppendInTransaction(_), _) => {
-            Ok(AccessDecision::Execute(CompletionAction::Nothing))
-        }
         _ => {
-            let change = audit::AuditedChange::of(shard, visitor, request);
+            let change = audit::AuditedChange::of(shard, visitor, request, payload);
             Ok(AccessDecision::Execute(change.map(CompletionAction::Record).unwrap_or_default()))
         }
     }
@@ -220,12 +227,17 @@ pub(crate) fn deliver(shard: &Shard, visitor: &Principal, log: LogId, reply: Cor
     Ok(charge(shard, visitor, reply))
 }
 
-/// Charges the payload of a reply to the principal's quota.
+/// Charges the payload of a reply, and the commands that it answers, to the principal's quota.
 pub(crate) fn charge(shard: &Shard, visitor: &Principal, reply: CoreReply) -> CoreReply {
     if let Ok(standing) = visitor.current_authorization(shard)
         && let Some(meter) = &standing.meter
     {
-        meter.charge(reply.payload.len() as u64, 0);
+        // Admission has charged one request. A paced connection has charged each command itself.
+        let further_commands = match &reply.response {
+            Response::AskSpace(it) if !visitor.is_paced.get() => it.commands.saturating_sub(1),
+            _ => 0,
+        };
+        meter.charge(reply.payload.len() as u64, further_commands.into());
     }
     reply
 }
@@ -242,6 +254,9 @@ pub(crate) fn reauthorize(
     let (shard, longest) = (pending.shard(), Duration::from_mins(1));
     let Some(visitor) = pending.visitor() else { return Ok(longest) };
     let standing = visitor.current_authorization(shard)?;
+    if let Request::AskSpace(asked) = request {
+        required_permissions::recheck_read_permission(shard, &standing.rights, asked.log)?;
+    }
     required_permissions::check(shard, visitor, &standing.rights, request, &[])?;
     let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.wall().get()));
     Ok(standing.expires.map_or(longest, left).min(longest))
@@ -316,5 +331,6 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
         shard.access.open_until.set(time::now());
     }
     quota::tick(shard);
+    waiting_reads::tick(shard);
     audit::tick(shard);
 }

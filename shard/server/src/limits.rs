@@ -161,6 +161,9 @@ declare_limits! {
     pub const QUOTA_WAIT: Duration = Duration::from_millis(500), "ms";
     /// The time for which the response to a change waits for its record in the audit log.
     pub const AUDIT_WAIT: Duration = Duration::from_secs(2), "ms";
+    /// The maximum length of a text that a client contributes to an audit record. It fits the largest account change
+    /// that is made by hand, and keeps a record far below the size of a batch.
+    pub const AUDIT_TEXT_CHARS_MAX: usize = 16 << 10, "characters";
     /// The backoff after a failed append to the audit log.
     pub const AUDIT_RETRY: Duration = Duration::from_millis(200), "ms";
     /// The maximum number of records that a core queues for the audit log: about a megabyte.

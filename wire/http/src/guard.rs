@@ -47,7 +47,10 @@ pub(crate) async fn guard(
                 (answer.status(), "not ready\n").into_response()
             });
         }
-        "/metrics" | "/status" => may_watch().await?,
+        "/metrics" | "/status" => {
+            let rights = fetch_rights(&*service).await?;
+            records.for_guest(service, rights).require(Permission::Read, Scope::Server, "").await?;
+        }
         _ => {
             check_origin(request.headers())?;
             let rights = fetch_rights(&*service).await?;

@@ -24,7 +24,8 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{ListLogs, LogRoute, Metadata, Ping};
-use pyralog_wire::rights::Rights;
+use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::service::GuestAction;
 use pyralog_wire::{ErrorCode, ErrorReply, Service};
 use serde_json::json;
 use tokio::time::Instant;
@@ -87,6 +88,19 @@ impl RecordsContext {
 
     pub(crate) fn for_guest(&self, service: Arc<dyn Service>, rights: Rights) -> Self {
         Self { service, rights, capacity: Arc::clone(&self.capacity), turn: Arc::clone(&self.turn) }
+    }
+
+    /// Checks that the client has a permission, and audits a denial.
+    pub(crate) async fn require(
+        &self,
+        permission: Permission,
+        scope: Scope,
+        name: &str,
+    ) -> Result<(), ErrorReply> {
+        let Err(denied) = self.rights.require(permission, scope, name) else { return Ok(()) };
+        let (request, error) = ("HTTP".to_owned(), Some(denied.clone()));
+        self.service.audit(GuestAction { request, what: String::new(), error }).await;
+        Err(denied)
     }
 
     /// Admits a request, which counts against the concurrency limit until the slot is dropped.

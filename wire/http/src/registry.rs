@@ -18,7 +18,8 @@ use percent_encoding::percent_decode_str;
 use pyralog_schemas::limits::SCHEMA_REQUEST_BYTES_MAX;
 use pyralog_schemas::{Change, Outcome, RegistryError, RegistryRequest, State, evaluate_request};
 use pyralog_state::Follower;
-use pyralog_wire::rights::Scope;
+use pyralog_wire::rights::{Permission, Scope};
+use pyralog_wire::service::GuestAction;
 use pyralog_wire::{ErrorCode, ErrorReply};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -86,8 +87,14 @@ async fn handle(
     let _slot = guest.admit().await?;
     let asked = read_request(request).await?;
     let (permission, subject) = asked.required_permission();
-    guest.rights.require(permission, Scope::Schema, subject)?;
-    let document = execute_request(&store, &asked).await?;
+    guest.require(permission, Scope::Schema, subject).await?;
+    let document = if permission == Permission::Read {
+        execute_request(&store, &asked).await?.0
+    } else {
+        // A separate task keeps running if the client disconnects, so no change escapes the audit log.
+        let changed = tokio::spawn(execute_and_audit(store, Arc::clone(&guest), asked)).await;
+        changed.map_err(|_ended| ErrorReply::from(ErrorCode::ShuttingDown))??
+    };
     Ok(match document {
         // A string is the text of a schema, and is sent without JSON quoting.
         Value::String(text) => answer(StatusCode::OK, "application/json", text),
@@ -95,8 +102,35 @@ async fn handle(
     })
 }
 
+/// Executes a request that may change the registry. Registering a known schema changes nothing, and is not audited,
+/// because every producer does so when it starts.
+async fn execute_and_audit(
+    store: Arc<Store>,
+    guest: Arc<RecordsContext>,
+    asked: RegistryRequest,
+) -> Result<Value, ErrorResponse> {
+    let outcome = execute_request(&store, &asked).await;
+    let (what, error) = match outcome {
+        Ok((document, false)) => return Ok(document),
+        Ok((ref document, true)) => (document.to_string(), None),
+        Err(ErrorResponse(ref error)) => {
+            (String::new(), Some(ErrorReply::new(ErrorCode::InvalidRequest, &*error.message)))
+        }
+    };
+    let permanent = if asked.is_option_set("permanent") { "?permanent=true" } else { "" };
+    let request = format!("{} /{}{permanent}", asked.method, asked.path.join("/"));
+    guest.service.audit(GuestAction { request, what, error }).await;
+    outcome.map(|(document, _)| document)
+}
+
+/// A response, and whether the request has changed the registry.
+type Executed = (Value, bool);
+
 /// Executes a request, and returns the response after its changes are in the log.
-async fn execute_request(store: &Store, asked: &RegistryRequest) -> Result<Value, ErrorResponse> {
+async fn execute_request(
+    store: &Store,
+    asked: &RegistryRequest,
+) -> Result<Executed, ErrorResponse> {
     let deadline = Instant::now() + BUSY_MAX;
     loop {
         match attempt(store, asked).await {
@@ -119,7 +153,10 @@ async fn execute_request(store: &Store, asked: &RegistryRequest) -> Result<Value
 }
 
 /// Makes one attempt for [`execute_request`]. Returns `None` if another writer changed the registry in the meantime.
-async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>, ErrorResponse> {
+async fn attempt(
+    store: &Store,
+    asked: &RegistryRequest,
+) -> Result<Option<Executed>, ErrorResponse> {
     let service = &*store.records.service;
     let (outcome, target) = match SchemasLog::open(service).await? {
         Some(log) => {
@@ -130,13 +167,13 @@ async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>
         None => (evaluate_request(&State::default(), asked)?, None),
     };
     let (changes, document) = match outcome {
-        Outcome::Known(document) => return Ok(Some(document)),
+        Outcome::Known(document) => return Ok(Some((document, false))),
         Outcome::Changed(changes, document) => (changes, document),
         Outcome::Compared(check, then) => {
             let checked = spawn_blocking(move || check.run()).await;
             let problems = checked.unwrap_or_else(|panic| Err(panic.to_string()));
             match then.apply_check_result(asked, problems)? {
-                (changes, document) if changes.is_empty() => return Ok(Some(document)),
+                (changes, document) if changes.is_empty() => return Ok(Some((document, false))),
                 changed => changed,
             }
         }
@@ -150,7 +187,7 @@ async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>
         Err(error) if error.is(ErrorCode::BatchTooLarge) => {
             Err(RegistryError::new(413, 41301, error.message).into())
         }
-        appended => Ok(appended?.then_some(document)),
+        appended => Ok(appended?.then_some((document, true))),
     }
 }
 

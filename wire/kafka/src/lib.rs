@@ -11,6 +11,7 @@
 
 mod acls;
 mod api;
+pub mod audit;
 mod authorization;
 mod broker;
 mod brokers;

@@ -3,6 +3,7 @@
 //! Commands that arrive together are batched by partition, so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
+mod audit;
 mod clients;
 mod cluster;
 mod info;
@@ -64,6 +65,12 @@ pub trait Core {
     /// # Errors
     /// Fails if the client must log in first.
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply>;
+
+    /// Charges one command to the client's quota. Returns `false` if the command must wait for the quota.
+    fn try_charge_command(&self) -> bool;
+
+    /// Records an administrative command in the audit log.
+    fn audit(&self, request: &str, what: String) -> LocalBoxFuture<'_, ()>;
 
     /// Clears the client's authenticated identity.
     fn log_out(&self);
@@ -218,6 +225,12 @@ impl RedisConnection {
         self.blocked.is_some()
     }
 
+    /// Returns whether every executed command has its reply in the output.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.blocked.is_none() && self.round.len() == 0
+    }
+
     /// Executes commands from the start of `input`. Returns two byte counts: the bytes consumed, and the bytes that
     /// must follow them before another call can make progress.
     pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
@@ -262,6 +275,7 @@ impl RedisConnection {
             };
             match read {
                 Ok((_, [], len)) => rest = &rest[len..],
+                Ok(_) if !self.core.try_charge_command() => break,
                 Ok((bytes, words, len))
                     if self.try_fast_path(bytes, words)
                         || Box::pin(self.step(bytes, words)).await =>
@@ -337,6 +351,9 @@ impl RedisConnection {
                 && self.out.bytes.len() < OUTPUT_BYTES)
         {
             return false;
+        }
+        if let Ok(command) = &found {
+            self.audit(command.name, words).await;
         }
         self.out.start = self.out.bytes.len();
         let done = match found {

@@ -6,24 +6,29 @@
 //! [`AUDIT_NOTES_MAX`] distinct events per minute. Records that cannot be written go to the server's diagnostic log.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
+use pyralog_kafka::audit::{CoordinatorChange, INIT_PRODUCER_ID_KEY};
+use pyralog_log::batch::{BuilderConfig, Decoder, Items, Record, RowsBuilder};
 use pyralog_log::ids::{PartitionId, Timestamp};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{Acks, Append, CreateLog};
-use pyralog_wire::name::AUDIT_LOG;
+use pyralog_wire::message::{Acks, Append, AppendIf, CreateLog};
+use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG};
+use pyralog_wire::positions::PositionKey;
+use pyralog_wire::service::GuestAction;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, Request};
 use serde_json::{Value, json};
 
 use super::Principal;
 use crate::limits::{
-    AUDIT_NOTES_MAX, AUDIT_NOTES_TIME, AUDIT_RETRY, AUDIT_WAIT, AUDIT_WAITING_MAX,
+    AUDIT_NOTES_MAX, AUDIT_NOTES_TIME, AUDIT_RETRY, AUDIT_TEXT_CHARS_MAX, AUDIT_WAIT,
+    AUDIT_WAITING_MAX,
 };
 use crate::metrics::Counter;
+use crate::service::Outcome;
 use crate::service::local_requests::submit_request;
 use crate::shard::{Phase, Shard};
 
@@ -44,17 +49,40 @@ pub(crate) struct Audit {
 
 /// The audit record of a change that a client has requested.
 #[derive(Debug)]
-pub(crate) struct AuditedChange(Value);
+pub(crate) struct AuditedChange {
+    record: Value,
+    /// The request to the coordinator, whose response reports errors in its payload.
+    coordinator: Option<CoordinatorChange>,
+}
 
 impl AuditedChange {
     /// Returns the audit record for an administrative request. Returns `None` for a request that changes only a log's
     /// records or counter values. On a server without accounts, also returns `None` for every request other than an
     /// account change.
-    pub(super) fn of(shard: &Shard, visitor: &Principal, request: &Request) -> Option<Box<Self>> {
+    pub(crate) fn of(
+        shard: &Shard,
+        visitor: &Principal,
+        request: &Request,
+        payload: &[u8],
+    ) -> Option<Box<Self>> {
         let catalog = shard.catalog.borrow();
         let what = match request {
             Request::ChangeAccount(change) => change.to_string(),
             _ if catalog.accounts().has_no_users() => return None,
+            Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) => {
+                catalog.get(*log).filter(|log| log.name == POSITIONS_LOG)?;
+                let groups = groups_with_deleted_offsets(payload)?;
+                return Some(Box::new(Self::new(shard, visitor, "DeleteGroupOffsets", &groups)));
+            }
+            Request::AskCoordinator(_) => {
+                if visitor.protocol == "kafka" && payload.starts_with(&INIT_PRODUCER_ID_KEY) {
+                    return None;
+                }
+                let asked = CoordinatorChange::of(payload)?;
+                let mut change = Self::new(shard, visitor, asked.request, &asked.what);
+                change.coordinator = Some(asked);
+                return Some(Box::new(change));
+            }
             Request::CreateLog(create) => create.name.clone(),
             Request::CreateLogWith(create) => create.name.clone(),
             Request::CreateEncryptedLog(create) => {
@@ -78,20 +106,35 @@ impl AuditedChange {
             Request::RenewToken(_) => String::new(),
             _ => return None,
         };
+        Some(Box::new(Self::new(shard, visitor, request.kind().name(), &what)))
+    }
+
+    fn new(shard: &Shard, visitor: &Principal, request: &str, what: &str) -> Self {
         let mut record = event(shard, visitor, "change");
-        (record["request"], record["what"]) = (request.kind().name().into(), what.into());
-        Some(Box::new(Self(record)))
+        (record["request"], record["what"]) = (shortened(request), shortened(what));
+        Self { record, coordinator: None }
+    }
+
+    /// Returns the error with which the change has failed, if any.
+    pub(crate) fn error_in(&self, outcome: &Outcome) -> Option<String> {
+        match outcome {
+            Ok(reply) => self
+                .coordinator
+                .as_ref()?
+                .error(reply.payload.pieces().collect::<Vec<_>>().concat()),
+            Err(error) => Some(error.message.clone()),
+        }
     }
 
     /// Writes the change and its outcome to the audit log. Resolves when the record is in the log, or after a timeout.
-    pub(crate) async fn record(self, shard: &Rc<Shard>, error: Option<&ErrorReply>) {
-        let (audit, Self(mut record)) = (&shard.access.audit, self);
+    pub(crate) async fn record(self, shard: &Rc<Shard>, error: Option<String>) {
+        let (audit, mut record) = (&shard.access.audit, self.record);
         let has_log = shard.catalog.borrow().by_name(AUDIT_LOG).is_some();
         if !has_log && shard.catalog.borrow().accounts().has_no_users() {
             return;
         }
         if let Some(error) = error {
-            record["error"] = error.message.as_str().into();
+            record["error"] = shortened(&error);
             return write_deduplicated(shard, &record, 1);
         }
         write(shard, record.to_string());
@@ -103,8 +146,53 @@ impl AuditedChange {
     }
 }
 
+/// Returns the consumer groups whose committed offsets these batches delete, or `None` if they delete no offset.
+fn groups_with_deleted_offsets(payload: &[u8]) -> Option<String> {
+    let (mut decoder, mut groups) = (Decoder::new(), BTreeSet::new());
+    for batch in Items::new(payload).batches().flatten() {
+        let Ok(rows) = decoder.rows(&batch) else { continue };
+        let keys = rows.iter().filter(|it| it.value.is_none()).filter_map(|it| it.key);
+        groups.extend(keys.filter_map(PositionKey::decode).map(|key| key.group));
+    }
+    (!groups.is_empty()).then(|| Vec::from_iter(groups).join(" "))
+}
+
+/// Audits an action that a protocol has authorized or executed itself. Resolves like [`AuditedChange::record`].
+pub(crate) async fn record_action(shard: &Rc<Shard>, visitor: &Principal, action: GuestAction) {
+    let GuestAction { request, what, error } = action;
+    match error {
+        _ if shard.catalog.borrow().accounts().has_no_users() => {}
+        Some(error) if error.is(ErrorCode::Denied) => {
+            write_denial(shard, visitor, Some(&request), &error);
+        }
+        error => {
+            let change = AuditedChange::new(shard, visitor, &request, &what);
+            change.record(shard, error.map(|it| it.message)).await;
+        }
+    }
+}
+
 pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Principal) {
-    write_deduplicated(shard, &event(shard, visitor, "login"), 0);
+    let weight = u64::from(!visitor.repeats_login.get());
+    write_deduplicated(shard, &event(shard, visitor, "login"), weight);
+}
+
+/// Audits a principal's login by client certificate, once. Does nothing as long as the core has no accounts, because
+/// the certificate has no effect until then.
+pub(crate) fn certificate_login(shard: &Rc<Shard>, visitor: &Principal) {
+    if !visitor.has_unaudited_certificate.get() || shard.catalog.borrow().accounts().has_no_users()
+    {
+        return;
+    }
+    match visitor.current_authorization(shard) {
+        Ok(_) => logged_in(shard, visitor),
+        Err(error) if error.is(ErrorCode::LoginRequired) => {
+            shard.metrics.add(Counter::LoginsFailed, 1);
+            write_deduplicated(shard, &event(shard, visitor, "login_failed"), 1);
+        }
+        Err(_retriable) => return,
+    }
+    visitor.has_unaudited_certificate.set(false);
 }
 
 pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Principal, name: &str) {
@@ -122,12 +210,20 @@ pub(super) fn record_denial(
     error: &ErrorReply,
 ) {
     if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().has_no_users() {
-        shard.metrics.add(Counter::Denied, 1);
-        let mut record = event(shard, visitor, "denied");
-        record["request"] = Some(kind.name()).filter(|_| kind != Kind::WhoAmI).into();
-        record["error"] = error.message.split(": an admin").next().into();
-        write_deduplicated(shard, &record, 1);
+        write_denial(shard, visitor, Some(kind.name()).filter(|_| kind != Kind::WhoAmI), error);
     }
+}
+
+fn write_denial(shard: &Rc<Shard>, visitor: &Principal, request: Option<&str>, error: &ErrorReply) {
+    shard.metrics.add(Counter::Denied, 1);
+    let mut record = event(shard, visitor, "denied");
+    record["request"] = request.map(shortened).into();
+    record["error"] = error.message.split(": an admin").next().map(shortened).into();
+    write_deduplicated(shard, &record, 1);
+}
+
+fn shortened(text: &str) -> Value {
+    format!("{text:.AUDIT_TEXT_CHARS_MAX$}").into()
 }
 
 /// Writes the repetition counts of logins and denials when their interval has ended.

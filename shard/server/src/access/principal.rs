@@ -18,7 +18,7 @@ use crate::service::busy;
 use crate::shard::Shard;
 
 /// The authentication state of one connection, or of one HTTP request.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Principal {
     pub(super) protocol: &'static str,
     pub(super) peer: Option<SocketAddr>,
@@ -27,7 +27,13 @@ pub(crate) struct Principal {
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
     /// Whether the connection throttles its own requests. If so, the `Service` only counts the bytes and does not
     /// throttle.
-    pub(super) is_paced: Cell<bool>,
+    pub(crate) is_paced: Cell<bool>,
+    /// Whether the account had a quota when its rights were last looked up.
+    pub(super) is_metered: Cell<bool>,
+    /// Whether the client has logged in with a certificate, and the audit log does not have that login yet.
+    pub(super) has_unaudited_certificate: Cell<bool>,
+    /// Whether the login only repeats an earlier one. Each of the calls for one HTTP request authenticates again.
+    pub(crate) repeats_login: Cell<bool>,
     proof: RefCell<Option<Credential>>,
     /// The cached rights, with the catalog version at which they were looked up.
     authorization: RefCell<Option<(u64, Rc<AccountAuthorization>)>>,
@@ -56,14 +62,14 @@ pub(super) struct AccountAuthorization {
 impl Principal {
     /// Creates an unauthenticated principal. `protocol` is recorded in the audit log.
     pub(crate) fn new(protocol: &'static str, peer: Option<SocketAddr>) -> Rc<Self> {
-        let (exchange, is_paced, proof, authorization, permit) = Default::default();
-        Rc::new(Self { protocol, peer, exchange, is_paced, proof, authorization, permit })
+        Rc::new(Self { protocol, peer, ..Self::default() })
     }
 
     /// Authenticates the principal as `name`. The client has presented a certificate for this name from a trusted
     /// authority.
     pub(crate) fn authenticate_by_certificate(&self, name: String) {
         self.set_proof(Some(Credential::Certificate(name)));
+        self.has_unaudited_certificate.set(true);
     }
 
     pub(crate) fn log_out(&self) {
@@ -72,6 +78,7 @@ impl Principal {
 
     pub(super) fn set_proof(&self, proof: Option<Credential>) {
         self.proof.replace(proof);
+        self.has_unaudited_certificate.set(false);
         self.authorization.take();
         self.permit.take();
     }
@@ -140,6 +147,7 @@ impl Principal {
                 })?,
         };
         let meter = shard.access.meters.of(accounts, &rights.account);
+        self.is_metered.set(meter.is_some());
         let mut seat = self.permit.borrow_mut();
         seat.take_if(|seat| !meter.as_ref().is_some_and(|meter| seat.is_at(meter)));
         if let (Some(meter), None) = (&meter, &*seat) {

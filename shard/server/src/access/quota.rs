@@ -211,6 +211,19 @@ pub(crate) fn throttle_request(shard: &Shard, visitor: &Principal, cost: Cost) -
     debt
 }
 
+/// Charges one Redis command to the quota. Returns `false`, without a charge, if the user is over a rate limit.
+pub(crate) fn try_charge_command(shard: &Shard, visitor: &Principal) -> bool {
+    !visitor.is_metered.get() || throttle_request(shard, visitor, Cost::Records).is_none()
+}
+
+/// Returns how long the user's next Redis command must wait, or `None` if the user is within the rate limits.
+pub(crate) fn command_delay(shard: &Shard, visitor: &Principal) -> Option<Duration> {
+    if !visitor.is_metered.get() {
+        return None;
+    }
+    visitor.current_authorization(shard).ok()?.meter.as_ref()?.debt(Cost::Records)
+}
+
 /// Measures the bytes that each user stores on this core, and reports the usage to the other cores.
 pub(super) fn tick(shard: &Shard) {
     let catalog = shard.catalog.borrow();

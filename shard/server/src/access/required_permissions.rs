@@ -72,15 +72,16 @@ pub(super) fn check(
     }
 }
 
-/// Checks that the account may still read the log from which records were fetched.
+/// Checks that the account may still read a log that it was allowed to read when its request was admitted. The error
+/// names the log even if the account has no permission left on it, because the account already knows the log.
 pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
     if rights.are_unlimited() {
         return Ok(());
     }
-    PermissionChecker { shard, rights }.by_id(log, |name| match name {
+    match &*shard.catalog.borrow().get(log).ok_or_else(|| unknown_id(log))?.name {
         POSITIONS_LOG => Ok(()),
         name => rights.require(Read, Scope::Log, name),
-    })
+    }
 }
 
 fn is_audit_log(shard: &Shard, log: LogId) -> bool {

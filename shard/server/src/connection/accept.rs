@@ -142,7 +142,7 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
 
 /// Performs a TLS handshake. The inter-node port always requires one, and other ports perform one only if the client
 /// starts it. Returns `None` if the handshake fails.
-async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
+async fn secure(shard: &Rc<Shard>, connection: &Connection, stream: Stream) -> Option<Stream> {
     let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
     let Some(links) = links else {
         let stream = run_until_interrupted(
@@ -150,7 +150,7 @@ async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Optio
             tls::accept(shard, stream, ListenerKind::Clients),
         )
         .await??;
-        tls::identify(&stream, &connection.principal);
+        tls::identify(shard, &stream, &connection.principal);
         return Some(stream);
     };
     let securing = stream.secure(links.identity(), Peers::Any);

@@ -1,6 +1,7 @@
 //! The start of a client connection: the optional TLS handshake, and the rule for which clients must use TLS.
 
 use std::pin::pin;
+use std::rc::Rc;
 
 use futures_util::future::{Either, select};
 use pyralog_auth::tls::Subject;
@@ -9,7 +10,7 @@ use pyralog_runtime::net::Stream;
 use pyralog_runtime::time;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::access::Principal;
+use crate::access::{Principal, audit};
 use crate::connection::ListenerKind;
 use crate::connection::accept::{refuse, send_and_close};
 use crate::metrics::Counter;
@@ -55,9 +56,10 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
 }
 
 /// Authenticates the principal with the common name of the client's certificate, if the client presented one.
-pub(crate) fn identify(stream: &Stream, visitor: &Principal) {
+pub(crate) fn identify(shard: &Rc<Shard>, stream: &Stream, visitor: &Principal) {
     if let Some(name) = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name)
     {
         visitor.authenticate_by_certificate(name);
+        audit::certificate_login(shard, visitor);
     }
 }

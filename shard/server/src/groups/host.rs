@@ -13,13 +13,15 @@ use pyralog_wire::fields::Pieces;
 use super::is_upgraded;
 use super::term::CoordinatorTerm;
 use crate::access::Principal;
-use crate::service::local_requests::submit_request_as;
+use crate::service::local_requests::{submit_request_as, submit_request_for};
 use crate::shard::Shard;
 
 /// Submits requests to the Service of this core.
 pub(crate) struct LocalHost {
     shard: Rc<Shard>,
     principal: Option<Rc<Principal>>,
+    /// Whether requests run with the server's rights, so that `principal` matters only for the audit log.
+    is_authorized: bool,
     /// If this host belongs to a coordinator, that coordinator's term. The host may use the offsets log only during
     /// this term.
     term: Option<CoordinatorTerm>,
@@ -29,12 +31,21 @@ impl LocalHost {
     /// Returns a `LocalHost` with the rights of the client `visitor`, or with the server's own rights if there is no
     /// client.
     pub(crate) fn for_client(shard: &Rc<Shard>, principal: Option<Rc<Principal>>) -> Rc<dyn Host> {
-        Rc::new(Self { shard: Rc::clone(shard), principal, term: None })
+        Rc::new(Self { shard: Rc::clone(shard), principal, is_authorized: false, term: None })
+    }
+
+    /// Returns a `LocalHost` with the server's rights, for requests of `principal` that the caller has authorized.
+    pub(crate) fn for_authorized_client(
+        shard: &Rc<Shard>,
+        principal: Option<Rc<Principal>>,
+    ) -> Rc<dyn Host> {
+        Rc::new(Self { shard: Rc::clone(shard), principal, is_authorized: true, term: None })
     }
 
     /// Returns a `LocalHost` whose requests to the offsets log fail once `term` has ended.
     pub(super) fn for_term(shard: &Rc<Shard>, term: CoordinatorTerm) -> Rc<dyn Host> {
-        Rc::new(Self { shard: Rc::clone(shard), principal: None, term: Some(term) })
+        let shard = Rc::clone(shard);
+        Rc::new(Self { shard, principal: None, is_authorized: true, term: Some(term) })
     }
 }
 
@@ -45,10 +56,14 @@ impl Host for LocalHost {
     )]
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, ResponseFuture> {
         let (shard, visitor, term) = (Rc::clone(&self.shard), self.principal.clone(), self.term);
+        let is_authorized = self.is_authorized;
         Box::pin(async move {
-            let asked = match term {
-                Some(term) => term.submit_fenced(&shard, request, payload).await,
-                None => Ok(submit_request_as(&shard, visitor, request, payload).await),
+            let asked = match (term, visitor) {
+                (Some(term), _) => term.submit_fenced(&shard, request, payload).await,
+                (None, Some(client)) if is_authorized => {
+                    Ok(submit_request_for(&shard, &client, request, payload).await)
+                }
+                (None, visitor) => Ok(submit_request_as(&shard, visitor, request, payload).await),
             };
             let answer: ResponseFuture = Box::pin(async move {
                 let (response, records) = asked?.await?.into_sendable(&shard);

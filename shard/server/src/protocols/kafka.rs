@@ -79,7 +79,7 @@ pub(crate) fn server_broker(shard: &Rc<Shard>) -> Broker {
 
 impl Core for KafkaCore {
     fn as_server(&self) -> Option<Rc<dyn Host>> {
-        Some(LocalHost::for_client(&self.shard, None))
+        Some(LocalHost::for_authorized_client(&self.shard, self.principal.clone()))
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
@@ -141,7 +141,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
     let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
     let visitor = Principal::new("kafka", stream.peer_addr().ok());
-    crate::connection::tls::identify(&stream, &visitor);
+    crate::connection::tls::identify(&shard, &stream, &visitor);
     let view = BrokerView::new(&shard, reached);
     let settings = settings(&shard, view.own_id(), &peer);
     let core = KafkaCore {

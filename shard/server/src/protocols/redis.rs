@@ -18,19 +18,24 @@ use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
 use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
+use pyralog_wire::service::GuestAction;
 use pyralog_wire::{ErrorReply, Request};
 
-use crate::access::{self, Principal};
+use crate::access::{self, Principal, audit, quota};
 use crate::config::DataConfig;
 use crate::connection::ListenerKind;
 use crate::metrics::Counter;
 use crate::service::Payload;
-use crate::service::local_requests::submit_request_as;
+use crate::service::local_requests::{submit_request_as, submit_request_for};
 use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 
 /// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.
 const RECEIVE_BYTES: usize = 16 << 10;
+
+/// The shortest and longest sleep of a throttled connection. The minimum lets commands accumulate into a batch, and the
+/// maximum lets a changed quota take effect.
+const THROTTLE_SLEEP: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(1)];
 
 /// Gives a Redis session access to this core, on behalf of its client.
 struct RedisCore {
@@ -67,6 +72,15 @@ impl Core for RedisCore {
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
         self.principal.rights(&self.shard)
+    }
+
+    fn try_charge_command(&self) -> bool {
+        quota::try_charge_command(&self.shard, &self.principal)
+    }
+
+    fn audit(&self, request: &str, what: String) -> LocalBoxFuture<'_, ()> {
+        let action = GuestAction { request: request.to_owned(), what, error: None };
+        Box::pin(audit::record_action(&self.shard, &self.principal, action))
     }
 
     fn log_out(&self) {
@@ -111,7 +125,12 @@ impl Core for RedisCore {
             durability: Durability::Written,
             ..CreateSpace::new(name, config)
         };
-        ask(&self.shard, None, create.into(), Rc::default())
+        let (shard, client) = (Rc::clone(&self.shard), Rc::clone(&self.principal));
+        Box::pin(async move {
+            let reply =
+                submit_request_for(&shard, &client, create.into(), Vec::new()).await.await?;
+            Ok((reply.response, Vec::new()))
+        })
     }
 
     fn topology(&self, space: &SpaceInfo) -> Topology {
@@ -175,6 +194,7 @@ impl Drop for RedisCore {
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
     let visitor = Principal::new("redis", stream.peer_addr().ok());
+    visitor.is_paced.set(true);
     shard.spaces.connections.update(|open| open + 1);
     shard.metrics.add(Counter::Connections, 1);
     let here = RedisCore {
@@ -189,10 +209,10 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     else {
         return;
     };
-    crate::connection::tls::identify(&stream, &visitor);
+    crate::connection::tls::identify(&shard, &stream, &visitor);
     // Even an idle connection must log in, and is closed when its login session ends. The check runs in its own task,
     // because a timer in the connection's task would be rearmed each time that task is polled.
-    let watching = Rc::clone(&shard);
+    let (watching, principal) = (Rc::clone(&shard), Rc::clone(&visitor));
     let late = spawn(async move {
         while {
             time::sleep(watching.config.limits.handshake_timeout).await;
@@ -201,7 +221,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     });
     let (socket, write) = stream.split();
     let input = Input { socket, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
-    Box::pin(serve_commands(&shard, &mut session, (input, write), late)).await;
+    Box::pin(serve_commands(&shard, &principal, &mut session, (input, write), late)).await;
     Box::pin(session.leave()).await;
 }
 
@@ -236,6 +256,7 @@ impl Input {
 /// interrupts a running command, because the command's reply may hold the only copy of a popped value.
 async fn serve_commands(
     shard: &Shard,
+    principal: &Principal,
     session: &mut RedisConnection,
     (mut input, mut socket): (Input, WriteHalf),
     logged_out: impl Future,
@@ -263,6 +284,14 @@ async fn serve_commands(
         output.clear();
         output.shrink_to(RECEIVE_BYTES);
         yield_if_needed().await;
+        if let Some(delay) = quota::command_delay(shard, principal).filter(|_| session.is_idle()) {
+            let delay = pin!(time::sleep(delay.clamp(THROTTLE_SLEEP[0], THROTTLE_SLEEP[1])));
+            if let Either::Left(_) =
+                select(select(quiet.as_mut(), logged_out.as_mut()), delay).await
+            {
+                return;
+            }
+        }
         while !session.should_close() && input.end - input.start < needed {
             if input.is_closed {
                 return;

@@ -12,7 +12,8 @@ use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, Kind, Request};
 
 use super::{Caller, Outcome, PendingRequest};
-use crate::access::Principal;
+use crate::access::audit::AuditedChange;
+use crate::access::{CompletionAction, Principal};
 use crate::partitions::OwnedPartition;
 use crate::request;
 use crate::shard::{Phase, Shard};
@@ -45,6 +46,29 @@ pub(crate) async fn submit_request(
 pub(crate) async fn submit_request_as(
     shard: &Rc<Shard>,
     principal: Option<Rc<Principal>>,
+    request: Request,
+    payload: impl AsRef<[u8]>,
+) -> ResponseFuture {
+    submit(shard, principal, CompletionAction::Nothing, request, payload).await
+}
+
+/// Submits a request with the server's rights on behalf of `client`, whom the caller has authorized. An administrative
+/// change is audited under the client's account.
+pub(crate) async fn submit_request_for(
+    shard: &Rc<Shard>,
+    client: &Principal,
+    request: Request,
+    payload: Vec<u8>,
+) -> ResponseFuture {
+    let change = AuditedChange::of(shard, client, &request, &payload);
+    let on_completion = change.map(CompletionAction::Record).unwrap_or_default();
+    submit(shard, None, on_completion, request, payload).await
+}
+
+async fn submit(
+    shard: &Rc<Shard>,
+    principal: Option<Rc<Principal>>,
+    on_completion: CompletionAction,
     mut request: Request,
     payload: impl AsRef<[u8]>,
 ) -> ResponseFuture {
@@ -55,7 +79,8 @@ pub(crate) async fn submit_request_as(
     let sender = RefCell::new(Some(sender));
     let asking = Rc::new(LocalCaller { sender, cancelled: Event::new(), principal });
     let caller = Rc::<LocalCaller>::clone(&asking);
-    let pending = PendingRequest::new(shard, caller, 0, request.kind());
+    let mut pending = PendingRequest::new(shard, caller, 0, request.kind());
+    pending.on_completion = on_completion;
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
         Err(error) => pending.refuse(error),

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use pyralog_links::limits::COPY_BYTES_MAX;
+use pyralog_log::ids::LogId;
 use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::spawn;
@@ -204,6 +205,22 @@ impl PendingRequest {
         pending
     }
 
+    /// Makes the core end this fetch early if its client loses the permission to read `log`.
+    pub(crate) fn watch_read_permission(&mut self, log: LogId) {
+        let reads = &self.shard.access.waiting_reads;
+        let key = reads.insert(Rc::clone(&self.caller), self.number, log);
+        self.on_completion = CompletionAction::DeliverWatched(key);
+    }
+
+    /// Stops watching the read permission. If it was revoked, the caller already has its response.
+    fn stop_watching(&mut self) {
+        if let CompletionAction::DeliverWatched(key) = self.on_completion {
+            let log = self.shard.access.waiting_reads.remove(key);
+            self.is_answered = log.is_none();
+            self.on_completion = log.map(CompletionAction::Deliver).unwrap_or_default();
+        }
+    }
+
     /// Returns the core that executes the request.
     pub(crate) fn shard(&self) -> &Rc<Shard> {
         &self.shard
@@ -262,6 +279,11 @@ impl PendingRequest {
         let shard = &self.shard;
         let deadline = time::now() + GRANT_WAIT;
         loop {
+            if let CompletionAction::DeliverWatched(key) = self.on_completion
+                && shard.access.waiting_reads.is_revoked(key)
+            {
+                return Err(ErrorCode::Denied.into()); // The caller already has its response.
+            }
             let relief = shard.capacity_released();
             let most = (shard.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
             let bytes = u32::try_from(most).unwrap_or(u32::MAX).min(wanted);
@@ -321,6 +343,7 @@ impl PendingRequest {
 
     /// Sends the response, after converting its records to a format that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
+        self.stop_watching();
         let outcome = match (std::mem::take(&mut self.on_completion), self.caller.visitor()) {
             (CompletionAction::Deliver(log), Some(visitor)) => {
                 outcome.and_then(|reply| access::deliver(&self.shard, visitor, log, reply))
@@ -330,7 +353,8 @@ impl PendingRequest {
             }
             (CompletionAction::Record(change), _) => {
                 let recording = async move {
-                    change.record(&self.shard, outcome.as_ref().err()).await;
+                    let error = change.error_in(&outcome);
+                    change.record(&self.shard, error).await;
                     self.respond_once(outcome);
                 };
                 return spawn(recording).detach(); // The task owns the request.
@@ -385,6 +409,7 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
+        self.stop_watching();
         if !self.is_answered {
             self.respond_once(Err(ErrorCode::Internal.into()));
         }

@@ -6,6 +6,7 @@
 //! directly. To cancel a request, the thread sends a message that makes the core stop waiting.
 
 use std::cell::RefCell;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,8 +14,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::mesh::{ExternalSender, SendError};
 use pyralog_runtime::spawn;
+use pyralog_wire::message::Ping;
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
-use pyralog_wire::service::{Guest, PendingReply, Service, ServiceReply};
+use pyralog_wire::service::{Guest, GuestAction, PendingReply, Service, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use tokio::sync::oneshot;
 
@@ -62,6 +64,8 @@ pub(crate) struct ThreadRequest {
     sender: oneshot::Sender<ThreadOutcome>,
     share: ThreadRequestPermit,
     guest: Option<Arc<Guest>>,
+    /// An action of the guest to audit before the request is executed.
+    action: Option<GuestAction>,
 }
 
 /// The caller that represents a thread waiting for the response to one request.
@@ -100,6 +104,7 @@ impl ThreadService {
         &self,
         mut request: Request,
         payload: Vec<u8>,
+        action: Option<GuestAction>,
     ) -> Result<SentThreadRequest, ErrorReply> {
         request.admit(payload.len(), &ProtocolConfig::default().limits)?;
         let share = self.limiter.enter(payload.len());
@@ -111,7 +116,7 @@ impl ThreadService {
         let number = self.limiter.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         let guest = self.guest.clone();
-        let message = ThreadRequest { number, request, payload, sender, share, guest };
+        let message = ThreadRequest { number, request, payload, sender, share, guest, action };
         match self.cores.post(owner, Message::Thread(Box::new(message))) {
             Ok(()) => Ok(SentThreadRequest { cores: self.cores.clone(), owner, number, receiver }),
             Err(SendError::Full(_)) => Err(busy("the core that handles the request is overloaded")),
@@ -122,7 +127,7 @@ impl ThreadService {
 
 impl Service for ThreadService {
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply {
-        let sent = self.send(request, payload);
+        let sent = self.send(request, payload, None);
         Box::pin(async move {
             // An error means that the core has ended.
             (&mut sent?.receiver).await.unwrap_or_else(|_ended| Err(ErrorCode::ShuttingDown.into()))
@@ -132,6 +137,19 @@ impl Service for ThreadService {
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service> {
         let (cores, limiter) = (self.cores.clone(), Arc::clone(&self.limiter));
         Arc::new(Self { cores, limiter, guest: Some(Arc::new(guest)) })
+    }
+
+    fn audit(&self, action: GuestAction) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let sent = self.send(Ping { token: 0 }.into(), Vec::new(), Some(action.clone()));
+        Box::pin(async move {
+            let is_sent = match sent {
+                Ok(mut sent) => (&mut sent.receiver).await.is_ok(),
+                Err(_) => false,
+            };
+            if !is_sent {
+                tracing::warn!("could not write this record to the audit log: {action:?}");
+            }
+        })
     }
 }
 
@@ -156,8 +174,13 @@ impl Drop for SentThreadRequest {
 
 /// Starts a request that a thread has sent to this core.
 pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
-    let ThreadRequest { number, request, payload, sender, share, guest } = request;
+    let ThreadRequest { number, request, payload, sender, share, guest, action } = request;
     let principal = guest.as_ref().map(|guest| Principal::new(guest.protocol, guest.peer));
+    // The first call for an HTTP request is `WhoAmI`.
+    let repeats_login = !matches!(request, Request::WhoAmI(_));
+    if let Some(principal) = &principal {
+        principal.repeats_login.set(repeats_login);
+    }
     let sender = RefCell::new(Some(sender));
     let thread =
         Rc::new(ThreadCaller { sender, cancelled: Event::new(), principal, _share: share });
@@ -165,7 +188,10 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
     let pending = PendingRequest::new(shard, thread, number, request.kind());
     // Allow `WhoAmI` during shutdown. Metrics are served until shutdown completes, and their permission check needs
     // that request.
-    if shard.phase() >= Phase::Quiesced && !matches!(request, Request::WhoAmI(_)) {
+    if shard.phase() >= Phase::Quiesced
+        && !matches!(request, Request::WhoAmI(_))
+        && action.is_none()
+    {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
     let entering = async move {
@@ -175,6 +201,9 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
             }
             _ => Ok(()),
         };
+        if let (Some(action), Some(principal)) = (action, pending.visitor()) {
+            Box::pin(access::audit::record_action(pending.shard(), principal, action)).await;
+        }
         match greeted {
             Ok(()) => super::handle_request(pending, request, &payload).await,
             Err(error) => pending.refuse(error),

@@ -47,6 +47,11 @@ impl<T> Slab<T> {
         Some(value)
     }
 
+    /// Returns the value for a key, if it is still present.
+    pub(crate) fn get(&self, key: u64) -> Option<&T> {
+        self.slots[self.slot_index(key)?].value.as_ref()
+    }
+
     /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         self.slots.len() - self.free.len()

@@ -49,7 +49,7 @@ pub(crate) fn logged_in(server: &Server, name: &str) -> Peer {
     peer
 }
 
-fn audited(ann: &Client) -> Vec<Value> {
+pub(crate) fn audited(ann: &Client) -> Vec<Value> {
     let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
     let (mut consumer, mut records) = (ann.consumer(AUDIT_LOG, config).unwrap(), Vec::new());
     while let Some(batch) = consumer.next().unwrap() {
@@ -113,6 +113,34 @@ fn a_fetch_that_waits_gets_nothing_that_came_after_a_revocation() {
     let received = bob.receive().unwrap();
     assert!(received.payload.is_empty());
     assert_refused(answer(received.reply), ErrorCode::Denied);
+}
+
+#[test]
+fn a_revocation_ends_the_waiting_fetches_of_every_core_with_the_missing_grant() {
+    let server = start(memory_config(2));
+    let ann = enable_accounts(&server, &["read:log:a"]);
+    let log = ann.create_log("a", LogConfig { partitions: 2, ..LogConfig::memory() }).unwrap().id;
+    let mut bob = logged_in(&server, "bob");
+    for partition in 0..2 {
+        let first = fetch(log, partition, FetchFrom::Offset(Offset::ZERO));
+        bob.send(Fetch { bytes_min: 1, wait_ms: 60_000, ..first }, &[]);
+    }
+    bob.ping(); // Ensures that the fetches were admitted.
+    ann.change_account(ChangeAccount::Revoke("bob".into(), grants(&["read:log:a"]), Vec::new()))
+        .unwrap();
+    bob.socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    for _ in 0..2 {
+        let refused = answer(bob.receive().unwrap().reply).unwrap_err();
+        assert!(
+            refused.is(ErrorCode::Denied) && refused.message.contains("read:log:a"),
+            "{refused}"
+        );
+    }
+    // The abandoned fetches now find records, and must not respond a second time.
+    for partition in 0..2 {
+        logged_in(&server, "ann").append(log, partition, &batch(&[b"late"])).unwrap();
+    }
+    bob.ping();
 }
 
 #[test]

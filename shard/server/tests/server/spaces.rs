@@ -13,9 +13,10 @@ use pyralog_client::{
 use pyralog_log::batch::{BuilderConfig, Flags, Record, RowsBuilder, Session};
 use pyralog_log::ids::SessionId;
 use pyralog_shard::{RedisConfig, Server, ServerConfig};
+use pyralog_wire::message::{ChangeAccount, Quota};
 use pyralog_wire::resp::write_command;
 
-use crate::accounts::{PASSWORD, enable_accounts};
+use crate::accounts::{PASSWORD, audited, enable_accounts, grants};
 use crate::support::{Peer, append, assert_refused, batch, durable_config, memory_config, start};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -93,6 +94,58 @@ impl Redis {
             assert!(reply.starts_with(expected), "{command}: {reply}");
         }
     }
+}
+
+#[test]
+fn administrative_commands_are_audited_and_a_revocation_ends_waiting_clients() {
+    let (server, _) = serve(memory_config(2));
+    let ann = enable_accounts(&server, &["manage:log:default"]);
+    let [mut admin, mut blocked, mut subscriber] = [(); 3].map(|()| {
+        let mut redis = Redis::connect(&server);
+        write!(redis.0, "AUTH bob \"{PASSWORD}\"\r\n").unwrap();
+        assert_eq!(redis.receive(), "OK");
+        redis
+    });
+    admin.expect("FLUSHALL -> OK \n CONFIG SET notify-keyspace-events KEA -> OK");
+    let changes = audited(&ann).into_iter().filter(|it| it["protocol"] == "redis");
+    let changes = changes.filter(|it| it["event"] == "change");
+    let changes = changes.map(|it| format!("{} {} {}", it["account"], it["request"], it["what"]));
+    assert_eq!(
+        changes.map(|it| it.replace('"', "")).collect::<Vec<_>>(),
+        [
+            "bob CreateSpace default",
+            "bob FLUSHALL default",
+            "bob CONFIG SET default notify-keyspace-events"
+        ]
+    );
+
+    subscriber.expect("SUBSCRIBE news -> [subscribe");
+    blocked.send("BLPOP jobs 0");
+    let list = |_| admin.ask("CLIENT LIST");
+    assert!((0..100_000).map(list).any(|clients| clients.contains("flags=b")));
+    let all = grants(&["manage:log:default"]);
+    ann.change_account(ChangeAccount::Revoke("bob".into(), all, Vec::new())).unwrap();
+    for reply in [blocked.receive(), subscriber.receive()] {
+        assert!(reply.starts_with("NOPERM") && reply.contains("read:log:default"), "{reply}");
+    }
+}
+
+#[test]
+fn a_quota_counts_each_command_of_a_pipeline() {
+    let (server, _) = serve(memory_config(1));
+    let ann = enable_accounts(&server, &["manage:log:s"]);
+    let space = create(&ann, "s", Durability::Memory);
+    let limit = |requests_per_second| {
+        let quota = Quota { requests_per_second, ..Quota::default() };
+        ann.change_account(ChangeAccount::Limit("bob".into(), quota)).unwrap();
+    };
+    limit(1);
+    let mut redis = Redis::connect(&server);
+    write!(redis.0, "AUTH bob \"{PASSWORD}\"\r\n{}", "INCR n\r\n".repeat(1000)).unwrap();
+    assert_eq!([redis.receive(), redis.receive()], ["OK", "1"]);
+    assert!(space.add(b"n", 0).unwrap() < 500);
+    limit(0);
+    assert_eq!((1..1000).map(|_| redis.receive()).last().unwrap(), "1000");
 }
 
 #[test]

@@ -12,9 +12,11 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreateAclsRequest,
-    DeleteAclsRequest, DescribeGroupsRequest, GroupId, InitProducerIdRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+    DeleteAclsRequest, DeleteGroupsRequest, DescribeGroupsRequest, GroupId, InitProducerIdRequest,
+    MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, SaslAuthenticateRequest,
+    SaslHandshakeRequest,
 };
+use pyralog_client::{ClientConfig, blocking};
 use pyralog_log::batch::{BuilderConfig, Items, Outcome, Record, RowsBuilder, Session, marker};
 use pyralog_log::ids::{LogId, PartitionId, SessionId, Timestamp};
 use pyralog_shard::{Server, ServerConfig};
@@ -234,6 +236,34 @@ fn a_member_gets_and_sees_only_topics_that_it_may_read() {
         told.map(|it| it.contains("t-secret"))
     };
     assert_eq!((reveals(&mut root), reveals(&mut bob)), ([true; 2], [false; 2]));
+}
+
+#[test]
+fn deleting_a_group_is_audited_under_the_account_that_did_it() {
+    let mut guarded = ServerWithAccounts::new();
+    guarded.root.create("orders", log_config(1));
+    guarded.allow(&["manage:group:G", "read:log:orders"]);
+    let topic = OffsetCommitRequestTopic::default().with_name(name("orders"));
+    let topic = topic.with_partitions(vec![OffsetCommitRequestPartition::default()]);
+    let commit = OffsetCommitRequest::default().with_group_id(GroupId(text("G")));
+    let commit = commit.with_topics(vec![topic]);
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text("G"))]);
+    for user in ["bob", "root"] {
+        let mut client = guarded.connect(user);
+        client.ask(&commit, 2);
+        assert_eq!(client.ask(&delete, 2).results[0].error_code, 0);
+    }
+    guarded.connect("bob").ask(&commit, 2);
+    let security = pyralog_client::Security::default().with_password("root", PASSWORD);
+    let (address, config) = (guarded.server.addresses().listen, ClientConfig::default());
+    let native = blocking::Client::connect_with([address.to_string()], config, security).unwrap();
+    assert!(native.delete_group("G").unwrap());
+    let records = crate::accounts::audited(&native).into_iter().filter(|it| it["what"] == "G");
+    let lines = records.map(|it| format!("{} {} {}", it["account"], it["request"], it["error"]));
+    assert_eq!(
+        lines.map(|it| it.replace('"', "")).collect::<Vec<_>>(),
+        ["bob DeleteGroups null", "root DeleteGroups null", "root DeleteGroupOffsets null"]
+    );
 }
 
 #[test]
