@@ -3,37 +3,24 @@
 //! Each keyword of the reader's schema must be implied by the writer's schema. The check cannot prove every
 //! implication; for example, it does not compare patterns. If the implication cannot be proven for a keyword, the
 //! schemas count as incompatible, and the error message reports that the proof failed.
+//!
+//! Like Confluent's registry, the check assumes that the alternatives of `oneOf` and the patterns of
+//! `patternProperties` do not overlap, that a reader fills in defaults, that a schema with `properties` describes an
+//! object, and that `format` is only an annotation.
+
+mod containers;
 
 use std::cmp::Ordering;
-use std::ptr;
+use std::collections::BTreeMap;
+use std::{mem, ptr};
 
+use regex::bytes::Regex;
 use serde_json::Value;
 
 use crate::pairs::ComparedPairs;
 
-/// Keywords whose meaning does not depend on other keywords. Such a keyword is compatible if it has the same value in
-/// both schemas.
-const INDEPENDENT_KEYWORDS: [&str; 10] = [
-    "dependencies",
-    "dependentRequired",
-    "dependentSchemas",
-    "format",
-    "multipleOf",
-    "not",
-    "pattern",
-    "patternProperties",
-    "propertyNames",
-    "uniqueItems",
-];
-
-/// Groups of interdependent keywords. All keywords of a group must be equal in both schemas.
-const KEYWORD_GROUPS: [&[&str]; 5] = [
-    &["if", "then", "else"],
-    &["contains", "minContains", "maxContains"],
-    &["items", "prefixItems", "additionalItems"],
-    &["exclusiveMinimum", "minimum"],
-    &["exclusiveMaximum", "maximum"],
-];
+/// The keywords that make the presence of one property require more of an object.
+const DEPENDENCY_KEYWORDS: [&str; 3] = ["dependencies", "dependentRequired", "dependentSchemas"];
 
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
 
@@ -61,8 +48,9 @@ impl Schema {
             let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
             check(&document)?;
             let mut parts = document.as_object().into_iter().flat_map(|it| it.values());
+            let is_base = |id: &Value| id.as_str().is_some_and(|id| !id.starts_with('#'));
             has_names |=
-                parts.any(|part| has(part, &|name, value| name == "$id" && value.is_string()));
+                parts.any(|part| has(part, &|name, value| name == "$id" && is_base(value)));
             documents.push((name.to_owned(), document));
         }
         Ok(Self { documents, has_names })
@@ -73,8 +61,11 @@ impl Schema {
         if self.documents == writer.documents {
             return Ok(());
         }
+        let mut patterns = BTreeMap::new();
         ComparedPairs::run_to_fixed_point(|pairs| {
-            Comparison { writer, reader: self, pairs }.check(writer.root(), self.root(), 0)
+            let mut comparison =
+                Comparison { writer, reader: self, pairs, patterns: &mut patterns };
+            comparison.check(writer.root(), self.root(), 0)
         })
     }
 
@@ -145,6 +136,8 @@ struct Comparison<'s> {
     reader: &'s Schema,
     /// The compared pairs of subschemas, keyed by their memory addresses.
     pairs: &'s mut ComparedPairs,
+    /// The compiled patterns. A pattern that cannot be compiled has `None`.
+    patterns: &'s mut BTreeMap<String, Option<Regex>>,
 }
 
 impl<'s> Comparison<'s> {
@@ -175,36 +168,70 @@ impl<'s> Comparison<'s> {
             return Ok(());
         }
         if let Some(reference) = writer.1.get("$ref") {
-            // Keywords next to `$ref` can only restrict the writer further, so ignoring them is safe.
-            let writer = self.writer.resolve_reference(writer.0, reference)?;
-            return self.check(writer, reader, depth);
+            let referenced = self.writer.resolve_reference(writer.0, reference)?;
+            let outcome = self.check(referenced, reader, depth);
+            if outcome.is_ok() || writer.1.as_object().is_some_and(|it| it.len() == 1) {
+                return outcome;
+            }
         }
         let Some(keywords) = reader.1.as_object() else {
             return Err("the reader's schema allows no value".into());
         };
-        let mut outcome = keywords
-            .iter()
-            .try_for_each(|keyword| self.check_keyword(writer, reader, keyword, depth));
-        if outcome.is_err() {
-            for keyword in ["anyOf", "oneOf", "allOf"] {
-                let Some(Value::Array(parts)) = writer.1.get(keyword) else { continue };
-                let mut parts = parts.iter();
-                let mut reads = |part| self.check((writer.0, part), reader, depth);
-                let is_enough = if keyword == "allOf" {
-                    parts.any(|part| reads(part).is_ok())
-                } else {
-                    outcome = parts.try_for_each(&mut reads);
-                    outcome.is_ok()
-                };
-                if is_enough {
-                    return Ok(());
-                }
+        for keyword in keywords {
+            self.check_keyword_or_parts(writer, reader, keyword, depth)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that one keyword of the reader's schema is implied by the writer's own keywords, by one schema that the
+    /// writer must also satisfy, or by each of the writer's alternatives.
+    fn check_keyword_or_parts(
+        &mut self,
+        writer: Subschema<'s>,
+        reader: Subschema<'s>,
+        keyword: (&'s String, &'s Value),
+        depth: usize,
+    ) -> Result<(), String> {
+        let mut outcome = self.check_keyword(writer, reader, keyword, depth);
+        for combinator in ["$ref", "allOf", "anyOf", "oneOf"] {
+            let parts = match writer.1.get(combinator) {
+                _ if outcome.is_ok() => break,
+                Some(Value::Array(parts)) => parts.iter().map(|it| (writer.0, it)).collect(),
+                Some(reference) => vec![self.writer.resolve_reference(writer.0, reference)?],
+                None => continue,
+            };
+            let mut check = |part| self.check_part(part, reader, keyword, depth + 1);
+            if combinator != "allOf" {
+                outcome = parts.into_iter().try_for_each(check);
+            } else if parts.into_iter().any(|part| check(part).is_ok()) {
+                outcome = Ok(());
             }
         }
         outcome
     }
 
-    /// Checks that the writer's schema implies one keyword of the reader's schema.
+    /// Calls [`Self::check_keyword_or_parts`] for a part of the writer's schema, and caches the result.
+    fn check_part(
+        &mut self,
+        part: Subschema<'s>,
+        reader: Subschema<'s>,
+        keyword: (&'s String, &'s Value),
+        depth: usize,
+    ) -> Result<(), String> {
+        self.pairs.step(depth)?;
+        if *part.1 == Value::Bool(false) {
+            return Ok(());
+        }
+        let pair = (ptr::from_ref(part.1).addr(), ptr::from_ref(keyword.0).addr());
+        if let Some(outcome) = self.pairs.cached_result(pair) {
+            return outcome;
+        }
+        let outcome = self.check_keyword_or_parts(part, reader, keyword, depth);
+        self.pairs.record_result(pair, &outcome);
+        outcome
+    }
+
+    /// Checks that the writer's own keywords imply one keyword of the reader's schema.
     fn check_keyword(
         &mut self,
         writer: Subschema<'s>,
@@ -212,85 +239,54 @@ impl<'s> Comparison<'s> {
         (keyword, value): (&'s String, &'s Value),
         depth: usize,
     ) -> Result<(), String> {
-        let part = |schema: &'s Value| (reader.0, schema);
-        match (keyword.as_str(), value) {
+        let (keyword, read) = (keyword.as_str(), (reader.0, value));
+        let written = writer.1.get(keyword).map(|it| (writer.0, it));
+        let unproven = || unproven_keyword_error(keyword);
+        match (keyword, value) {
             ("$ref", _) => {
                 let reader = self.reader.resolve_reference(reader.0, value)?;
                 self.check(writer, reader, depth)
             }
             ("allOf", Value::Array(parts)) => {
-                parts.iter().try_for_each(|it| self.check(writer, part(it), depth))
+                parts.iter().try_for_each(|it| self.check(writer, (reader.0, it), depth))
             }
-            ("anyOf", Value::Array(parts)) => {
+            ("anyOf" | "oneOf", Value::Array(parts)) => {
                 let mut parts = parts.iter();
-                let is_allowed = parts.any(|it| self.check(writer, part(it), depth).is_ok());
-                is_allowed.then_some(()).ok_or_else(|| unproven_keyword_error(keyword))
+                let is_allowed = parts.any(|it| self.check(writer, (reader.0, it), depth).is_ok());
+                is_allowed.then_some(()).ok_or_else(unproven)
             }
-            ("oneOf", Value::Array(parts)) => {
-                let mut allowing = Vec::new();
-                for it in parts {
-                    if self.check(writer, part(it), depth).is_ok() {
-                        allowing.push(it);
-                    }
-                }
-                let [one] = allowing[..] else { return Err(unproven_keyword_error(keyword)) };
-                let mut others = parts.iter().filter(|part| !ptr::eq(*part, one));
-                let overlaps = |other| {
-                    types(writer.1)
-                        .iter()
-                        .any(|it| types(other).iter().any(|other| types_overlap(it, other)))
-                };
-                if others.any(overlaps) { Err(unproven_keyword_error(keyword)) } else { Ok(()) }
+            ("not" | "if", _) => {
+                let written = written.ok_or_else(unproven)?;
+                mem::swap(&mut self.writer, &mut self.reader);
+                let is_narrower = self.check(read, written, depth).is_ok();
+                mem::swap(&mut self.writer, &mut self.reader);
+                let holds =
+                    is_narrower && (keyword == "not" || self.check(written, read, depth).is_ok());
+                holds.then_some(()).ok_or_else(unproven)
             }
-            ("properties", Value::Object(properties)) => {
-                properties.iter().try_for_each(|(name, schema)| {
-                    let written = (writer.0, property(writer.1, name));
-                    self.check(written, part(schema), depth)
-                        .map_err(|why| format!("property {name}: {why}"))
-                })
+            ("then" | "else" | "propertyNames", _) => self
+                .check(written.unwrap_or((writer.0, &ANYTHING)), read, depth)
+                .map_err(|why| format!("{keyword}: {why}")),
+            (
+                "properties"
+                | "patternProperties"
+                | "additionalProperties"
+                | "unevaluatedProperties",
+                _,
+            ) => self.check_properties(writer, reader, (keyword, value), depth),
+            ("items" | "prefixItems" | "additionalItems" | "unevaluatedItems", _) => {
+                self.check_items(writer, reader, depth)
             }
-            ("additionalProperties", _) => self.check_additional(writer, reader, value, depth),
-            ("items", Value::Object(_) | Value::Bool(_))
-                if !has_positional_items(writer.1) && !has_positional_items(reader.1) =>
-            {
-                let written = writer.1.get("items").unwrap_or(&ANYTHING);
-                self.check((writer.0, written), part(value), depth)
-                    .map_err(|why| format!("items: {why}"))
+            ("contains", _) => self.check_contains(writer, reader, depth),
+            _ if DEPENDENCY_KEYWORDS.contains(&keyword) => {
+                self.check_dependencies(writer, read, depth)
             }
             _ => check_simple_keyword(writer.1, reader.1, keyword, value),
         }
     }
-
-    /// Checks that the reader's `additionalProperties` accepts all the additional properties that the writer may
-    /// produce.
-    fn check_additional(
-        &mut self,
-        writer: Subschema<'s>,
-        reader: Subschema<'s>,
-        value: &'s Value,
-        depth: usize,
-    ) -> Result<(), String> {
-        if !types(writer.1).contains(&"object") {
-            return Ok(());
-        }
-        if reader.1.get("patternProperties").is_some() && *value != ANYTHING {
-            return Err(unproven_keyword_error("patternProperties"));
-        }
-        let fields = |name| writer.1.get(name).and_then(Value::as_object).into_iter().flatten();
-        let is_other = |name: &String| reader.1["properties"].get(name).is_none();
-        let named = fields("properties").filter(|(name, _)| is_other(name));
-        for (name, written) in named.chain(fields("patternProperties")) {
-            self.check((writer.0, written), (reader.0, value), depth)
-                .map_err(|why| format!("property {name}: {why}"))?;
-        }
-        let written = writer.1.get("additionalProperties").unwrap_or(&ANYTHING);
-        self.check((writer.0, written), (reader.0, value), depth)
-            .map_err(|why| format!("additional properties: {why}"))
-    }
 }
 
-/// Checks that the writer's schema implies one keyword of the reader's schema. The keyword either has no subschemas, or
-/// its subschemas are not analyzed.
+/// Checks that the writer's schema implies one keyword of the reader's schema. The keyword has no subschemas.
 fn check_simple_keyword(
     writer: &Value,
     reader: &Value,
@@ -305,6 +301,9 @@ fn check_simple_keyword(
         order.is_some_and(|order| order == wanted || order == Ordering::Equal)
     };
     let follows = match keyword {
+        "type" if written.is_none() && value == "object" && writer["properties"].is_object() => {
+            true
+        }
         "type" => {
             let allowed = types_of(value).unwrap_or_default();
             let is_allowed =
@@ -334,7 +333,12 @@ fn check_simple_keyword(
         "required" => {
             let names = value.as_array().into_iter().flatten();
             let written = written.and_then(Value::as_array);
-            let has = |name: &&Value| written.is_some_and(|written| written.contains(name));
+            let has = |name: &Value| {
+                written.is_some_and(|written| written.contains(name))
+                    || name
+                        .as_str()
+                        .is_some_and(|it| reader["properties"][it].get("default").is_some())
+            };
             return match names.into_iter().find(|name| !has(name)) {
                 Some(name) if concerns(&["object"]) => {
                     Err(format!("property {name} may be missing"))
@@ -342,32 +346,46 @@ fn check_simple_keyword(
                 _ => Ok(()),
             };
         }
-        "minLength" => !concerns(&["string"]) || is_at(Ordering::Greater, written),
-        "minItems" => !concerns(&["array"]) || is_at(Ordering::Greater, written),
-        "minProperties" => !concerns(&["object"]) || is_at(Ordering::Greater, written),
-        "maxLength" => !concerns(&["string"]) || is_at(Ordering::Less, written),
-        "maxItems" => !concerns(&["array"]) || is_at(Ordering::Less, written),
-        "maxProperties" => !concerns(&["object"]) || is_at(Ordering::Less, written),
-        "minimum" if is_at(Ordering::Greater, written) => true,
-        "maximum" if is_at(Ordering::Less, written) => true,
-        "minimum" | "maximum" => !concerns(&["integer", "number"]),
-        "unevaluatedProperties" | "unevaluatedItems" => *value == ANYTHING,
-        "$dynamicRef" | "$recursiveRef" => false,
-        _ => {
-            let together = KEYWORD_GROUPS.iter().filter(|group| group.contains(&keyword));
-            let mut others = together.copied().flatten();
-            let is_same = |name: &str| match (writer.get(name), reader.get(name)) {
-                (None, None) => true,
-                (Some(written), Some(read)) => same(written, read),
-                _ => false,
-            };
-            let is_known = INDEPENDENT_KEYWORDS.contains(&keyword)
-                || KEYWORD_GROUPS.iter().any(|group| group.contains(&keyword));
-            // Unknown keywords are annotations, which do not affect validation.
-            !is_known || is_same(keyword) && others.all(|name| is_same(name))
+        "minLength" | "maxLength" | "pattern" if !concerns(&["string"]) => true,
+        "minItems" | "maxItems" | "maxContains" | "uniqueItems" if !concerns(&["array"]) => true,
+        "minProperties" | "maxProperties" if !concerns(&["object"]) => true,
+        "minLength" | "minItems" | "minProperties" => {
+            *value == 0 || is_at(Ordering::Greater, written)
         }
+        "maxLength" | "maxItems" | "maxContains" | "maxProperties" => {
+            is_at(Ordering::Less, written)
+        }
+        "pattern" | "uniqueItems" => written == Some(value) || *value == false,
+        "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" | "multipleOf" => {
+            !concerns(&["integer", "number"]) || implies_numeric(writer, keyword, value)
+        }
+        "$dynamicRef" | "$recursiveRef" => false,
+        // Other keywords are annotations, which do not affect validation.
+        _ => true,
     };
     if follows { Ok(()) } else { Err(unproven_keyword_error(keyword)) }
+}
+
+/// Returns whether the writer's schema implies a constraint on numbers.
+fn implies_numeric(writer: &Value, keyword: &str, value: &Value) -> bool {
+    // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
+    if writer.get(keyword) == Some(value) || *value == false {
+        return true;
+    }
+    let (inward, inclusive, exclusive) = match keyword {
+        "minimum" | "exclusiveMinimum" => (Ordering::Greater, "minimum", "exclusiveMinimum"),
+        "maximum" | "exclusiveMaximum" => (Ordering::Less, "maximum", "exclusiveMaximum"),
+        _ => {
+            // The tolerance covers decimal fractions, which have no exact binary form.
+            let ratio =
+                writer[keyword].as_f64().zip(value.as_f64()).map(|(one, other)| one / other);
+            return ratio.is_some_and(|it| (it - it.round()).abs() < it * 4.0 * f64::EPSILON);
+        }
+    };
+    [inclusive, exclusive].into_iter().any(|bound| match compare_numbers(&writer[bound], value) {
+        Some(Ordering::Equal) => bound == exclusive || keyword == inclusive,
+        order => order == Some(inward),
+    })
 }
 
 fn unproven_keyword_error(keyword: &str) -> String {
@@ -393,18 +411,6 @@ fn has(document: &Value, is_wanted: &dyn Fn(&str, &Value) -> bool) -> bool {
     }
 }
 
-/// Returns the subschema that applies to the property `name`.
-fn property<'s>(schema: &'s Value, name: &str) -> &'s Value {
-    let additional = schema.get("additionalProperties");
-    let additional = additional.filter(|_| schema.get("patternProperties").is_none());
-    schema["properties"].get(name).or(additional).unwrap_or(&ANYTHING)
-}
-
-/// Returns whether the schema has a separate subschema for each array position (tuple validation).
-fn has_positional_items(schema: &Value) -> bool {
-    schema.get("prefixItems").is_some() || schema.get("items").is_some_and(Value::is_array)
-}
-
 /// Returns the values that `const` or `enum` allows, if the schema has either keyword.
 fn values(schema: &Value) -> Option<Vec<&Value>> {
     let one = schema.get("const").map(|value| vec![value]);
@@ -420,6 +426,7 @@ fn types(schema: &Value) -> Vec<&'static str> {
     let of = |value: &Value| match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
+        Value::Number(number) if !number.is_f64() => "integer",
         Value::Number(_) => "number",
         Value::String(_) => "string",
         Value::Array(_) => "array",
@@ -437,11 +444,6 @@ fn types_of(value: &Value) -> Option<Vec<&'static str>> {
     }
 }
 
-/// Returns whether a value can have both types.
-fn types_overlap(one: &str, other: &str) -> bool {
-    one == other || matches!((one, other), ("integer", "number") | ("number", "integer"))
-}
-
 fn compare_numbers(one: &Value, other: &Value) -> Option<Ordering> {
     match (one.as_i64(), other.as_i64()) {
         (Some(one), Some(other)) => Some(one.cmp(&other)),
@@ -450,104 +452,4 @@ fn compare_numbers(one: &Value, other: &Value) -> Option<Ordering> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(text: &str) -> Schema {
-        Schema::parse([("", text)].into_iter()).unwrap()
-    }
-
-    /// Returns whether `reader` accepts every document that `writer` accepts.
-    fn reads(writer: &str, reader: &str) -> bool {
-        parse(reader).reads(&parse(writer)).is_ok()
-    }
-
-    fn object(properties: &str, more: &str) -> String {
-        format!(r#"{{"type":"object","properties":{{{properties}}}{more}}}"#)
-    }
-
-    #[test]
-    fn properties_may_be_added_if_nobody_could_write_them_before() {
-        let (a, both) =
-            (r#""a":{"type":"string"}"#, r#""a":{"type":"string"},"b":{"type":"integer"}"#);
-        let closed = r#","additionalProperties":false"#;
-        assert!(reads(&object(a, closed), &object(both, closed)));
-        assert!(!reads(&object(both, closed), &object(a, closed)));
-        assert!(!reads(&object(a, ""), &object(both, "")), "b may have been a text");
-        assert!(reads(&object(both, ""), &object(a, "")));
-        let required = r#","required":["a"]"#;
-        assert!(reads(&object(a, required), &object(a, "")));
-        assert!(!reads(&object(a, ""), &object(a, required)));
-        let pattern =
-            r#","patternProperties":{"^b":{"type":"string"}},"additionalProperties":false"#;
-        assert!(!reads(&object(a, pattern), &object(both, "")));
-    }
-
-    #[test]
-    fn a_keyword_has_to_follow_from_others() {
-        let cases = [
-            (r#"{"type":"integer"}"#, r#"{"type":"number"}"#, true),
-            (r#"{"type":"number"}"#, r#"{"type":"integer"}"#, false),
-            (r#"{"enum":["a"]}"#, r#"{"type":["string","null"],"title":"x","x-mine":1}"#, true),
-            (r#"{"enum":["a"]}"#, r#"{"enum":["b","a"]}"#, true),
-            (r#"{"enum":["a","c"]}"#, r#"{"enum":["b","a"]}"#, false),
-            (r#"{"minimum":3}"#, r#"{"minimum":2.5}"#, true),
-            (r#"{"minimum":2}"#, r#"{"minimum":3}"#, false),
-            (r#"{"type":"string"}"#, r#"{"minimum":3}"#, true),
-            (r#"{"minimum":3}"#, r#"{"exclusiveMinimum":3}"#, false),
-            (
-                r#"{"minimum":3,"exclusiveMinimum":true}"#,
-                r#"{"minimum":3,"exclusiveMinimum":true}"#,
-                true,
-            ),
-            (r#"{"type":"string","pattern":"a"}"#, r#"{"type":"string","pattern":"b"}"#, false),
-            (r#"{"items":{"type":"integer"}}"#, r#"{"items":{"type":"number"}}"#, true),
-            (r#"{"items":[{"type":"integer"}]}"#, r#"{"items":{"type":"integer"}}"#, false),
-            ("{}", r#"{"contains":{}}"#, false),
-            (r#"{"type":"null"}"#, r#"{"oneOf":[{"type":"null"},{"type":"string"}]}"#, true),
-            (r#"{"type":"integer"}"#, r#"{"oneOf":[{"type":"integer"},{"type":"number"}]}"#, false),
-            (
-                r#"{"anyOf":[{"type":"null"},{"type":"integer"}]}"#,
-                r#"{"type":["null","number"]}"#,
-                true,
-            ),
-            (
-                r#"{"anyOf":[{"type":"null"},{"type":"string"}]}"#,
-                r#"{"type":["null","number"]}"#,
-                false,
-            ),
-        ];
-        for (writer, reader, expected) in cases {
-            assert_eq!(reads(writer, reader), expected, "{writer} read with {reader}");
-        }
-    }
-
-    #[test]
-    fn references_are_followed_also_into_themselves() {
-        let list = |kind: &str| {
-            format!(
-                r##"{{"$ref":"#/definitions/list","definitions":{{"list":{{"type":"object","properties":{{
-                    "value":{{"type":"{kind}"}},"next":{{"$ref":"#/definitions/list"}}}}}}}}}}"##
-            )
-        };
-        assert!(reads(&list("integer"), &list("number")));
-        assert!(!reads(&list("number"), &list("integer")));
-        assert!(!reads("{}", r##"{"$ref":"#/nowhere"}"##));
-
-        let with = |other: &'static str| {
-            let parts = [("other.json", other), ("", r#"{"$ref":"other.json"}"#)];
-            Schema::parse(parts.into_iter()).unwrap()
-        };
-        let (narrow, wide) = (with(r#"{"type":"integer"}"#), with(r#"{"type":"number"}"#));
-        assert!(wide.reads(&narrow).is_ok() && narrow.reads(&wide).is_err());
-    }
-
-    #[test]
-    fn what_is_no_schema_is_refused() {
-        for text in
-            ["", "7", r#"{"type":"strin"}"#, r#"{"properties":{"a":7}}"#, r#"{"required":"a"}"#]
-        {
-            Schema::parse([("", text)].into_iter()).expect_err(text);
-        }
-    }
-}
+mod tests;

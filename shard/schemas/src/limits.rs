@@ -25,6 +25,12 @@ declare_limits! {
     /// some margin.
     pub const SCHEMA_NESTING_MAX: usize = 500, "types";
 
+    /// Maximum number of distinct `patternProperties` patterns that one comparison compiles. Real schemas have a few.
+    pub const SCHEMA_PATTERNS_MAX: usize = 256, "patterns";
+
+    /// Maximum size of a compiled pattern, and of its search cache. It fits patterns with hundreds of characters.
+    pub const SCHEMA_PATTERN_BYTES_MAX: usize = 128 << 10, "bytes";
+
     /// Maximum number of type pairs examined when two schemas are compared. Examining that many takes a few tenths of a
     /// second.
     pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";

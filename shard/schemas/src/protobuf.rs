@@ -1,8 +1,10 @@
-//! Checks whether messages written with one Protobuf schema can be read with another without loss.
+//! Checks whether messages written with one Protobuf schema can be read with another, by Confluent's rules.
 //!
 //! Readers match messages by name and fields by number, so field names do not matter. Fields may be added and removed,
-//! and a field's type may change to a type that can hold all values of the old type. A schema is either source text or
-//! a base64-encoded file descriptor, which is what Python clients send.
+//! and a field's type may change to a type with the same wire encoding. A schema is either source text or a
+//! base64-encoded file descriptor, which is what Python clients send.
+
+mod built_in;
 
 use std::fmt;
 
@@ -12,7 +14,7 @@ use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 use protox::prost_reflect::prost::Message as _;
 use protox::prost_reflect::prost_types::FileDescriptorProto;
 use protox::prost_reflect::{
-    Cardinality, EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, Syntax,
+    Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, OneofDescriptor, Syntax,
 };
 use protox::{Compiler, Error};
 
@@ -52,6 +54,7 @@ impl Schema {
         let mut resolver = ChainFileResolver::new();
         resolver.add(Files(files));
         resolver.add(GoogleFileResolver::new());
+        resolver.add(built_in::BuiltInFiles);
         let mut compiler = Compiler::with_file_resolver(resolver);
         compiler.open_file(NAME).map_err(|error| told(&error))?;
         let file = compiler.descriptor_pool().get_file_by_name(NAME);
@@ -71,6 +74,10 @@ impl Schema {
 
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     pub(crate) fn reads(&self, writer: &Self) -> Result<(), String> {
+        let (written, read) = (writer.0.package_name(), self.0.package_name());
+        if written != read {
+            return Err(format!("the package is {read:?}, but {written:?} in the writer's schema"));
+        }
         ComparedPairs::run_to_fixed_point(|pairs| {
             writer.0.messages().try_for_each(|written| {
                 let mut messages = self.0.messages();
@@ -88,19 +95,42 @@ fn read(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
         file.name = Some(name.to_owned());
         return Ok(file);
     }
-    let mut depth = 0_usize;
-    for byte in text.bytes() {
-        match byte {
-            b'{' | b'[' | b'<' | b'(' => depth += 1,
-            b'}' | b']' | b'>' | b')' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth > NESTING_MAX {
-            return Err(format!("brackets are nested more than {NESTING_MAX} levels deep"));
-        }
+    if nesting_depth(text.as_bytes()) > NESTING_MAX {
+        return Err(format!("brackets are nested more than {NESTING_MAX} levels deep"));
     }
     let file = File::from_source(name, text).map_err(|error| error.to_string())?;
     Ok(file.file_descriptor_proto().clone())
+}
+
+/// Returns the deepest nesting of brackets outside comments and string literals.
+fn nesting_depth(mut text: &[u8]) -> usize {
+    let (mut depth, mut deepest) = (0_usize, 0);
+    while let Some(&byte) = text.split_off_first() {
+        let skipped = match (byte, text.first()) {
+            (b'/', Some(b'/')) => text.iter().position(|it| *it == b'\n'),
+            (b'/', Some(b'*')) => text[1..].windows(2).position(|it| it == b"*/").map(|at| at + 3),
+            (b'"' | b'\'', _) => {
+                let mut is_escaped = false;
+                let is_end = |it: &u8| {
+                    let is_end = *it == b'\n' || *it == byte && !is_escaped;
+                    is_escaped = *it == b'\\' && !is_escaped;
+                    is_end
+                };
+                text.iter().position(is_end).map(|at| at + 1)
+            }
+            (b'{' | b'[' | b'<' | b'(', _) => {
+                depth += 1;
+                Some(0)
+            }
+            (b'}' | b']' | b'>' | b')', _) => {
+                depth = depth.saturating_sub(1);
+                Some(0)
+            }
+            _ => Some(0),
+        };
+        (text, deepest) = (&text[skipped.unwrap_or(text.len())..], deepest.max(depth));
+    }
+    deepest
 }
 
 /// Checks that the message `writer` can be read as `reader`.
@@ -136,26 +166,36 @@ fn check_fields(
     }
     for field in reader.fields() {
         let name = field.full_name();
-        let Some(written) = writer.get_field(field.number()) else {
-            if field.is_required() {
+        match writer.get_field(field.number()) {
+            Some(written) => check_types(&written, &field, pairs, depth)
+                .map_err(|why| format!("field {name}: {why}"))?,
+            None if field.is_required() => {
                 return Err(format!(
                     "field {name} is required, but is missing from the writer's schema"
                 ));
             }
-            continue;
-        };
-        if field.is_required() && !written.is_required() {
-            return Err(format!(
-                "field {name} is required, but is not required in the writer's schema"
-            ));
+            None => {}
         }
-        if (field.cardinality() == Cardinality::Repeated)
-            != (written.cardinality() == Cardinality::Repeated)
-        {
-            return Err(format!("field {name} is repeated in only one of the schemas"));
+    }
+    let is_removed = |field: &FieldDescriptor| reader.get_field(field.number()).is_none();
+    if let Some(field) = writer.fields().find(|it| it.is_required() && is_removed(it)) {
+        return Err(format!("the required field {} is missing", field.full_name()));
+    }
+    check_oneofs(writer, reader)
+}
+
+fn check_oneofs(writer: &MessageDescriptor, reader: &MessageDescriptor) -> Result<(), String> {
+    // The compiler wraps each `optional` field of proto3 in a oneof of its own.
+    let is_declared = |one: &OneofDescriptor| {
+        !one.fields().any(|field| field.field_descriptor_proto().proto3_optional())
+    };
+    for one in writer.oneofs().filter(is_declared) {
+        let (kept, removed): (Vec<_>, Vec<_>) =
+            one.fields().partition(|field| reader.get_field(field.number()).is_some());
+        let survives = !kept.is_empty() || reader.oneofs().any(|it| it.name() == one.name());
+        if let Some(field) = removed.first().filter(|_| survives) {
+            return Err(format!("field {} is missing from its oneof", field.full_name()));
         }
-        check_kinds(&written, &field, pairs, depth)
-            .map_err(|why| format!("field {name}: {why}"))?;
     }
     for one in reader.oneofs() {
         let written = one.fields().filter_map(|field| writer.get_field(field.number()));
@@ -170,38 +210,63 @@ fn check_fields(
     Ok(())
 }
 
-/// Checks that the type of the reader's field can hold every value of the writer's field.
-fn check_kinds(
+/// Checks that the two fields have the same wire encoding.
+fn check_types(
     writer: &FieldDescriptor,
     reader: &FieldDescriptor,
     pairs: &mut ComparedPairs,
     depth: usize,
 ) -> Result<(), String> {
-    let (written, read) = (writer.kind(), reader.kind());
-    let holds = match (&written, &read) {
-        (Kind::Message(written), Kind::Message(read)) if writer.is_group() == reader.is_group() => {
-            return check(written, read, pairs, depth);
+    let (written, read) = (encoding(writer.kind()), encoding(reader.kind()));
+    let is_same = match (&written, &read) {
+        (Kind::Message(written), Kind::Message(read)) => {
+            let is_same_type = if writer.is_map() || reader.is_map() {
+                writer.is_map() == reader.is_map()
+            } else {
+                local_name(written) == local_name(read) && writer.is_group() == reader.is_group()
+            };
+            if is_same_type {
+                return check(written, read, pairs, depth);
+            }
+            false
         }
-        (Kind::Enum(written), Kind::Enum(read)) => return check_enums(written, read),
-        (Kind::Bool, Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64)
-        | (Kind::Int32 | Kind::Enum(_), Kind::Int32 | Kind::Int64)
-        | (Kind::Uint32, Kind::Int64 | Kind::Uint64)
-        | (Kind::Sint32, Kind::Sint64)
-        | (Kind::String, Kind::Bytes) => true,
         (written, read) => written == read,
     };
-    if holds { Ok(()) } else { Err(format!("{written:?} cannot be read as {read:?}")) }
+    if !is_same {
+        return Err(format!("{:?} cannot be read as {:?}", writer.kind(), reader.kind()));
+    }
+    // Repeated numbers may be packed, which is a different wire encoding.
+    match (label(writer), label(reader)) {
+        (Some(from), Some(to)) if from != to && read != Kind::Bytes => {
+            Err(format!("the label is {to:?}, but {from:?} in the writer's schema"))
+        }
+        _ => Ok(()),
+    }
 }
 
-fn check_enums(writer: &EnumDescriptor, reader: &EnumDescriptor) -> Result<(), String> {
-    // Readers preserve unknown enum values, except with proto2 syntax.
-    if reader.parent_file().syntax() != Syntax::Proto2 {
-        return Ok(());
+/// Maps all types that have the same wire encoding to one of them.
+fn encoding(kind: Kind) -> Kind {
+    match kind {
+        Kind::Bool | Kind::Int32 | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => Kind::Int64,
+        Kind::Sint32 => Kind::Sint64,
+        Kind::Sfixed32 => Kind::Fixed32,
+        Kind::Sfixed64 => Kind::Fixed64,
+        Kind::String => Kind::Bytes,
+        other => other,
     }
-    match writer.values().find(|value| reader.get_value(value.number()).is_none()) {
-        Some(value) => Err(format!("enum {} has no value {}", reader.full_name(), value.name())),
-        None => Ok(()),
-    }
+}
+
+/// Returns the name of a message without its package.
+fn local_name(message: &MessageDescriptor) -> &str {
+    message.full_name()[message.package_name().len()..].trim_start_matches('.')
+}
+
+/// Returns the label that the source text of a field has, if it has one.
+fn label(field: &FieldDescriptor) -> Option<Cardinality> {
+    let is_implicit = field.cardinality() == Cardinality::Optional
+        && !field.field_descriptor_proto().proto3_optional()
+        && (field.parent_file().syntax() != Syntax::Proto2 || field.containing_oneof().is_some());
+    (!is_implicit).then(|| field.cardinality())
 }
 
 #[cfg(test)]
@@ -219,22 +284,27 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_and_go_and_hold_what_they_held() {
+    fn fields_may_change_as_long_as_their_wire_encoding_stays() {
         let cases = [
             ("int32 a = 1;", "int32 b = 1; string c = 2;", true),
             ("int32 a = 1; string c = 2;", "int32 a = 1;", true),
             ("int32 a = 1;", "int64 a = 1;", true),
-            ("int64 a = 1;", "int32 a = 1;", false),
+            ("int64 a = 1;", "int32 a = 1;", true),
             ("int32 a = 1;", "sint32 a = 1;", false),
             ("string a = 1;", "bytes a = 1;", true),
-            ("bytes a = 1;", "string a = 1;", false),
-            ("int32 a = 1;", "repeated int32 a = 1;", false),
+            ("bytes a = 1;", "repeated string a = 1;", true),
+            ("optional int32 a = 1;", "repeated int32 a = 1;", false),
+            ("optional int32 a = 1;", "", true),
+            ("int32 a = 1;", "enum E { Z = 0; } E a = 1;", true),
+            ("message A {} message B {} A a = 1;", "message A {} message B {} B a = 1;", false),
+            ("oneof x { int32 a = 1; int32 b = 2; }", "oneof y { int32 a = 1; }", false),
+            ("oneof x { int32 a = 1; int32 b = 2; }", "", true),
             ("map<string, int32> a = 1;", "map<string, int64> a = 1;", true),
-            ("map<string, int64> a = 1;", "map<string, int32> a = 1;", false),
+            ("map<string, int64> a = 1;", "map<string, float> a = 1;", false),
             ("int32 a = 1; int32 b = 2;", "oneof x { int32 a = 1; int32 b = 2; }", false),
             ("int32 a = 1;", "oneof x { int32 a = 1; int32 b = 2; }", true),
             ("M next = 1; int32 a = 2;", "M next = 1; int64 a = 2;", true),
-            ("M next = 1; int64 a = 2;", "M next = 1; int32 a = 2;", false),
+            ("M next = 1; int64 a = 2;", "M next = 1; double a = 2;", false),
             ("message N { int32 a = 1; }", "", false),
         ];
         for (writer, reader, expected) in cases {
@@ -259,6 +329,24 @@ mod tests {
             Schema::canonical_descriptor(&text.replace("// A comment.", ""))
         );
         assert!(Schema::parse([("", text)].into_iter()).is_err(), "the imported file is missing");
+    }
+
+    #[test]
+    fn built_in_files_need_no_reference() {
+        for (name, _) in built_in::FILES {
+            parse(&format!("syntax = \"proto3\"; import \"{name}.proto\";"));
+        }
+        parse(
+            r#"syntax = "proto3"; import "confluent/meta.proto"; import "google/type/date.proto";
+            message M { google.type.Date day = 1 [(confluent.field_meta) = { tags: "PII" }]; }"#,
+        );
+    }
+
+    #[test]
+    fn brackets_in_comments_and_strings_do_not_count() {
+        let open = "<".repeat(200);
+        parse(&format!("// {open}\n /*/ {open} */ option java_package = \"\\\"{open}\";"));
+        assert_eq!(nesting_depth(b"{ // }\n { '}' /* } */ { \"\\\\\" {"), 4);
     }
 
     #[test]
