@@ -18,7 +18,9 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{AlertDescription, CertificateError, ClientConfig, Error};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned,
+};
 
 use crate::error::ClientError;
 use crate::host::Stream;
@@ -119,15 +121,31 @@ impl Tls {
         Ok(self)
     }
 
+    /// Performs the TLS handshake on a blocking connection to `address` (`host:port`). It is for programs that use the
+    /// same settings for servers of other protocols.
+    ///
+    /// # Errors
+    /// Fails if the host name is invalid or the handshake fails.
+    pub fn secure_blocking(
+        &self,
+        address: &str,
+        mut stream: std::net::TcpStream,
+    ) -> io::Result<impl io::Read + io::Write + Send + use<>> {
+        let connection = ClientConnection::new(Arc::clone(&self.0), server_name(address)?);
+        let mut connection = connection.map_err(io::Error::other)?;
+        while connection.is_handshaking() {
+            connection.complete_io(&mut stream)?;
+        }
+        Ok(StreamOwned::new(connection, stream))
+    }
+
     /// Performs the TLS handshake on a connection to `address` (`host:port`).
     pub(crate) async fn secure(
         &self,
         address: &str,
         stream: TcpStream,
     ) -> io::Result<Box<dyn Stream>> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let name = server_name(address)?;
         let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let connecting = Box::pin(TlsConnector::from(Arc::clone(&self.0)).connect(name, stream));
         let mut stream = connecting.await.map_err(explain)?;
@@ -154,6 +172,12 @@ impl Stream for TlsStream<BufReader<TcpStream>> {
     ) -> Poll<io::Result<usize>> {
         Pin::new(self).poll_write_vectored(cx, parts)
     }
+}
+
+fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
 fn certificates(
@@ -197,7 +221,9 @@ fn explain(error: io::Error) -> io::Error {
             )
         }
         Some(Error::InvalidCertificate(
-            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYetContext { .. },
         )) => {
             "the server's certificate has expired, or a clock is wrong: run `pyralog tls init` on \
              the server to renew the certificate"

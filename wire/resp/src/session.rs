@@ -3,7 +3,7 @@
 //! Commands that arrive together are batched by partition, so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
-mod audit;
+mod accounts;
 mod clients;
 mod cluster;
 mod info;
@@ -225,12 +225,6 @@ impl RedisConnection {
         self.blocked.is_some()
     }
 
-    /// Returns whether every executed command has its reply in the output.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.blocked.is_none() && self.round.len() == 0
-    }
-
     /// Executes commands from the start of `input`. Returns two byte counts: the bytes consumed, and the bytes that
     /// must follow them before another call can make progress.
     pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
@@ -352,9 +346,6 @@ impl RedisConnection {
         {
             return false;
         }
-        if let Ok(command) = &found {
-            self.audit(command.name, words).await;
-        }
         self.out.start = self.out.bytes.len();
         let done = match found {
             Ok(command) if is_queued => self.queue(command, bytes, words),
@@ -406,6 +397,7 @@ impl RedisConnection {
         {
             self.core.require(Permission::Write, &space.name)?;
         }
+        self.audit(command.name, words).await;
         Ok(command)
     }
 

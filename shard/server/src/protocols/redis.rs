@@ -316,7 +316,7 @@ async fn serve_commands(
                 return;
             }
         }
-        if session.should_close() {
+        if session.should_close() && session.output().is_empty() {
             return;
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::LocalBoxFuture;
-use pyralog_kv::arguments::{Args, CommandError, refuse};
+use pyralog_kv::arguments::{Args, refuse};
 use pyralog_kv::channels::{self, KINDS};
 use pyralog_kv::commands::CommandResult;
 use pyralog_wire::message::AskSpace;
@@ -51,10 +51,8 @@ impl Subscriber {
 impl RedisConnection {
     /// Forwards messages to the client. A subscriber that may have missed messages is disconnected.
     fn forward_messages(&mut self, replies: Replies) {
-        if let Err(CommandError(text, _)) = &replies
-            && (text.starts_with("NOPERM") || text.starts_with("NOAUTH"))
-        {
-            self.out.error(text);
+        if replies.is_err() {
+            self.report_revocation();
         }
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
             Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
