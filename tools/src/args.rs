@@ -46,7 +46,7 @@ pub(crate) use log::{
     AlterArgs, CreateArgs, DeleteArgs, GetArgs, ListArgs, LogCommand, ReplicaArgs, ScrubArgs,
     Switch, TruncateArgs,
 };
-pub(crate) use migrate::{MigrateCommand, MigrateKafkaArgs};
+pub(crate) use migrate::{MigrateCommand, MigrateKafkaArgs, MigrateRedisArgs, SourceArgs};
 pub(crate) use operate::{
     CompletionsArgs, ConfigCommand, DoctorArgs, QuickstartArgs, ServeArgs, ValidateArgs,
 };

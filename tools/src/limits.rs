@@ -96,6 +96,9 @@ pub(crate) const BACKUP_MANIFEST_BYTES_MAX: usize = 192 << 20;
 pub(crate) const BACKUP_ID_MARGIN_MS: u64 =
     pyralog_seq::limits::AHEAD_MS_MAX + pyralog_seq::clock::BACK_MS_MAX;
 
+/// Maximum number of keys that `migrate redis` names when it cannot copy them. Further keys are only counted.
+pub(crate) const MIGRATE_PROBLEMS_MAX: usize = 100;
+
 /// Maximum number of bytes read from a lock file.
 pub(crate) const LOCK_BYTES_MAX: usize = 32;
 

@@ -1,23 +1,25 @@
-//! `pyralog migrate`: copies topics and consumer groups from a running Kafka cluster, preserving offsets.
+//! `pyralog migrate`: copies topics and consumer groups from a running Kafka cluster, preserving offsets. For
+//! Redis, see [`redis`].
 //!
 //! The destination log itself stores the progress: each batch carries its offsets, and the server accepts a batch only
 //! if it starts at the end of the log. A killed migration therefore resumes where it stopped, without duplicates. Dual
 //! writes to Kafka and Pyralog are not an alternative: without a common order the two logs would diverge, and committed
 //! offsets would be meaningless.
 
+mod connector;
 mod copy;
 mod groups;
 mod partition;
+mod redis;
 mod topic;
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use pyralog_formats::quantity::counted;
-use pyralog_kafka::source::{Source, SourceError, Topology};
+use pyralog_kafka::source::{SourceError, Topology};
 use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
 
@@ -28,7 +30,10 @@ use crate::progress::Progress;
 use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::pause;
-use copy::{MigrationContext, MigrationProgress, assign_to_workers};
+use connector::Connector;
+use copy::{
+    BrokerConnection, BrokerConnector, MigrationContext, MigrationProgress, assign_to_workers,
+};
 use groups::GroupCopyResult;
 use partition::MigrationError;
 use topic::TopicMigration;
@@ -44,23 +49,29 @@ const LEADER_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) fn run(session: &Session, command: &MigrateCommand) -> Result<(), Failure> {
     match command {
         MigrateCommand::Kafka(args) => kafka(session, args),
+        MigrateCommand::Redis(args) => redis::run(session, args),
     }
 }
 
 fn unreachable(address: &str, error: &SourceError) -> Failure {
-    Failure::new(Status::Unavailable, format!("Kafka at {}: {error}", plain(address)))
+    let text = plain(&format!("Kafka at {address}: {error}")).to_string();
+    match error {
+        SourceError::Login(_) => Failure::failed(text)
+            .hint("check --from-user, --from-mechanism and PYRALOG_FROM_PASSWORD"),
+        _ => Failure::new(Status::Unavailable, text),
+    }
 }
 
 /// Connects to the first broker that responds, and returns the connection and the cluster's topology.
 fn connect_to_any_broker(
     args: &MigrateKafkaArgs,
-    timeout: Duration,
-) -> Result<(Source<TcpStream>, Topology), Failure> {
+    brokers: &BrokerConnector,
+) -> Result<(BrokerConnection, Topology), Failure> {
     let topics = (!args.topics.is_empty()).then_some(&*args.topics);
     let mut failure = Failure::usage("--from requires at least one broker address");
     for address in &args.from {
         check_address(address)?;
-        let found = copy::open(address, timeout).and_then(|mut source| {
+        let found = brokers.open(address).and_then(|mut source| {
             let topology = source.topology(topics)?;
             Ok((source, topology))
         });
@@ -75,11 +86,12 @@ fn connect_to_any_broker(
 fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let (client, output) = (&connected.client, session.output);
-    let timeout = connected.config.request_timeout;
+    let connector = Connector::new(&args.source, connected.config.request_timeout)?;
+    let brokers = &BrokerConnector { connector, mechanism: args.from_mechanism };
     let stop = Arc::new(AtomicBool::new(false));
     // A second signal terminates the process immediately, which is safe.
     set_on_interrupt(&stop)?;
-    let (mut source, topology) = connect_to_any_broker(args, timeout)?;
+    let (mut source, topology) = connect_to_any_broker(args, brokers)?;
     if let Some(unknown) = args.topics.iter().find(|name| !topology.topics.contains_key(*name)) {
         return Err(Failure::usage(format!("Kafka has no topic {}", plain(unknown))));
     }
@@ -93,7 +105,7 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     }
     let work = MigrationContext {
         client,
-        timeout,
+        brokers,
         follows: args.follow,
         skips_unsupported: args.skip_unfit,
         stop: &stop,
@@ -105,8 +117,8 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
         let failure = Failure::new(Status::Interrupted, "stopped");
         return Err(failure.hint("run the command again: it resumes where it stopped"));
     }
-    let (_, topology) = connect_to_any_broker(args, timeout)?;
-    let groups = groups::copy(client, &topology, &topics, timeout)?;
+    let (_, topology) = connect_to_any_broker(args, brokers)?;
+    let groups = groups::copy(client, &topology, &topics, brokers)?;
     report(output, &topics, &groups)
 }
 
@@ -165,7 +177,7 @@ fn copy_all(
         pause(LEADER_RETRY_BACKOFF);
         // If the lookup fails, the old topology is kept, because the next attempt may succeed.
         topology =
-            connect_to_any_broker(args, work.timeout).map_or(topology, |(_, topology)| topology);
+            connect_to_any_broker(args, work.brokers).map_or(topology, |(_, topology)| topology);
     }
     progress.finish();
     Ok(())

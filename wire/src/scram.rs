@@ -81,6 +81,7 @@ pub struct ServerExchange {
 /// The client side of a SCRAM exchange.
 #[derive(Debug)]
 pub struct ClientExchange {
+    hash: Hash,
     nonce: String,
     transcript: String,
 }
@@ -234,10 +235,17 @@ impl ClientExchange {
         Self::with_nonce(name, STANDARD.encode(random))
     }
 
+    /// Makes the exchange use another hash function.
+    #[must_use]
+    pub fn with_hash(self, hash: Hash) -> Self {
+        Self { hash, ..self }
+    }
+
     fn with_nonce(name: &str, nonce: String) -> (Self, Vec<u8>) {
+        let name = name.replace('=', "=3D").replace(',', "=2C");
         let transcript = format!("n={name},r={nonce}");
         let first = format!("n,,{transcript}").into_bytes();
-        (Self { nonce, transcript }, first)
+        (Self { hash: Hash::Sha256, nonce, transcript }, first)
     }
 
     /// Returns the response to the server's challenge, and the final message expected from the server. Returns `None`
@@ -257,17 +265,20 @@ impl ClientExchange {
         let salt = STANDARD.decode(field("s=")?).ok()?;
         let is_sane = |rounds: &u32| (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(rounds);
         let iterations = field("i=")?.parse().ok().filter(is_sane)?;
-        salted.take_if(|salted| (&salted.salt, salted.iterations) != (&salt, iterations));
-        let salted = salted.get_or_insert_with(|| {
-            Salted::new(Hash::Sha256, password.as_bytes(), &salt, iterations)
-        });
+        let hash = self.hash;
+        salted.take_if(|it| (it.hash, &it.salt, it.iterations) != (hash, &salt, iterations));
+        let salted =
+            salted.get_or_insert_with(|| Salted::new(hash, password.as_bytes(), &salt, iterations));
         let signed = format!("c=biws,r={nonce}");
         let said = format!("{},{challenge},{signed}", self.transcript);
-        let [stored, server] = salted.keys::<32>();
-        let sign = |key| hmac::sign(&Hash::Sha256.key(key), said.as_bytes());
-        let proof = xor(salted.client_key().as_ref(), sign(&stored).as_ref());
+        let (stored, server) = (hash.of(salted.client_key().as_ref()), salted.server_key());
+        let sign = |key| hmac::sign(&hash.key(key), said.as_bytes());
+        let proof = xor(salted.client_key().as_ref(), sign(stored.as_ref()).as_ref());
         let answer = format!("{signed},p={}", STANDARD.encode(proof));
-        Some((answer.into_bytes(), format!("v={}", STANDARD.encode(sign(&server))).into_bytes()))
+        Some((
+            answer.into_bytes(),
+            format!("v={}", STANDARD.encode(sign(server.as_ref()))).into_bytes(),
+        ))
     }
 }
 

@@ -7,7 +7,7 @@
 
 mod bits;
 mod connection;
-mod dump;
+pub(crate) mod dump;
 mod geo;
 mod hashes;
 mod hyperloglog;

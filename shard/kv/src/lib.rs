@@ -16,5 +16,7 @@ pub mod request;
 mod scripts;
 mod table;
 
+pub use commands::dump::file::{RdbError, RdbFile, RdbItem};
+pub use commands::dump::import::{DumpedKey, DumpedValue};
 pub use owner::{LEASE_LAPSED, PartitionPosition, PartitionResponse, SpacePartition, Ticket};
 pub use table::{Changes, HASH_BITS, UnrecognizedRecordError};

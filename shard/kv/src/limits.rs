@@ -64,6 +64,13 @@ declare_limits! {
     /// size. All elements wait in memory until they are appended to the log.
     pub const RESTORE_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
 
+    /// Maximum size of a value that `pyralog migrate redis` decodes, counted as for `RESTORE`. It allows a collection of
+    /// about 50 million small elements, which is more than the default memory budget of a space.
+    pub const IMPORT_BYTES_MAX: usize = 4 << 30, "bytes";
+
+    /// Size above which an imported collection is sent in several commands. Restoring this size takes a few milliseconds.
+    pub const IMPORT_STEP_BYTES: usize = 1 << 20, "bytes";
+
     /// Maximum number of keys in a partition. The table addresses each key with 26 bits.
     pub const KEYS_MAX: usize = (1 << 26) - 1, "keys";
 

@@ -1,14 +1,16 @@
 //! Copies partitions, with a few parallel workers for each leader broker.
 
 use std::collections::BTreeMap;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use pyralog_client::Offset;
 use pyralog_client::blocking::Client;
 use pyralog_kafka::source::{Fetched, OffsetSpec, Source, SourceError, Topology};
+use pyralog_runtime::rng;
+use pyralog_wire::message::Mechanism;
 
+use super::connector::{Connector, Stream};
 use super::partition::{MigrationError, PartitionMigrator};
 use crate::stopwatch::pause;
 
@@ -24,8 +26,7 @@ pub(super) type TopicPartitionKey = (String, i32);
 /// The state shared by all copy workers.
 pub(super) struct MigrationContext<'a> {
     pub(super) client: &'a Client,
-    /// Timeout for a response from Kafka.
-    pub(super) timeout: Duration,
+    pub(super) brokers: &'a BrokerConnector,
     /// Whether to keep copying new records after reaching the current end.
     pub(super) follows: bool,
     pub(super) skips_unsupported: bool,
@@ -64,21 +65,24 @@ impl PartitionCopyResult {
     }
 }
 
-/// Connects to a broker.
-pub(super) fn open(address: &str, timeout: Duration) -> Result<Source<TcpStream>, SourceError> {
-    let mut error = std::io::Error::from(std::io::ErrorKind::NotFound);
-    for address in address.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, timeout) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(timeout + FETCH_WAIT_MAX))?;
-                stream.set_write_timeout(Some(timeout))?;
-                return Ok(Source::new(stream));
-            }
-            Err(refused) => error = refused,
+/// A connection to a broker.
+pub(super) type BrokerConnection = Source<Box<dyn Stream>>;
+
+/// The settings for connections to brokers.
+pub(super) struct BrokerConnector {
+    pub(super) connector: Connector,
+    pub(super) mechanism: Mechanism,
+}
+
+impl BrokerConnector {
+    /// Connects to a broker, and logs in if there is a user.
+    pub(super) fn open(&self, address: &str) -> Result<BrokerConnection, SourceError> {
+        let mut source = Source::new(self.connector.open(address, FETCH_WAIT_MAX)?);
+        if let Connector { user: Some(user), password: Some(password), .. } = &self.connector {
+            source.log_in(self.mechanism, (user, password), rng::entropy_bytes())?;
         }
+        Ok(source)
     }
-    Err(error.into())
 }
 
 /// Assigns the partitions to workers. Each entry is a broker's address and some of the partitions that it leads.
@@ -112,7 +116,7 @@ impl MigrationContext<'_> {
         address: &str,
         parts: Vec<TopicPartitionKey>,
     ) -> Vec<PartitionCopyResult> {
-        let begun = open(address, self.timeout).and_then(|mut source| {
+        let begun = self.brokers.open(address).and_then(|mut source| {
             let named = || parts.iter().map(|(topic, partition)| (&**topic, *partition));
             let starts = source.offsets(named(), OffsetSpec::Start)?;
             let stable = source.offsets(named(), OffsetSpec::Stable)?;
@@ -162,7 +166,7 @@ impl MigrationContext<'_> {
     }
 
     /// Fetches and copies the next records from all partitions. Returns `false` if there is nothing left to do.
-    fn step(&self, source: &mut Source<TcpStream>, copies: &mut [PartitionCopyState]) -> bool {
+    fn step(&self, source: &mut BrokerConnection, copies: &mut [PartitionCopyState]) -> bool {
         let mut wanted = Vec::new();
         for copy in copies.iter_mut() {
             if copy.error.is_none() && (self.follows || copy.migrator.next < copy.until) {

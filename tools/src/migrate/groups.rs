@@ -2,7 +2,6 @@
 //! translation. They never move backwards.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogConfig, Offset};
@@ -10,7 +9,7 @@ use pyralog_kafka::source::{Group, Topology};
 use pyralog_text::exit::Failure;
 use pyralog_wire::name::POSITIONS_LOG;
 
-use super::copy::open;
+use super::copy::BrokerConnector;
 use super::topic::TopicMigration;
 use super::unreachable;
 use crate::connect::explain;
@@ -35,11 +34,11 @@ pub(super) fn copy(
     client: &Client,
     topology: &Topology,
     topics: &BTreeMap<String, TopicMigration>,
-    timeout: Duration,
+    brokers: &BrokerConnector,
 ) -> Result<Vec<GroupCopyResult>, Failure> {
     let mut groups = Vec::new();
     for address in topology.brokers.values() {
-        let found = open(address, timeout).and_then(|mut source| source.groups());
+        let found = brokers.open(address).and_then(|mut source| source.groups());
         groups.extend(found.map_err(|error| unreachable(address, &error))?);
     }
     let is_copied = |topic: &String| topics.get(topic).is_some_and(|it| it.problem.is_none());

@@ -97,3 +97,26 @@ fn topics_and_groups_move_over_with_the_same_offsets_and_go_on_from_there() {
     let problem = report["topics"][0]["problem"].as_str().unwrap();
     assert!(problem.contains("has different records than the topic"), "{problem}");
 }
+
+#[test]
+fn the_source_may_require_tls_and_a_login() {
+    let data = tempfile::tempdir().unwrap();
+    crate::process::run(&["tls", "init", "--data-dir", data.path().to_str().unwrap()]).text();
+    let from = RunningTestServer::start(data.path(), &["--kafka", "127.0.0.1:0"]);
+    let (source, to) = (connect(&from), RunningTestServer::fresh());
+    source.create_log(LOG, LogConfig { partitions: 2, ..LogConfig::default() }).unwrap();
+    write(&source, 0, 0..30);
+    let expected = read(&source);
+    from.run_with(&["user", "add", "ann", "--password-stdin"], b"a password").text();
+    let (kafka, ca) = (from.ready["kafka"].as_str().unwrap(), data.path().join("tls/ca.pem"));
+    let migrate = |mechanism, password| {
+        let mut command = to.command(&["migrate", "kafka", "--from", kafka, "--topics", LOG]);
+        command.args(["--from-user", "ann", "--from-mechanism", mechanism, "--from-ca"]).arg(&ca);
+        FinishedCommand::of(command.env("PYRALOG_FROM_PASSWORD", password).output().unwrap())
+    };
+    for mechanism in ["plain", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
+        migrate(mechanism, "a password").text();
+    }
+    assert!(migrate("plain", "wrong").failed(1).contains("authentication failed"));
+    assert_eq!(read(&connect(&to)), expected);
+}

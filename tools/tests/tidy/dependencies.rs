@@ -74,6 +74,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "pyralog-client",
             "pyralog-http",
             "pyralog-kafka",
+            "pyralog-kv",
             "pyralog-text",
             "pyralog-runtime",
             "pyralog-log",

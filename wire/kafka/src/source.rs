@@ -2,6 +2,7 @@
 //!
 //! Each request uses one fixed version, which Pyralog and all brokers since Kafka 2.1 support.
 
+mod login;
 mod records;
 
 pub use crate::configs::import_topic_configs;
@@ -56,6 +57,8 @@ pub enum SourceError {
     },
     /// The broker responded with this Kafka error code.
     Refused(i16),
+    /// SASL authentication has failed for this reason.
+    Login(String),
 }
 
 impl SourceError {
@@ -78,12 +81,13 @@ impl fmt::Display for SourceError {
                     "the broker closed the connection: the port may require TLS or authentication",
                 ),
             Self::Lost(error) => error.fmt(formatter),
-            Self::Malformed(_) => {
-                formatter.write_str("the response is not in the Kafka protocol: check the port")
-            }
+            Self::Malformed(_) => formatter.write_str(
+                "the response is not in the Kafka protocol: check the port, which may require TLS",
+            ),
             Self::Corrupt { offset, problem } => {
                 write!(formatter, "the batch at offset {offset} cannot be read: {problem}")
             }
+            Self::Login(problem) => write!(formatter, "authentication failed: {problem}"),
             Self::Refused(29..=31) => {
                 formatter.write_str("the broker denied permission for the request")
             }

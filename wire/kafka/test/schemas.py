@@ -13,6 +13,7 @@ from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSe
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory  # type: ignore[import-untyped]
+from google.type import date_pb2  # type: ignore[import-untyped]
 
 ORDER = {"number": 7, "customer": "ada"}
 
@@ -34,7 +35,10 @@ def protobuf() -> Any:  # noqa: ANN401
     message = file.message_type.add(name="Order")
     for number, (name, kind) in enumerate([("number", of.TYPE_INT64), ("customer", of.TYPE_STRING)], 1):
         message.field.add(name=name, number=number, type=kind, label=of.LABEL_OPTIONAL)
+    file.dependency.append(date_pb2.DESCRIPTOR.name)  # The serializer does not register this file.
+    message.field.add(name="day", number=3, type=of.TYPE_MESSAGE, type_name=".google.type.Date")
     pool = descriptor_pool.DescriptorPool()
+    pool.AddSerializedFile(date_pb2.DESCRIPTOR.serialized_pb)
     pool.Add(file)
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("shop.Order"))
 

@@ -7,6 +7,8 @@
 //! `RESTORE` decodes and validates the whole payload before it changes the key.
 
 mod encoding;
+pub(crate) mod file;
+pub(crate) mod import;
 mod stream;
 
 use super::keys::{Unit, deadline};
@@ -37,6 +39,9 @@ const SET: u8 = 2;
 const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
 const INTSET: u8 = 11;
+const SORTED_SET_ZIPLIST: u8 = 12;
+const HASH_ZIPLIST: u8 = 13;
+const QUICKLIST_ZIPLIST: u8 = 14;
 const STREAM_V1: u8 = 15;
 const HASH_LISTPACK: u8 = 16;
 const SORTED_SET_LISTPACK: u8 = 17;
@@ -123,7 +128,8 @@ fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let body = verified_body(words[3])
         .ok_or(CommandError::of("ERR DUMP payload version or checksum are wrong"))?;
     let mut reader = RdbReader::new(body);
-    let value = RestoredValue::read(&mut reader)?;
+    let [kind] = reader.array()?;
+    let value = RestoredValue::read(&mut reader, kind)?;
     value.check()?;
     if let RestoredValue::Stream(stream) = &value {
         reader.charge(stream.records().saturating_mul(key.len()))?; // Each record repeats the key.
@@ -151,12 +157,9 @@ fn verified_body(payload: &[u8]) -> Option<&[u8]> {
     .then_some(body)
 }
 
-/// Reads a listpack of alternating names and values.
-fn read_pairs<T>(
-    reader: &mut RdbReader<'_>,
-    parse: fn(Vec<u8>) -> Option<T>,
-) -> Decoded<Vec<(Vec<u8>, T)>> {
-    let (mut entries, mut pairs) = (reader.listpack()?.into_iter(), Vec::new());
+/// Pairs up alternating names and values.
+fn pairs<T>(entries: Vec<Vec<u8>>, parse: fn(Vec<u8>) -> Option<T>) -> Decoded<Vec<(Vec<u8>, T)>> {
+    let (mut entries, mut pairs) = (entries.into_iter(), Vec::new());
     while let Some(name) = entries.next() {
         pairs.push((name, entries.next().and_then(parse).ok_or(MALFORMED)?));
     }
@@ -164,8 +167,7 @@ fn read_pairs<T>(
 }
 
 impl RestoredValue {
-    fn read(reader: &mut RdbReader<'_>) -> Decoded<Self> {
-        let [kind] = reader.array()?;
+    fn read(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<Self> {
         Ok(match kind {
             STRING => Self::Text(reader.string()?),
             LIST => Self::List(reader.counted(RdbReader::string)?),
@@ -181,15 +183,22 @@ impl RestoredValue {
             INTSET => Self::Set(reader.intset()?),
             SET_LISTPACK => Self::Set(reader.listpack()?),
             HASH => Self::Hash(reader.counted(|it| Ok((it.string()?, it.string()?)))?),
-            HASH_LISTPACK => Self::Hash(read_pairs(reader, Some)?),
+            HASH_LISTPACK => Self::Hash(pairs(reader.listpack()?, Some)?),
             SORTED_SET => Self::SortedSet(
                 reader.counted(|it| Ok((it.string()?, f64::from_le_bytes(it.array()?))))?,
             ),
-            SORTED_SET_LISTPACK => Self::SortedSet(read_pairs(reader, |score| float(&score))?),
+            SORTED_SET_LISTPACK => {
+                Self::SortedSet(pairs(reader.listpack()?, |score| float(&score))?)
+            }
+            QUICKLIST_ZIPLIST => {
+                Self::List(reader.counted(RdbReader::ziplist)?.into_iter().flatten().collect())
+            }
+            HASH_ZIPLIST => Self::Hash(pairs(reader.ziplist()?, Some)?),
+            SORTED_SET_ZIPLIST => Self::SortedSet(pairs(reader.ziplist()?, |score| float(&score))?),
             STREAM_V1 | STREAM_V2 | STREAM_V3 => Self::Stream(RestoredStream::read(reader, kind)?),
             _ => {
                 return exceed(format_args!(
-                    "RESTORE does not support the RDB type {kind}: create the payload with Redis 7.0 or 7.2"
+                    "the RDB type {kind} is not supported: it belongs to a module or to a newer Redis"
                 ));
             }
         })

@@ -9,6 +9,7 @@ pub(super) const MALFORMED: CommandError = CommandError::of("ERR Bad data format
 /// The number of bytes that a decoded element counts as, in addition to its length.
 const ELEMENT_BYTES: usize = 64;
 const LISTPACK_HEADER_BYTES: usize = 6;
+const ZIPLIST_HEADER_BYTES: usize = 10;
 const LISTPACK_END: u8 = 0xFF;
 
 pub(super) type Decoded<T> = Result<T, CommandError>;
@@ -17,6 +18,7 @@ pub(super) type Decoded<T> = Result<T, CommandError>;
 pub(super) struct RdbReader<'p> {
     pub(super) rest: &'p [u8],
     decoded_bytes: usize,
+    decoded_bytes_max: usize,
 }
 
 /// Encodes a payload.
@@ -61,7 +63,11 @@ fn trailer_bytes(len: usize) -> usize {
 
 impl<'p> RdbReader<'p> {
     pub(super) fn new(rest: &'p [u8]) -> Self {
-        Self { rest, decoded_bytes: 0 }
+        Self::with_limit(rest, RESTORE_BYTES_MAX)
+    }
+
+    pub(super) fn with_limit(rest: &'p [u8], decoded_bytes_max: usize) -> Self {
+        Self { rest, decoded_bytes: 0, decoded_bytes_max }
     }
 
     pub(super) fn decoded_bytes(&self) -> usize {
@@ -71,10 +77,9 @@ impl<'p> RdbReader<'p> {
     /// Counts a decoded element of `len` bytes against the limit.
     pub(super) fn charge(&mut self, len: usize) -> Decoded<()> {
         self.decoded_bytes = self.decoded_bytes.saturating_add(len).saturating_add(ELEMENT_BYTES);
-        if self.decoded_bytes > RESTORE_BYTES_MAX {
-            return exceed(format_args!(
-                "a restored value must not exceed {RESTORE_BYTES_MAX} bytes"
-            ));
+        let most = self.decoded_bytes_max;
+        if self.decoded_bytes > most {
+            return exceed(format_args!("a restored value must not exceed {most} bytes"));
         }
         Ok(())
     }
@@ -145,6 +150,41 @@ impl<'p> RdbReader<'p> {
         }
         Ok(entries)
     }
+
+    /// Reads a string that contains a ziplist, which Redis 6 uses instead of a listpack.
+    pub(super) fn ziplist(&mut self) -> Decoded<Vec<Vec<u8>>> {
+        let (ziplist, mut entries) = (self.string()?, Vec::new());
+        let bytes = &mut ziplist.get(ZIPLIST_HEADER_BYTES..).ok_or(MALFORMED)?;
+        while *bytes != [LISTPACK_END] {
+            // An entry starts with the length of the previous entry, in one byte or in five.
+            if take_byte(bytes)? == 0xFE {
+                take(bytes, 4)?;
+            }
+            self.charge(0)?;
+            entries.push(take_ziplist_entry(bytes)?);
+        }
+        Ok(entries)
+    }
+}
+
+fn take_ziplist_entry(bytes: &mut &[u8]) -> Decoded<Vec<u8>> {
+    let width = match bytes.first().ok_or(MALFORMED)? {
+        ..=0x80 => {
+            let mut reader = RdbReader::new(bytes);
+            let len = to_size(reader.length()?)?;
+            *bytes = reader.rest;
+            return take(bytes, len).map(<[u8]>::to_vec);
+        }
+        0xF1..=0xFD => return Ok((take_byte(bytes)? - 0xF1).to_string().into_bytes()),
+        0xFE => 1,
+        0xC0 => 2,
+        0xF0 => 3,
+        0xD0 => 4,
+        0xE0 => 8,
+        _ => return Err(MALFORMED),
+    };
+    take_byte(bytes)?;
+    Ok(take_signed(bytes, width)?.to_string().into_bytes())
 }
 
 fn take_listpack_entry(bytes: &mut &[u8]) -> Decoded<Vec<u8>> {
@@ -246,10 +286,15 @@ impl ListpackWriter {
 
 /// Computes CRC-64/REDIS.
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
+    extend_checksum(0, bytes)
+}
+
+/// Continues the checksum `crc` of earlier bytes.
+pub(super) fn extend_checksum(crc: u64, bytes: &[u8]) -> u64 {
     static TABLE: std::sync::LazyLock<[u64; 256]> = std::sync::LazyLock::new(|| {
         let step = |crc: u64, _| (crc >> 1) ^ ((crc & 1) * 0x95AC_9329_AC4B_C9B5);
         std::array::from_fn(|byte| (0..8).fold(byte as u64, step))
     });
     let table = &*TABLE;
-    bytes.iter().fold(0, |crc, byte| table[usize::from(crc.to_le_bytes()[0] ^ byte)] ^ crc >> 8)
+    bytes.iter().fold(crc, |crc, byte| table[usize::from(crc.to_le_bytes()[0] ^ byte)] ^ crc >> 8)
 }

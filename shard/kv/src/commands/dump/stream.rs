@@ -24,9 +24,9 @@ const NODE_ENTRIES: usize = 100;
 /// A decoded and validated stream.
 #[derive(Default)]
 pub(super) struct RestoredStream {
-    entries: BTreeMap<Id, Vec<Vec<u8>>>,
-    counts: Counts,
-    groups: BTreeMap<Vec<u8>, Group>,
+    pub(super) entries: BTreeMap<Id, Vec<Vec<u8>>>,
+    pub(super) counts: Counts,
+    pub(super) groups: BTreeMap<Vec<u8>, Group>,
 }
 
 fn halves(id: Id) -> [u64; 2] {
@@ -171,7 +171,6 @@ fn read_group(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<(Vec<u8>, Group)>
 
 /// Writes a stream as the RDB type [`STREAM_V2`].
 pub(super) fn write(out: &mut RdbWriter, stream: &Stream) {
-    let write_id = |out: &mut RdbWriter, id| halves(id).into_iter().for_each(|it| out.length(it));
     let (entries, counts) = (stream.entries().iter().collect::<Vec<_>>(), stream.counts());
     out.count(entries.len().div_ceil(NODE_ENTRIES));
     for node in entries.chunks(NODE_ENTRIES) {
@@ -182,8 +181,22 @@ pub(super) fn write(out: &mut RdbWriter, stream: &Stream) {
         write_id(out, id);
     }
     out.length(counts.added);
-    out.count(stream.groups().len());
-    for (name, group) in stream.groups() {
+    write_groups(out, stream.groups().iter().map(|(name, group)| (&name[..], group)));
+}
+
+fn write_id(out: &mut RdbWriter, id: Id) {
+    for half in halves(id) {
+        out.length(half);
+    }
+}
+
+/// Writes the consumer groups, which are the last part of a [`STREAM_V2`].
+pub(super) fn write_groups<'g>(
+    out: &mut RdbWriter,
+    groups: impl ExactSizeIterator<Item = (&'g [u8], &'g Group)>,
+) {
+    out.count(groups.len());
+    for (name, group) in groups {
         out.string(name);
         write_id(out, group.last);
         out.length(group.read.unwrap_or(u64::MAX));

@@ -1,0 +1,257 @@
+//! `pyralog migrate redis`: copies the keys of a Redis or Valkey server, or of its RDB file, into key-value spaces.
+
+mod server;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::OpenOptions;
+use std::path::Path;
+
+use pyralog_client::blocking::{Client, Space};
+use pyralog_client::{ClientError, CreateSpace, Durability, Reply, SpaceConfig};
+use pyralog_formats::quantity::{count_human, counted};
+use pyralog_kv::limits::IMPORT_STEP_BYTES;
+use pyralog_kv::{DumpedKey, RdbError, RdbFile, RdbItem};
+use pyralog_text::exit::Failure;
+use serde_json::json;
+
+use super::connector::Connector;
+use crate::args::MigrateRedisArgs;
+use crate::connect::{check_address, connect, explain};
+use crate::limits::MIGRATE_PROBLEMS_MAX;
+use crate::output::{Output, plain};
+use crate::progress::Progress;
+use crate::session::Session;
+use server::RedisServer;
+
+/// Runs `migrate redis`.
+///
+/// # Errors
+/// Fails if any key could not be copied.
+pub(super) fn run(session: &Session, args: &MigrateRedisArgs) -> Result<(), Failure> {
+    let (connected, output) = (connect(session, &args.client)?, session.output);
+    let mut import =
+        Import { client: &connected.client, databases: BTreeMap::new(), notes: BTreeSet::new() };
+    let mut progress = Progress::start(output, "copying", Some(0), false);
+    if let Some(address) = &args.from {
+        check_address(address)?;
+        let connector = Connector::new(&args.source, connected.config.request_timeout)?;
+        import.copy_server(RedisServer::connect(&connector, address)?, &mut progress)?;
+    } else if let Some(path) = &args.file {
+        import.copy_file(path, &mut progress)?;
+    }
+    import.databases.values_mut().try_for_each(DatabaseImport::finish)?;
+    progress.finish();
+    import.report(output)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn failed(error: ClientError) -> Failure {
+    explain(&error)
+}
+
+struct Import<'c> {
+    client: &'c Client,
+    databases: BTreeMap<u16, DatabaseImport>,
+    notes: BTreeSet<&'static str>,
+}
+
+impl Import<'_> {
+    fn copy_server(
+        &mut self,
+        mut server: RedisServer,
+        progress: &mut Progress,
+    ) -> Result<(), Failure> {
+        let info = server.info()?;
+        if info.is_cluster {
+            self.notes
+                .insert("the source is one node of a cluster: run the command for each primary");
+        }
+        progress.set_total(info.key_counts.values().sum());
+        let mut keys = 0;
+        for database in info.key_counts.into_keys() {
+            server.scan(database, &mut |key| {
+                keys += 1;
+                progress.update_progress(keys, keys, 0);
+                self.add(key)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn copy_file(&mut self, path: &Path, progress: &mut Progress) -> Result<(), Failure> {
+        let unreadable = |error: RdbError| Failure::failed(format!("{}: {error}", path.display()));
+        let file = OpenOptions::new().read(true).open(path).map_err(|it| unreadable(it.into()))?;
+        progress.set_total(file.metadata().map_or(0, |it| it.len()));
+        let (mut file, mut keys) = (RdbFile::open(file).map_err(unreadable)?, 0);
+        while let Some(item) = file.next_item().map_err(unreadable)? {
+            match item {
+                RdbItem::Key(key) => self.add(*key)?,
+                RdbItem::Function => {
+                    self.notes.insert("function libraries are not copied");
+                }
+            }
+            keys += 1;
+            progress.update_progress(file.position(), keys, file.position());
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, key: DumpedKey) -> Result<(), Failure> {
+        if let Some(database) = self.databases.get_mut(&key.database) {
+            return database.add(key);
+        }
+        let database = DatabaseImport::open(self.client, key.database).map_err(failed)?;
+        self.databases.entry(key.database).or_insert(database).add(key)
+    }
+
+    fn report(&self, output: Output) -> Result<(), Failure> {
+        if output.json() {
+            let database = |(number, it): (&u16, &DatabaseImport)| {
+                let problems =
+                    it.problems.iter().map(|(key, why)| json!({ "key": key, "problem": why }));
+                json!({
+                    "database": number,
+                    "space": it.name,
+                    "keys": it.keys - it.failed_keys,
+                    "failed_keys": it.failed_keys,
+                    "problems": problems.collect::<Vec<_>>(),
+                })
+            };
+            let databases: Vec<_> = self.databases.iter().map(database).collect();
+            output.document(&json!({ "databases": databases, "notes": self.notes }))?;
+        } else {
+            let row = |(number, it): (&u16, &DatabaseImport)| {
+                let counts = [it.keys - it.failed_keys, it.failed_keys].map(count_human);
+                [[number.to_string(), it.name.clone()], counts].concat()
+            };
+            let rows: Vec<_> = self.databases.iter().map(row).collect();
+            output.table(&["DATABASE", "SPACE", "KEYS", "NOT COPIED"], &rows)?;
+            for (number, database) in &self.databases {
+                for (key, why) in &database.problems {
+                    output.note(&plain(&format!("database {number}, key {key}: {why}")));
+                }
+            }
+            for note in &self.notes {
+                output.note(note);
+            }
+        }
+        match self.databases.values().map(|it| it.failed_keys).sum() {
+            0 => Ok(()),
+            count => Err(Failure::failed(format!("{} could not be copied", counted(count, "key")))),
+        }
+    }
+}
+
+/// The import of one database into its key-value space.
+struct DatabaseImport {
+    name: String,
+    space: Space,
+    /// The space's count of evicted keys at the start.
+    evicted_before: u64,
+    /// The commands that wait to be sent, and their size.
+    queued: Vec<Vec<Vec<u8>>>,
+    queued_bytes: usize,
+    /// The keys for which a command has failed. They may be incomplete, and are deleted after their last command.
+    rejected: BTreeMap<Vec<u8>, String>,
+    keys: u64,
+    failed_keys: u64,
+    /// The first failed keys, each with the reason.
+    problems: Vec<(String, String)>,
+}
+
+impl DatabaseImport {
+    /// Opens the space of a database. If there is none, creates it as the first use by a Redis client would.
+    fn open(client: &Client, database: u16) -> Result<Self, ClientError> {
+        let config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
+        let found =
+            client.list_spaces()?.into_iter().find(|it| it.config.database == config.database);
+        let name = if database == 0 { "default".to_owned() } else { format!("default-{database}") };
+        let create = CreateSpace {
+            partitions: 1,
+            durability: Durability::Written,
+            ..CreateSpace::new(&name, config)
+        };
+        let name = found.map_or_else(|| client.create_space(create), Ok)?.name;
+        let space = client.space(&name)?;
+        let evicted_before = space.stats()?.evicted_keys;
+        let (queued, queued_bytes, rejected, keys, failed_keys, problems) = Default::default();
+        Ok(Self {
+            name,
+            space,
+            evicted_before,
+            queued,
+            queued_bytes,
+            rejected,
+            keys,
+            failed_keys,
+            problems,
+        })
+    }
+
+    fn add(&mut self, key: DumpedKey) -> Result<(), Failure> {
+        self.keys += 1;
+        match key.value.and_then(|value| value.into_commands(&key.name, key.expiry)) {
+            Err(problem) => self.record_problem(&key.name, &problem.0),
+            Ok(commands) => {
+                for command in commands {
+                    self.queued_bytes += command.iter().map(Vec::len).sum::<usize>();
+                    self.queued.push(command);
+                    if self.queued_bytes >= IMPORT_STEP_BYTES {
+                        self.send()?;
+                    }
+                }
+            }
+        }
+        if self.rejected.is_empty() { Ok(()) } else { self.delete_rejected() }
+    }
+
+    fn send(&mut self) -> Result<(), Failure> {
+        let queued = std::mem::take(&mut self.queued);
+        self.queued_bytes = 0;
+        let words: Vec<Vec<&[u8]>> =
+            queued.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+        let commands: Vec<_> = words.iter().map(Vec::as_slice).collect();
+        for (words, reply) in commands.iter().zip(self.space.run(&commands).map_err(failed)?) {
+            match reply {
+                Reply::Error(text) if text.starts_with("OOM") => return Err(self.too_small()),
+                Reply::Error(text) => {
+                    self.rejected.entry(words[1].to_vec()).or_insert(text);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the queued commands, and then deletes the keys that are incomplete.
+    fn delete_rejected(&mut self) -> Result<(), Failure> {
+        self.send()?;
+        for (key, problem) in std::mem::take(&mut self.rejected) {
+            self.space.delete(&key).map_err(failed)?;
+            self.record_problem(&key, &problem);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), Failure> {
+        self.delete_rejected()?;
+        let has_evicted = self.space.stats().map_err(failed)?.evicted_keys > self.evicted_before;
+        if has_evicted { Err(self.too_small()) } else { Ok(()) }
+    }
+
+    fn record_problem(&mut self, key: &[u8], problem: &str) {
+        self.failed_keys += 1;
+        if self.problems.len() < MIGRATE_PROBLEMS_MAX {
+            let key = format!("{:.200}", String::from_utf8_lossy(key));
+            self.problems.push((key, problem.trim_start_matches("ERR ").to_owned()));
+        }
+    }
+
+    fn too_small(&self) -> Failure {
+        let name = &self.name;
+        Failure::failed(format!("the keys do not fit in the memory budget of the space {name}"))
+            .hint(format!(
+                "run `pyralog kv alter {name} --memory SIZE`, and then this command again"
+            ))
+    }
+}
