@@ -12,15 +12,20 @@ mod containers;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::{mem, ptr};
+use std::{mem, panic, ptr, thread};
 
 use regex::bytes::Regex;
 use serde_json::Value;
 
+use crate::limits::SCHEMA_NESTING_MAX;
 use crate::pairs::ComparedPairs;
 
 /// The keywords that make the presence of one property require more of an object.
 const DEPENDENCY_KEYWORDS: [&str; 3] = ["dependencies", "dependentRequired", "dependentSchemas"];
+
+/// The stack size of a comparison. Without optimization, one level of nesting takes more than 4 KiB, so the deepest
+/// comparison does not fit in the 2 MiB of a default thread.
+const STACK_BYTES: usize = SCHEMA_NESTING_MAX * (32 << 10);
 
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
 
@@ -62,10 +67,17 @@ impl Schema {
             return Ok(());
         }
         let mut patterns = BTreeMap::new();
-        ComparedPairs::run_to_fixed_point(|pairs| {
+        let compare = |pairs: &mut ComparedPairs| {
             let mut comparison =
                 Comparison { writer, reader: self, pairs, patterns: &mut patterns };
             comparison.check(writer.root(), self.root(), 0)
+        };
+        thread::scope(|scope| {
+            let builder = thread::Builder::new().stack_size(STACK_BYTES);
+            let comparing =
+                builder.spawn_scoped(scope, || ComparedPairs::run_to_fixed_point(compare));
+            let comparing = comparing.map_err(|error| format!("cannot start a thread: {error}"))?;
+            comparing.join().unwrap_or_else(|panic| panic::resume_unwind(panic))
         })
     }
 

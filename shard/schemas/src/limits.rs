@@ -21,8 +21,8 @@ declare_limits! {
     /// Maximum number of schemas that one schema references, directly or indirectly.
     pub const SCHEMA_REFERENCES_MAX: usize = 500, "schemas";
 
-    /// Maximum nesting depth of types in a schema comparison. At this depth, the recursion fits in a 2 MiB stack with
-    /// some margin.
+    /// Maximum nesting depth of types in a schema comparison. At this depth, the recursion for Avro and Protobuf fits in
+    /// a 2 MiB stack with some margin.
     pub const SCHEMA_NESTING_MAX: usize = 500, "types";
 
     /// Maximum number of distinct `patternProperties` patterns that one comparison compiles. Real schemas have a few.
