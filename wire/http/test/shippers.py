@@ -1,7 +1,11 @@
-"""Runs the manual's recipes for Debian's shippers, and sends the formats of other shippers: `wire/http/test/run`."""
+"""Runs the manual's recipes for Debian's shippers, and sends the formats of other shippers: `wire/http/test/run`.
+
+The recipes for Telegraf and Fluent Bit, which Debian does not have, run if these programs are on the PATH.
+"""
 
 import gzip
 import json
+import shutil
 import struct
 import subprocess
 import sys
@@ -18,7 +22,7 @@ MESSAGES = [f'message {number} with "quotes", [brackets] and \u00e4' for number 
 
 
 def ship(root: Path, command: list[str], is_done: Callable[[], bool]) -> None:
-    """Runs a shipper that was unpacked to `root`, until its records have arrived."""
+    """Runs a shipper that was unpacked to `root` or has an absolute path, until its records have arrived."""
     libraries = [root / "usr/lib/syslog-ng", *root.glob("usr/lib/*-linux-gnu"), *root.glob("lib/*-linux-gnu")]
     environment = {"LD_LIBRARY_PATH": ":".join(map(str, libraries)), "LANG": "C.UTF-8"}
     with subprocess.Popen([root / "usr/sbin" / command[0], *command[1:]], env=environment) as process:
@@ -71,6 +75,36 @@ def collectd(server: Server, root: Path, scratch: Path) -> None:
     assert {(record["host"], record["plugin"]) for record in server.records("collectd")} == {("test", "memory")}
 
 
+def telegraf(program: str, server: Server, scratch: Path) -> None:
+    (scratch / "telegraf.conf").write_text(f"""[agent]
+        flush_interval = "200ms"
+        skip_processors_after_aggregators = true
+        [[inputs.tail]]
+        files = ["{scratch}/input"]
+        initial_read_offset = "beginning"
+        max_undelivered_lines = 5000
+        data_format = "value"
+        data_type = "string"
+        {server.recipe("Telegraf", "toml")}
+        [[outputs.http]]
+        url = "http://{server.addresses["http"]}/logs/influx/records"
+    """)
+    command = [program, "--quiet", "--config", f"{scratch}/telegraf.conf"]
+    ship(scratch, command, lambda: all(len(server.values(log)) >= len(MESSAGES) for log in ("telegraf", "influx")))
+    assert [record["fields"]["value"] for record in server.records("telegraf")] == MESSAGES
+    assert [line.split(",")[0] for line in server.values("influx")] == ["tail"] * len(MESSAGES)
+
+
+def fluent_bit(program: str, server: Server, scratch: Path) -> None:
+    recipe = server.recipe("Fluent Bit", "text").replace("7480", server.addresses["http"].split(":")[1])
+    outputs = [recipe, *(f"{recipe}    format {name}\n" for name in ("json", "json_lines", "json_stream"))]
+    source = f"[INPUT]\n    name tail\n    path {scratch}/input\n    read_from_head on\n"
+    (scratch / "fluent-bit.conf").write_text("".join([source, *outputs]))
+    command, expected = [program, "-qq", "-c", f"{scratch}/fluent-bit.conf"], MESSAGES * len(outputs)
+    ship(scratch, command, lambda: len(server.values("fluent")) >= len(expected))
+    assert sorted(record["log"] for record in server.records("fluent") if record["date"] > 0) == sorted(expected)
+
+
 def formats_of_other_shippers(server: Server) -> None:
     documents = [json.dumps({"date": 7.5, "log": message}) for message in MESSAGES[:3]]
     time = msgpack.ExtType(0, struct.pack(">II", 7, 500_000_000))
@@ -99,9 +133,13 @@ def formats_of_other_shippers(server: Server) -> None:
 if __name__ == "__main__":
     with standalone(sys.argv[1]) as running, tempfile.TemporaryDirectory() as directory:
         (Path(directory) / "input").write_text("\n".join(MESSAGES) + "\n")
-        for log in ("syslog", "plain", "rsyslog", "collectd", "other"):
+        for log in ("syslog", "plain", "rsyslog", "collectd", "other", "telegraf", "influx", "fluent"):
             running.run("log", "create", log)
         formats_of_other_shippers(running)
         for shipper in (syslog_ng, rsyslog, collectd):
             shipper(running, Path(sys.argv[2]), Path(directory))
+        for name, recipe in [("telegraf", telegraf), ("fluent-bit", fluent_bit)]:
+            if found := shutil.which(name):
+                recipe(found, running, Path(directory))
+            print(f"{name}: {'ok' if found else 'skipped, because it is not installed'}")
     print("shippers: ok")

@@ -28,7 +28,8 @@ class Client:
     """A connection that returns replies without conversion."""
 
     def __init__(self, port: int, database: int = 0, password: str | None = None) -> None:
-        self.connection: Any = redis.Connection(host="127.0.0.1", port=port, db=database, password=password, protocol=2)
+        connect: Any = redis.Connection
+        self.connection = connect(host="127.0.0.1", port=port, db=database, password=password, protocol=2)
 
     def __call__(self, *words: object) -> Any:  # noqa: ANN401
         self.connection.send_command(*words)
