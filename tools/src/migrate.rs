@@ -54,7 +54,7 @@ pub(crate) fn run(session: &Session, command: &MigrateCommand) -> Result<(), Fai
 }
 
 fn unreachable(address: &str, error: &SourceError) -> Failure {
-    let text = plain(&format!("Kafka at {address}: {error}")).to_string();
+    let text = plain(&format!("Kafka at {address}: {error}"));
     match error {
         SourceError::Login(_) => Failure::failed(text)
             .hint("check --from-user, --from-mechanism and PYRALOG_FROM_PASSWORD"),
