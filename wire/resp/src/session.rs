@@ -3,6 +3,7 @@
 //! Commands that arrive together are batched by partition, so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
+mod accounts;
 mod clients;
 mod cluster;
 mod info;
@@ -64,6 +65,12 @@ pub trait Core {
     /// # Errors
     /// Fails if the client must log in first.
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply>;
+
+    /// Charges one command to the client's quota. Returns `false` if the command must wait for the quota.
+    fn try_charge_command(&self) -> bool;
+
+    /// Records an administrative command in the audit log.
+    fn audit(&self, request: &str, what: String) -> LocalBoxFuture<'_, ()>;
 
     /// Clears the client's authenticated identity.
     fn log_out(&self);
@@ -262,6 +269,7 @@ impl RedisConnection {
             };
             match read {
                 Ok((_, [], len)) => rest = &rest[len..],
+                Ok(_) if !self.core.try_charge_command() => break,
                 Ok((bytes, words, len))
                     if self.try_fast_path(bytes, words)
                         || Box::pin(self.step(bytes, words)).await =>
@@ -389,6 +397,7 @@ impl RedisConnection {
         {
             self.core.require(Permission::Write, &space.name)?;
         }
+        self.audit(command.name, words).await;
         Ok(command)
     }
 

@@ -51,6 +51,9 @@ impl Subscriber {
 impl RedisConnection {
     /// Forwards messages to the client. A subscriber that may have missed messages is disconnected.
     fn forward_messages(&mut self, replies: Replies) {
+        if replies.is_err() {
+            self.report_revocation();
+        }
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
             Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
             _ => self.is_closed = true,
