@@ -139,7 +139,13 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
 fn redis(layers: &Layers) -> Option<RedisConfig> {
     let listen = layers.address("redis.listen")?;
     let is_optional = Layers::default().address("redis.listen") == Some(listen);
-    Some(RedisConfig { listen, is_optional, has_core_ports: layers.flag("redis.core_ports") })
+    Some(RedisConfig {
+        listen,
+        is_optional,
+        has_core_ports: layers.flag("redis.core_ports"),
+        is_cluster_enabled: layers.flag("redis.cluster_enabled"),
+        flushes_all_databases: layers.flag("redis.flush_all_databases"),
+    })
 }
 
 fn file(layers: &Layers, key: &str) -> Option<PathBuf> {

@@ -103,9 +103,10 @@ const SECTIONS: [Section; 8] = [
         "Key-value spaces",
         &[
             ("Key, field or member", "kv", "KEY_BYTES_MAX"),
-            ("String, element, or entry of a stream", "kv", "VALUE_BYTES_MAX"),
-            ("Command", "kv", "COMMAND_BYTES_MAX"),
-            ("Reply", "kv", "REPLY_BYTES_MAX"),
+            ("String, element, or entry of a stream", "kv", "PAGED_VALUE_BYTES_MAX"),
+            ("Command, transaction or reply of a Redis client", "kv", "TRANSFER_BYTES_MAX"),
+            ("Command of a native client", "kv", "COMMAND_BYTES_MAX"),
+            ("Reply to a native client", "kv", "REPLY_BYTES_MAX"),
             ("Pattern", "kv", "PATTERN_BYTES_MAX"),
             ("Keys of a partition", "kv", "KEYS_MAX"),
             ("Messages that wait for a subscriber", "kv", "MAILBOX_BYTES_MAX"),

@@ -3,57 +3,59 @@
 //!
 //! A subscriber's connection polls its mailbox with a blocking command. Messages therefore reach other cores and nodes
 //! in the same way as any other reply.
+//!
+//! In Redis, all databases share their channels. A message is therefore also sent to the spaces of the other databases,
+//! with `RELAY`. In a mailbox, such a message follows an integer, which is the log of the publishing space. The
+//! subscriber's connection drops the message unless its account may read that space.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+mod mailboxes;
+mod tracking;
 
-use pyralog_wire::message::SpaceAnswered;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use pyralog_formats::ids::LogId;
 use pyralog_wire::resp::write_command;
 
 use crate::arguments::{
-    Args, CommandError, SYNTAX, check_names, check_value, lower, matches, pattern,
+    Args, CommandError, SYNTAX, check_names, check_value, integer, lower, matches, pattern,
 };
 use crate::commands::{Command, CommandResult, CommandRouting, Keys, reads, writes};
-use crate::limits::{MAILBOX_BYTES_MAX, MAILBOX_TIME_MAX};
-use crate::owner::{CommandContext, PartitionResponse, Ticket};
-use crate::reply::ReplyWriter;
+use crate::limits::{COMMAND_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::owner::{CommandContext, Ticket};
+use mailboxes::Mailboxes;
+use tracking::Tracking;
 
 pub(crate) const COMMANDS: &[Command] = &[
     writes("publish", 3, Keys::None, |call, words| publish(call, words, false)),
     writes("spublish", 3, Keys::None, |call, words| publish(call, words, true)),
     reads("pubsub", -2, Keys::None, describe),
+    writes("relay", 5, Keys::None, relay).with_routing(CommandRouting::Internal),
     reads("join", -4, Keys::None, |call, words| subscribe(call, words, true))
         .with_routing(CommandRouting::Internal),
     reads("leave", -3, Keys::None, |call, words| subscribe(call, words, false))
         .with_routing(CommandRouting::Internal),
+    reads("track", -2, Keys::None, tracking::track).with_routing(CommandRouting::Internal),
     reads("listen", 1, Keys::None, listen).with_routing(CommandRouting::Internal),
 ];
 
 /// The command name prefixes for the three subscription kinds: channels, patterns and shard channels.
 pub const KINDS: [&str; 3] = ["", "p", "s"];
+/// The subscription kind of the key prefixes that client tracking broadcasts.
+const PREFIXES: usize = KINDS.len();
 const LOST: CommandError = CommandError::of(
     "ERR the subscriber has fallen too far behind, or its key-value space was reloaded",
 );
 
 #[derive(Default)]
-struct Mailbox {
-    mail: ReplyWriter,
-    names: BTreeSet<(usize, Box<[u8]>)>,
-    listener: Option<(Ticket, SpaceAnswered)>,
-    /// The last time at which the subscriber was known to be listening, in milliseconds.
-    last_listened_ms: u64,
-}
-
-#[derive(Default)]
 pub(crate) struct Channels {
     is_first: bool,
-    /// The subscribed clients for each channel or pattern, indexed by subscription kind.
-    subscribers: [BTreeMap<Box<[u8]>, BTreeSet<u64>>; 3],
-    mailboxes: BTreeMap<u64, Mailbox>,
-    /// The clients whose pending `LISTEN` must get a reply.
-    due: BTreeSet<u64>,
-    ended: Vec<PartitionResponse>,
-    pub(crate) outbox: Vec<u8>,
+    /// The log of this key-value space, if other spaces receive its messages.
+    pub(crate) shared_as: Option<LogId>,
+    /// The subscribed clients for each channel, pattern or prefix, indexed by subscription kind.
+    subscribers: [BTreeMap<Box<[u8]>, BTreeSet<u64>>; PREFIXES + 1],
+    pub(crate) mailboxes: Mailboxes,
+    tracking: Tracking,
+    pub(crate) outbox: Outbox,
     /// The deferred messages, while a transaction or script is running.
     pub(crate) deferred: Option<DeferredMessages>,
 }
@@ -66,13 +68,33 @@ pub(crate) struct DeferredMessages {
     pub(crate) bytes: usize,
 }
 
-impl Mailbox {
-    /// Completes the pending `LISTEN`, if there is one, with the queued messages as one bulk string.
-    fn answer(&mut self) -> Option<PartitionResponse> {
-        let (ticket, answered) = self.listener.take()?;
-        let mut out = ReplyWriter::default();
-        out.bulk(std::mem::take(&mut self.mail.bytes));
-        Some(PartitionResponse { ticket, answered, replies: out.bytes, version: 0 })
+/// The commands that forward messages to other partitions, as request payloads.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    payloads: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Outbox {
+    /// Queues a command. It is dropped if the outbox is full or the command exceeds a payload.
+    fn push(&mut self, words: Args<'_>) {
+        let len: usize = words.iter().map(|word| word.len()).sum();
+        if len > COMMAND_BYTES_MAX || self.bytes > TRANSACTION_BYTES_MAX {
+            return;
+        }
+        let mut payload = self.payloads.pop_back_if(|it| it.len() < 64 << 10).unwrap_or_default();
+        self.bytes -= payload.len();
+        write_command(&mut payload, words);
+        self.bytes += payload.len();
+        self.payloads.push_back(payload);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.payloads.is_empty()
+    }
+
+    pub(crate) fn take(&mut self) -> Option<Vec<u8>> {
+        self.payloads.pop_front().inspect(|payload| self.bytes -= payload.len())
     }
 }
 
@@ -89,14 +111,26 @@ impl Channels {
     /// Publishes a message. Returns the number of recipients, counting only the subscribers that this partition knows
     /// about.
     pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], is_spread: bool) -> usize {
+        let name: &[u8] = if is_spread { b"spublish" } else { b"publish" };
         if let Some(deferred) = &mut self.deferred {
             deferred.bytes += channel.len() + message.len() + 128;
             deferred.messages.push((channel.to_vec(), message.to_vec(), is_spread));
         } else if !self.is_first {
-            let name: &[u8] = if is_spread { b"spublish" } else { b"publish" };
-            write_command(&mut self.outbox, &[name, channel, message]);
-            return 0;
+            self.outbox.push(&[name, channel, message]);
+        } else if let Some(own) = self.shared_as {
+            self.outbox.push(&[b"relay", own.get().to_string().as_bytes(), name, channel, message]);
         }
+        self.deliver(None, channel, message, is_spread)
+    }
+
+    /// Queues a message for the subscribers of this partition, unless it is deferred. Returns their number.
+    fn deliver(
+        &mut self,
+        source: Option<i64>,
+        channel: &[u8],
+        message: &[u8],
+        is_spread: bool,
+    ) -> usize {
         let kind = if is_spread { 2 } else { 0 };
         let plain = self.subscribers[kind]
             .get(channel)
@@ -109,23 +143,22 @@ impl Channels {
         let patterns = patterns.flat_map(|(pattern, clients)| {
             clients.iter().map(move |it| (1, Some(&**pattern), *it))
         });
-        let (mut count, mut behind) = (0, Vec::new());
+        let mut count = 0;
         for (kind, pattern, client) in plain.chain(patterns) {
             count += 1;
             if self.deferred.is_some() {
                 continue;
             }
-            let mail =
-                &mut self.mailboxes.get_mut(&client).expect("every subscriber has a mailbox").mail;
-            mail.push(3 + usize::from(pattern.is_some()));
-            mail.bulk(format!("{}message", KINDS[kind]));
-            pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));
-            behind.extend((mail.bytes.len() > MAILBOX_BYTES_MAX).then_some(client));
-            self.due.insert(client);
+            self.mailboxes.send(client, |mail| {
+                if let Some(source) = source {
+                    mail.integer(source);
+                }
+                mail.push(3 + usize::from(pattern.is_some()));
+                mail.bulk(format!("{}message", KINDS[kind]));
+                pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));
+            });
         }
-        for client in behind {
-            self.remove(client);
-        }
+        self.remove_overflowed();
         count
     }
 
@@ -145,48 +178,24 @@ impl Channels {
 
     /// Removes a subscriber. Its next poll is rejected.
     pub(crate) fn remove(&mut self, client: u64) {
-        let Some(mut mailbox) = self.mailboxes.remove(&client) else { return };
-        mailbox.mail.bytes.clear();
-        self.ended.extend(mailbox.answer());
-        for (kind, name) in mailbox.names {
+        self.tracking.clients.remove(&client);
+        for (kind, name) in self.mailboxes.remove(client) {
             self.unsubscribe(client, kind, &name);
         }
     }
 
-    /// Registers a request that waits for messages in a client's mailbox. If an earlier request was already waiting,
-    /// replaces that request and returns the reply to it.
-    pub(crate) fn listen(
-        &mut self,
-        client: u64,
-        ticket: Ticket,
-        answered: SpaceAnswered,
-    ) -> Option<PartitionResponse> {
-        let mailbox = self.mailboxes.get_mut(&client)?;
-        let earlier = mailbox.answer();
-        mailbox.listener = Some((ticket, answered));
-        self.due.extend((!mailbox.mail.bytes.is_empty()).then_some(client));
-        earlier
-    }
-
-    pub(crate) fn deliver(&mut self, answers: &mut Vec<PartitionResponse>) {
-        answers.append(&mut self.ended);
-        while let Some(client) = self.due.pop_first() {
-            answers.extend(self.mailboxes.get_mut(&client).and_then(Mailbox::answer));
+    fn remove_overflowed(&mut self) {
+        while let Some(client) = self.mailboxes.overflowed.pop_first() {
+            self.remove(client);
         }
     }
 
     pub(crate) fn tidy(&mut self, now: u64, has_gone: impl Fn(Ticket) -> bool) {
-        let mut gone = Vec::new();
-        for (client, mailbox) in &mut self.mailboxes {
-            match mailbox.listener {
-                Some((ticket, _)) if !has_gone(ticket) => mailbox.last_listened_ms = now,
-                None if Duration::from_millis(now.saturating_sub(mailbox.last_listened_ms))
-                    < MAILBOX_TIME_MAX => {}
-                _ => gone.push(*client),
-            }
-        }
-        for client in gone {
+        for client in self.mailboxes.find_abandoned(now, has_gone) {
             self.remove(client);
+        }
+        for client in &self.tracking.clients {
+            self.mailboxes.send_heartbeat(*client, now);
         }
     }
 }
@@ -205,8 +214,21 @@ pub fn check(kind: usize, names: Args<'_>) -> CommandResult {
 
 fn publish(call: &mut CommandContext<'_>, words: Args<'_>, is_spread: bool) -> CommandResult {
     check_names([&words[1]])?;
-    check_value(words[1].len() + words[2].len())?;
+    // Another partition forwards the message in one request, so it accepts no large message.
+    let allows_large = call.table.journal.is_upgraded && call.channels.is_first;
+    check_value(words[1].len() + words[2].len(), allows_large)?;
     call.out.integer(call.channels.publish(words[1], words[2], is_spread));
+    Ok(())
+}
+
+/// Handles `RELAY source publish|spublish channel message`, which publishes only to this space's subscribers. `source`
+/// is the log of the publishing space, or empty for this space.
+fn relay(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
+    let source = Some(words[1]).filter(|it| !it.is_empty()).map(integer).transpose()?;
+    check_names([&words[3]])?;
+    call.check_value(words[3].len() + words[4].len())?;
+    let is_spread = words[2].eq_ignore_ascii_case(b"spublish");
+    call.out.integer(call.channels.deliver(source, words[3], words[4], is_spread));
     Ok(())
 }
 
@@ -216,13 +238,11 @@ fn subscribe(call: &mut CommandContext<'_>, words: Args<'_>, joins: bool) -> Com
     let (client, channels) = (call.asked.client, &mut *call.channels);
     let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;
     check(kind, &words[3..])?;
-    if words[2] == b"again" && !channels.mailboxes.contains_key(&client) {
+    if words[2] == b"again" && !channels.mailboxes.has(client) {
         return Err(LOST);
     }
-    let mailbox = channels.mailboxes.entry(client).or_default();
-    (mailbox.mail.is_resp3, mailbox.last_listened_ms) = (call.out.is_resp3, call.table.now());
-    call.answers.extend(mailbox.answer());
-    call.out.bulk(std::mem::take(&mut mailbox.mail.bytes));
+    call.out.bulk(channels.mailboxes.interrupt(client));
+    let mailbox = channels.mailboxes.open(client, call.out.is_resp3, call.table.now());
     for name in &words[3..] {
         if joins {
             mailbox.names.insert((kind, Box::from(*name)));
@@ -232,7 +252,7 @@ fn subscribe(call: &mut CommandContext<'_>, words: Args<'_>, joins: bool) -> Com
         }
     }
     if mailbox.names.is_empty() {
-        channels.mailboxes.remove(&client);
+        channels.mailboxes.remove(client);
     }
     for name in words[3..].iter().filter(|_| !joins) {
         channels.unsubscribe(client, kind, name);
@@ -241,7 +261,9 @@ fn subscribe(call: &mut CommandContext<'_>, words: Args<'_>, joins: bool) -> Com
 }
 
 fn listen(call: &mut CommandContext<'_>, _: Args<'_>) -> CommandResult {
-    call.channels.mailboxes.get(&call.asked.client).ok_or(LOST)?;
+    if !call.channels.mailboxes.has(call.asked.client) {
+        return Err(LOST);
+    }
     call.wait(&[], None, 0);
     call.out.bulk("");
     Ok(())

@@ -5,9 +5,12 @@
 
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
+pub(crate) mod activity;
 mod bits;
+pub mod config;
 mod connection;
 mod dump;
+mod field_expiry;
 mod geo;
 mod hashes;
 mod hyperloglog;
@@ -108,6 +111,8 @@ pub enum Merge {
     Join,
     /// Uses any reply that is not null.
     Any,
+    /// Adds integer replies, and ignores errors except in the first reply.
+    Receivers,
 }
 
 pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: CommandFn) -> Command {
@@ -130,7 +135,7 @@ pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Comman
 }
 
 /// Unsupported Redis commands, each group with advice on an alternative.
-const MISSING: [(&str, &str); 6] = [
+const MISSING: [(&str, &str); 5] = [
     (
         "save bgsave bgrewriteaof lastsave migrate",
         "a key-value space is persisted in its log, which `pyralog backup` copies",
@@ -141,14 +146,7 @@ const MISSING: [(&str, &str); 6] = [
     ),
     ("move swapdb", "each database is a separate key-value space"),
     ("fcall fcall_ro", "EVAL runs scripts"),
-    (
-        "debug monitor slowlog latency shutdown module lolwut",
-        "see `pyralog kv stats` and the metrics",
-    ),
-    (
-        "hexpire hpexpire hexpireat hpexpireat httl hpttl hpersist hgetex hsetex hgetdel",
-        "docs/clients/redis.md lists the supported commands",
-    ),
+    ("debug monitor shutdown lolwut", "see `pyralog kv stats`, `pyralog kv watch` and the metrics"),
 ];
 
 /// Iterates over all commands.
@@ -162,12 +160,16 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         dump::COMMANDS,
         sort::COMMANDS,
         hashes::COMMANDS,
+        field_expiry::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
         sorted::COMMANDS,
         geo::COMMANDS,
         streams::COMMANDS,
         server::COMMANDS,
+        config::COMMANDS,
+        activity::COMMANDS,
+        crate::transfers::COMMANDS,
         crate::channels::COMMANDS,
         crate::scripts::COMMANDS,
         connection::COMMANDS,
@@ -329,14 +331,16 @@ fn timeout(word: &[u8]) -> Result<u64, CommandError> {
         .ok_or(CommandError::of("ERR timeout is out of range"))
 }
 
-/// Maximum size of the popped values in one reply.
-const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
-
 /// Returns the byte limit for popped values. A standalone command pops fewer values than requested if they would not
 /// fit in one reply. In a transaction or script there is no limit, because the next command may rely on the number of
 /// values popped. If the reply becomes too large, the transaction or script is rolled back.
 fn pop_room(call: &CommandContext<'_>) -> usize {
-    if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
+    if call.table.is_in_transaction() { usize::MAX } else { reply_room(call.out) }
+}
+
+/// Returns the maximum size of the values in one reply.
+fn reply_room(out: &crate::reply::ReplyWriter) -> usize {
+    out.bytes_max() - 2 * crate::limits::KEY_BYTES_MAX
 }
 
 /// Returns how many of these values fit into `room` bytes of a reply.

@@ -15,6 +15,7 @@ pub mod reply;
 pub mod request;
 mod scripts;
 mod table;
+pub mod transfers;
 
 pub use owner::{LEASE_LAPSED, PartitionPosition, PartitionResponse, SpacePartition, Ticket};
 pub use table::{Changes, HASH_BITS, UnrecognizedRecordError};

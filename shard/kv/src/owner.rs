@@ -1,36 +1,32 @@
 //! A partition of a key-value space: a state machine without I/O that executes commands and tracks blocked ones.
 
 mod atomic;
+mod context;
 mod waiters;
 
 use std::time::Duration;
 
 use pyralog_formats::batch::RecordView;
-use pyralog_formats::ids::Timestamp;
-use pyralog_wire::message::{AskSpace, Eviction, SpaceAnswered, SpaceConfig, SpaceStats};
-use pyralog_wire::resp::write_command;
+use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceConfig, SpaceStats};
 
-use crate::arguments::{Args, CommandError, check_value, exceed, printable_argument};
 use crate::channels::Channels;
-use crate::commands::{
-    self, CROSS_SLOT_ERROR, Command, CommandResult, Effect, Keys, server::Settings,
-};
-use crate::limits::{STEP_COMMANDS_MAX, WAITING_BYTES_MAX};
+use crate::commands::activity::Activity;
+use crate::commands::config::Settings;
+use crate::commands::{self, Keys};
+use crate::limits::STEP_COMMANDS_MAX;
 use crate::reply::ReplyWriter;
-use crate::request;
+use crate::request::{self, RequestHeader};
 use crate::scripts::Scripts;
-use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
-use waiters::{BlockCondition, Waiter, Waiters};
+use crate::table::{Changes, JournalMode, Table, UnrecognizedRecordError};
+use crate::transfers::{Transfers, UNSPLIT_BYTES_MAX};
+pub(crate) use context::CommandContext;
+use waiters::{Waiter, Waiters};
 
 /// The size limit for the replies to one request. Once the replies reach this size, or the request has run for
 /// `STEP_TIME`, the remaining commands are deferred to the next request.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
-
-const FULL: CommandError = CommandError::limit(
-    "OOM command not allowed when used memory > 'maxmemory'. Change --memory or --evict with \
-     `pyralog kv alter`",
-);
 
 /// The reply to a blocking command whose lease was not renewed. The command has not popped any element.
 pub const LEASE_LAPSED: &[u8] = b"-TRYAGAIN the lease of the wait has lapsed\r\n";
@@ -61,22 +57,6 @@ pub struct PartitionResponse {
     pub version: u64,
 }
 
-/// The execution context of a command.
-pub(crate) struct CommandContext<'c> {
-    pub(crate) table: &'c mut Table,
-    pub(crate) out: &'c mut ReplyWriter,
-    pub(crate) channels: &'c mut Channels,
-    /// The script cache and interpreter, or `None` if the command was called from a script.
-    pub(crate) scripts: Option<&'c mut Scripts>,
-    pub(crate) settings: &'c mut Settings,
-    pub(crate) config: &'c SpaceConfig,
-    pub(crate) place: PartitionPosition,
-    pub(crate) asked: AskSpace,
-    pub(crate) waiters: &'c mut Waiters,
-    pub(crate) answers: &'c mut Vec<PartitionResponse>,
-    pub(crate) wait: Option<BlockCondition>,
-}
-
 /// The state of one partition of a key-value space.
 pub struct SpacePartition {
     table: Table,
@@ -87,141 +67,13 @@ pub struct SpacePartition {
     place: PartitionPosition,
     waiters: Waiters,
     answers: Vec<PartitionResponse>,
+    transfers: Transfers,
+    activity: Activity,
 }
 
 impl std::fmt::Debug for SpacePartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.stats().fmt(f)
-    }
-}
-
-impl CommandContext<'_> {
-    /// Executes a command and writes its reply or its error. Returns the limit that the command exceeded, if any.
-    pub(crate) fn run(&mut self, words: Args<'_>, is_inner: bool) -> Option<CommandError> {
-        let start = self.out.bytes.len();
-        let done = commands::find(words, !is_inner)
-            .and_then(|command| self.try_run(command, words, is_inner));
-        self.table.stats.commands += 1;
-        self.notify_implicit_events();
-        let refusal = self.check_limits(done).err()?;
-        self.out.bytes.truncate(start);
-        self.out.error(&refusal.0);
-        refusal.is_limit().then_some(refusal)
-    }
-
-    fn try_run(&mut self, command: &Command, words: Args<'_>, is_inner: bool) -> CommandResult {
-        let PartitionPosition { partition, partitions } = self.place;
-        let Some(run) =
-            command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
-        else {
-            return exceed(format_args!(
-                "'{}' is not allowed in a transaction or script of this key-value space",
-                printable_argument(words[0])
-            ));
-        };
-        if command.partition(words, partitions)?.is_some_and(|found| found != partition) {
-            return Err(CROSS_SLOT_ERROR);
-        }
-        if command.effect > Effect::Reads {
-            if !self.asked.may_write {
-                return Err(CommandError::of(
-                    "NOPERM this command modifies data, but the user has only read permission",
-                ));
-            }
-            if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
-                return Err(CommandError::limit(
-                    "TRYAGAIN too many changes are waiting to be written to disk",
-                ));
-            }
-            if self.table.is_frozen {
-                return Err(CommandError::limit(
-                    "MISCONF the disk is not accepting writes at the moment: see `pyralog status`",
-                ));
-            }
-        }
-        if command.effect == Effect::Grows {
-            words.iter().try_for_each(|word| check_value(word.len()))?;
-            self.make_room(words.iter().map(|word| word.len() + 16).sum())?;
-        }
-        run(self, words)
-    }
-
-    pub(crate) fn make_room(&mut self, bytes: usize) -> CommandResult {
-        if self.table.make_room(bytes) { Ok(()) } else { Err(FULL) }
-    }
-
-    /// Fails if memory use is over budget and eviction is disabled. This check never evicts a key, so a command that
-    /// needs a little more memory can call it without losing the key that it is working on.
-    pub(crate) fn check_room(&self) -> CommandResult {
-        if self.table.is_over_budget() && self.config.evict == Eviction::Refuse {
-            Err(FULL)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Reports that a command changed `key`: wakes blocked clients and publishes a keyspace notification. `class` is
-    /// the event's letter in `notify-keyspace-events`.
-    pub(crate) fn notify_key_event(&mut self, class: u8, event: &str, key: &[u8]) {
-        let is_emptied = self
-            .table
-            .implicit_events
-            .as_mut()
-            .and_then(|it| it.pop_if(|(fate, _)| *fate == ImplicitKeyEvent::Emptied));
-        self.notify_implicit_events();
-        self.announce(class, event, key);
-        if is_emptied.is_some() {
-            self.announce(b'g', "del", key);
-        }
-    }
-
-    fn notify_implicit_events(&mut self) {
-        let Some(fates) = self.table.implicit_events.as_mut().map(std::mem::take) else { return };
-        for (fate, key) in fates {
-            let (class, event) = match fate {
-                ImplicitKeyEvent::New => (b'n', "new"),
-                ImplicitKeyEvent::Expired => (b'x', "expired"),
-                ImplicitKeyEvent::Evicted => (b'e', "evicted"),
-                ImplicitKeyEvent::Emptied => (b'g', "del"),
-            };
-            self.announce(class, event, &key);
-        }
-    }
-
-    fn announce(&mut self, class: u8, event: &str, key: &[u8]) {
-        if self.waiters.by_key.contains_key(key) {
-            self.waiters.changed.push_back(key.into());
-        }
-        if !self.settings.events.contains(&class) {
-            return;
-        }
-        let database = self.config.database.unwrap_or(0);
-        for (letter, kind, subject, message) in
-            [(b'K', "space", key, event.as_bytes()), (b'E', "event", event.as_bytes(), key)]
-        {
-            if self.settings.events.contains(&letter) {
-                let channel = [format!("__key{kind}@{database}__:").as_bytes(), subject].concat();
-                self.channels.publish(&channel, message, false);
-            }
-        }
-    }
-
-    pub(crate) fn flush(&mut self) {
-        self.table.flush();
-        self.waiters.changed.extend(self.waiters.by_key.keys().cloned());
-    }
-
-    /// Blocks the command for up to `ms` milliseconds (0 means forever), and retries it whenever one of `keys` changes.
-    /// Where blocking is not allowed, the client instead gets the reply that the command has already written.
-    pub(crate) fn wait(&mut self, keys: Args<'_>, kind: Option<&'static str>, ms: u64) {
-        let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
-        let keys = keys.iter().map(|key| Box::from(*key)).collect();
-        self.wait = Some(BlockCondition { keys, kind, deadline, command: Vec::new() });
-    }
-
-    /// Makes the retries of the blocked command use `words` instead of the original arguments.
-    pub(crate) fn wait_as(&mut self, words: Args<'_>) {
-        self.wait.iter_mut().for_each(|wait| write_command(&mut wait.command, words));
     }
 }
 
@@ -240,44 +92,73 @@ impl SpacePartition {
             now,
             seed,
         );
-        let (settings, config, waiters, answers) = Default::default();
+        let (settings, config, waiters, answers, transfers) = Default::default();
         let (channels, scripts) = (Channels::new(place.partition == 0), Scripts::new(clock));
-        Self { table, channels, scripts, settings, config, place, waiters, answers }
+        let activity = Activity::new(clock);
+        Self {
+            table,
+            channels,
+            scripts,
+            settings,
+            config,
+            place,
+            waiters,
+            answers,
+            transfers,
+            activity,
+        }
     }
 
     /// Updates the configuration and the current time. While `is_frozen` is set, nothing is written.
     pub fn prepare(&mut self, config: SpaceConfig, now: Timestamp, is_frozen: bool) {
-        let table = &mut self.table;
-        table.budget = usize::try_from(config.memory_bytes / u64::from(self.place.partitions))
-            .unwrap_or(usize::MAX);
-        (table.evict, table.ttl_ms, table.is_frozen) = (config.evict, config.ttl_ms, is_frozen);
-        table.set_time(now);
+        if (config.memory_bytes, config.evict) != (self.config.memory_bytes, self.config.evict) {
+            self.settings.reset_memory_settings();
+        }
+        self.settings.apply(&config, self.place.partitions, &mut self.table);
+        (self.table.ttl_ms, self.table.is_frozen) = (config.ttl_ms, is_frozen);
+        self.table.set_time(now);
         self.config = config;
     }
 
-    /// Sets whether a write that exceeds one batch is written as a log transaction. This is on by default. If it is
-    /// off, a crash may preserve only part of such a write.
-    pub fn use_markers(&mut self, is_allowed: bool) {
-        self.table.journal.may_use_markers = is_allowed;
+    /// Sets whether all nodes have been upgraded from release 0.2, which is assumed by default. If not, the partition
+    /// writes no paged value, no field expiry and no log transaction. A crash may then preserve only part of a write that
+    /// exceeds one batch.
+    pub fn set_upgraded(&mut self, is_upgraded: bool) {
+        (self.table.journal.is_upgraded, self.channels.mailboxes.allows_large) =
+            (is_upgraded, is_upgraded);
     }
 
-    fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut ReplyWriter) -> CommandContext<'c> {
-        let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
+    /// Sets the log of this key-value space, if the subscribers of other spaces must receive its messages.
+    pub fn share_channels(&mut self, own: Option<LogId>) {
+        self.channels.shared_as = own;
+    }
+
+    fn call<'c>(
+        &'c mut self,
+        (asked, header): (AskSpace, Option<RequestHeader>),
+        out: &'c mut ReplyWriter,
+    ) -> CommandContext<'c> {
+        let Self { table, channels, scripts, settings, waiters, transfers, .. } = self;
         scripts.budget.reset();
         // Track implicit key events if notifications are enabled or clients are blocked. A client that waits for any
         // change of a key must also be woken when the key expires.
         table.implicit_events = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
+        table.journal.changed_keys = channels.has_trackers().then(Vec::new);
+        out.is_large = header.is_some() && transfers.has_room();
         CommandContext {
             table,
             out,
             channels,
             scripts: Some(scripts),
             settings,
-            config,
-            place: *place,
+            config: &self.config,
+            place: self.place,
             asked,
+            header: header.unwrap_or_default(),
             waiters,
-            answers,
+            answers: &mut self.answers,
+            transfers,
+            activity: &mut self.activity,
             wait: None,
         }
     }
@@ -292,9 +173,16 @@ impl SpacePartition {
         payload: &[u8],
         has_gone: &dyn Fn(Ticket) -> bool,
     ) {
+        let uploaded = self.transfers.take_upload(payload);
+        let mut payload = uploaded.as_deref().unwrap_or(payload);
+        if uploaded.as_ref().is_some_and(Vec::is_empty) {
+            let (answered, replies) = (SpaceAnswered { commands: 0, bytes: 0 }, Vec::new());
+            return self.answers.push(PartitionResponse { ticket, answered, replies, version: 0 });
+        }
+        let header = RequestHeader::split_off(&mut payload);
         let mut words = Vec::with_capacity((payload.len() / 8).min(3 * STEP_COMMANDS_MAX));
         let all = request::read_all(payload, &mut words, STEP_COMMANDS_MAX);
-        let until = (all.len() > 1).then(|| (self.scripts.budget.clock)() + STEP_TIME);
+        let until = self.activity.start() + STEP_TIME;
         if all.len() > 1 {
             self.table
                 .prefetch_keys(all.iter().filter_map(|(of, _)| words[of.clone()].get(1).copied()));
@@ -304,12 +192,12 @@ impl SpacePartition {
         out.bytes.reserve(128 * all.len());
         for (of, end) in all {
             (out.start, commands, bytes) = (out.bytes.len(), commands + 1, end);
-            let mut call = self.call(asked, &mut out);
+            let mut call = self.call((asked, header), &mut out);
             call.run(&words[of], false);
             wait = call.wait.filter(|_| (commands, end) == (1, payload.len()) && asked.client != 0);
             version = version.max(self.table.take_seen());
             self.retry_blocked_commands(has_gone);
-            let is_late = until.is_some_and(|until| (self.scripts.budget.clock)() > until);
+            let is_late = self.activity.time > until;
             if is_late || out.bytes.len() >= STEP_BYTES || self.table.journal.has_backlog() {
                 break;
             }
@@ -331,34 +219,39 @@ impl SpacePartition {
             wait.command = payload.to_vec();
         }
         if wait.keys.is_empty() {
-            return self.answers.extend(self.channels.listen(asked.client, ticket, answered));
+            return self.answers.extend(self.channels.mailboxes.listen(
+                asked.client,
+                ticket,
+                answered,
+            ));
         }
         self.answers.extend(self.waiters.end(asked.client, ReplyWriter::null_list));
-        self.waiters.add(Waiter { ticket, asked, answered, wait, lease: u64::MAX });
+        self.waiters.add(Waiter { ticket, asked, header, answered, wait, lease: u64::MAX });
     }
 
     /// After a command has run, retries the commands that are blocked on the keys that it changed.
     fn retry_blocked_commands(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
-                let Some(Waiter { ticket, asked, wait, lease, .. }) = self.waiters.all.get(&client)
+                let Some(Waiter { ticket, asked, header, wait, lease, .. }) =
+                    self.waiters.all.get(&client)
                 else {
                     continue;
                 };
                 if has_gone(*ticket) || *lease < self.table.now() {
                     continue;
                 }
-                if wait.kind.is_some_and(|kind| {
-                    self.table.key_metadata(&key).is_none_or(|it| it.kind != kind)
-                }) {
+                if wait.kind.is_some_and(|kind| self.table.peek_kind(&key) != Some(kind)) {
                     continue;
                 }
-                let (asked, command, mut words) = (*asked, wait.command.clone(), Vec::new());
+                let (sender, command, mut words) =
+                    ((*asked, *header), wait.command.clone(), Vec::new());
                 request::read(&command, &mut words, false)
                     .expect("the command was parsed successfully before");
-                let mut out = ReplyWriter::new(asked.is_resp3);
-                let mut call = self.call(asked, &mut out);
+                let mut out = ReplyWriter::new(sender.0.is_resp3);
+                let mut call = self.call(sender, &mut out);
                 call.run(&words, true);
+                call.finish_tracking();
                 if call.wait.is_none() {
                     let answer = self.waiters.end(client, |reply| reply.bytes = out.bytes);
                     self.answers.extend(
@@ -393,6 +286,7 @@ impl SpacePartition {
             self.answers.extend(self.waiters.end(client, ReplyWriter::null_list));
         }
         self.channels.tidy(now, &has_gone);
+        self.transfers.drop_idle(now);
         let of_server = AskSpace {
             log: 0.into(),
             partition: 0.into(),
@@ -401,10 +295,11 @@ impl SpacePartition {
             is_resp3: false,
         };
         let mut out = ReplyWriter::default();
-        let mut call = self.call(of_server, &mut out);
+        let mut call = self.call((of_server, None), &mut out);
         let is_behind = call.table.journal.has_backlog();
         let has_more = is_behind || call.table.reclaim_memory();
         call.notify_implicit_events();
+        call.finish_tracking();
         self.retry_blocked_commands(&has_gone);
         self.table.take_seen();
         if has_more { Some(is_behind.into()) } else { self.next_deadline() }
@@ -421,14 +316,24 @@ impl SpacePartition {
 
     /// Returns the responses produced since the last call.
     pub fn take_responses(&mut self) -> Vec<PartitionResponse> {
-        self.channels.deliver(&mut self.answers);
+        self.channels.mailboxes.deliver(&mut self.answers, self.table.journal.version);
+        for large in self.answers.iter_mut().filter(|it| it.replies.len() > UNSPLIT_BYTES_MAX) {
+            self.transfers.keep(large, self.table.random.u32(..), self.table.now());
+        }
         std::mem::take(&mut self.answers)
     }
 
-    /// Returns the messages that were published on this partition, encoded as commands. The caller forwards them to the
-    /// first partition, which hosts the channels.
-    pub fn published(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.channels.outbox)
+    /// Returns whether any [published](Self::published) messages are waiting to be forwarded.
+    #[must_use]
+    pub fn has_published(&self) -> bool {
+        !self.channels.outbox.is_empty()
+    }
+
+    /// Removes and returns the oldest messages that must be forwarded, encoded as commands. The first partition hosts the
+    /// channels, so its messages are for the first partitions of the [other spaces](Self::share_channels). The messages
+    /// of any other partition are for the first partition of the same space.
+    pub fn published(&mut self) -> Option<Vec<u8>> {
+        self.channels.outbox.take()
     }
 
     /// Returns whether any [changes](Self::changes) are waiting to be appended.
@@ -489,12 +394,14 @@ impl SpacePartition {
     #[must_use]
     pub fn keys_to_load<'p>(&self, mut payload: &'p [u8]) -> Option<Vec<&'p [u8]>> {
         let (mut words, mut keys) = (Vec::new(), Vec::new());
+        RequestHeader::split_off(&mut payload);
         for _ in 0..STEP_COMMANDS_MAX {
             let Ok(len) = request::read(payload, &mut words, false) else { break };
             payload = &payload[len..];
             let command = words.first().and_then(|_| commands::find(&words, true).ok())?;
             // Scripts and the patterns of `SORT` can read keys that are not among the arguments.
-            if command.keys == Keys::None && command.name != "stats"
+            if command.keys == Keys::None
+                && !matches!(command.name, "stats" | "activity" | "config" | "relay")
                 || command.name.starts_with("eval")
                 || command.name.starts_with("sort")
             {

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use pyralog_wire::resp::{integer, read_line, write_bytes, write_length};
+use pyralog_wire::resp::{Reply, integer, read_line, write_bytes, write_length};
 
-use crate::limits::REPLY_BYTES_MAX;
+use crate::limits::{REPLY_BYTES_MAX, TRANSFER_BYTES_MAX};
 
 /// A buffer of consecutive encoded replies.
 #[derive(Debug, Default)]
@@ -17,6 +17,8 @@ pub struct ReplyWriter {
     /// The offset at which the current reply starts. If a reply exceeds the size limit, nothing more is written to it,
     /// and it is unusable.
     pub start: usize,
+    /// Whether a reply may be larger than one response.
+    pub is_large: bool,
 }
 
 impl ReplyWriter {
@@ -26,10 +28,25 @@ impl ReplyWriter {
         Self { is_resp3, ..Self::default() }
     }
 
-    /// Returns whether the current reply exceeds [`REPLY_BYTES_MAX`].
+    /// Creates an empty buffer for replies of up to [`TRANSFER_BYTES_MAX`].
+    #[must_use]
+    pub fn large() -> Self {
+        Self { is_large: true, ..Self::default() }
+    }
+
+    /// Creates an empty buffer with the same protocol version and size limit.
+    pub(crate) fn empty_like(&self) -> Self {
+        Self { is_large: self.is_large, ..Self::new(self.is_resp3) }
+    }
+
+    pub(crate) fn bytes_max(&self) -> usize {
+        if self.is_large { TRANSFER_BYTES_MAX } else { REPLY_BYTES_MAX }
+    }
+
+    /// Returns whether the current reply exceeds the size limit.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
-        self.bytes.len().saturating_sub(self.start) > REPLY_BYTES_MAX
+        self.bytes.len().saturating_sub(self.start) > self.bytes_max()
     }
 
     /// Appends bytes that are already encoded as a reply.
@@ -39,7 +56,7 @@ impl ReplyWriter {
         }
     }
 
-    fn line(&mut self, kind: u8, text: &str) {
+    pub(crate) fn line(&mut self, kind: u8, text: &str) {
         self.bytes.push(kind);
         self.bytes.extend(
             text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }),
@@ -171,6 +188,23 @@ impl ReplyWriter {
     pub fn field(&mut self, name: &str) -> &mut Self {
         self.bulk(name);
         self
+    }
+
+    /// Writes a reply that was parsed from RESP2.
+    pub fn reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Null => self.null(),
+            Reply::Status(text) => self.status(text),
+            Reply::Error(text) => self.error(text),
+            Reply::Integer(number) => self.integer(*number),
+            Reply::Bytes(bytes) => self.bulk(bytes),
+            Reply::List(all) => {
+                self.list(all.len());
+                for element in all {
+                    self.reply(element);
+                }
+            }
+        }
     }
 
     /// Writes an array of bulk strings.

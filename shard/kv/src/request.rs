@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use pyralog_wire::resp::integer;
 
-use crate::limits::{COMMAND_BYTES_MAX, STRANGER_WORD_BYTES_MAX, WORDS_MAX};
+use crate::limits::{STRANGER_WORD_BYTES_MAX, TRANSFER_BYTES_MAX, WORDS_MAX};
 
 /// The maximum number of words in a command from an unauthenticated client, as in Redis.
 const UNAUTHENTICATED_WORDS_MAX: usize = 10;
@@ -18,6 +18,44 @@ pub enum CommandParseError {
     Incomplete(usize),
     /// The input violates the protocol for the given reason, so the connection is unusable.
     Protocol(String),
+    /// The command exceeds [`TRANSFER_BYTES_MAX`].
+    TooLarge,
+}
+
+/// The context of a Redis connection, which precedes the commands in a request payload. Only a cluster whose nodes have
+/// all been upgraded from 0.2 uses it. A header also shows that the sender can [download](crate::transfers) a reply.
+///
+/// ```text
+/// 0 '#' | 1 flags u8: 1 = tracks_reads, 2 = is_noloop | 2 tracker u64
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestHeader {
+    /// The id of the connection's mailbox for client tracking, or 0.
+    pub tracker: u64,
+    /// Whether the tracker is notified when a key that the commands read is changed.
+    pub tracks_reads: bool,
+    /// Whether the tracker is not notified of the changes that the commands make.
+    pub is_noloop: bool,
+}
+
+impl RequestHeader {
+    /// The size of an encoded header.
+    pub const BYTES: usize = 10;
+
+    /// Appends the encoded header to `payload`.
+    pub fn write(self, payload: &mut Vec<u8>) {
+        payload.extend([b'#', u8::from(self.tracks_reads) | u8::from(self.is_noloop) << 1]);
+        payload.extend(self.tracker.to_le_bytes());
+    }
+
+    /// Removes the header from a payload, if the payload has one.
+    pub(crate) fn split_off(payload: &mut &[u8]) -> Option<Self> {
+        let [b'#', flags, rest @ ..] = *payload else { return None };
+        let (tracker, rest) = rest.split_first_chunk()?;
+        *payload = rest;
+        let tracker = u64::from_le_bytes(*tracker);
+        Some(Self { tracker, tracks_reads: flags & 1 > 0, is_noloop: flags & 2 > 0 })
+    }
 }
 
 /// Parses the command at the start of `input`, which is encoded as a RESP array. Returns its length in bytes. The
@@ -72,7 +110,7 @@ fn read_appending<'i>(
         let short = |len: usize| CommandParseError::Incomplete(len + left * WORD_BYTES_MIN);
         let (len, start) = length(input, at, b'$').map_err(|unread| match unread {
             CommandParseError::Incomplete(len) => short(len),
-            broken @ CommandParseError::Protocol(_) => broken,
+            broken => broken,
         })?;
         let Some(len) = len.and_then(|len| usize::try_from(len).ok()) else {
             return broken("invalid bulk length");
@@ -81,10 +119,8 @@ fn read_appending<'i>(
             return broken("unauthenticated bulk length");
         }
         at = start.saturating_add(len).saturating_add(2);
-        if at.saturating_add(left * WORD_BYTES_MIN) > COMMAND_BYTES_MAX {
-            return broken(&format!(
-                "invalid bulk length: a command has at most {COMMAND_BYTES_MAX} bytes"
-            ));
+        if at.saturating_add(left * WORD_BYTES_MIN) > TRANSFER_BYTES_MAX {
+            return Err(CommandParseError::TooLarge);
         }
         if at > input.len() {
             return Err(short(at));

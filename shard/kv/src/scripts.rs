@@ -2,6 +2,7 @@
 //! first script.
 
 mod budget;
+mod conversion;
 mod libraries;
 mod packing;
 mod patterns;
@@ -15,14 +16,15 @@ use mlua::{
 };
 use pyralog_formats::hex::to_hex;
 use pyralog_wire::message::AskSpace;
-use pyralog_wire::resp::{DEPTH_MAX, Reply};
+use pyralog_wire::resp::DEPTH_MAX;
 
-use crate::arguments::{Args, CommandError, integer, lower, refuse, truncate_to_integer};
-use crate::commands::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
-use crate::limits::{COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_MAX};
+use crate::arguments::{Args, CommandError, integer, lower, printable_argument, refuse};
+use crate::commands::{self, Command, CommandResult, CommandRouting, Effect, Keys, Merge, reads};
+use crate::limits::{SCRIPT_BYTES_MAX, SCRIPTS_MAX, TRANSFER_BYTES_MAX};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
+use conversion::{ScriptResult, to_lua};
 
 /// The scripting commands. They require only the read permission, because each command that a script calls is
 /// authorized separately.
@@ -49,8 +51,44 @@ struct Interpreter {
     lua: Lua,
     environment: Table,
     runner: Function,
+    budget: Rc<ScriptBudget>,
     /// The compiled scripts, by SHA-1 digest.
-    known: BTreeMap<String, Function>,
+    known: BTreeMap<String, (Function, ScriptFlags)>,
+}
+
+/// The declarations in a first line such as `#!lua flags=no-writes`.
+#[derive(Clone, Copy, Default)]
+struct ScriptFlags {
+    is_declared: bool,
+    is_read_only: bool,
+    allows_oom: bool,
+}
+
+impl ScriptFlags {
+    fn parse(script: &[u8]) -> Result<Self, CommandError> {
+        let Some(rest) = script.strip_prefix(b"#!") else { return Ok(Self::default()) };
+        let line = rest.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let unexpected = |what, word| refuse(format_args!("{what}: {}", printable_argument(word)));
+        if words.next() != Some(b"lua") {
+            return unexpected("Unexpected engine in script shebang", line);
+        }
+        let mut flags = Self { is_declared: true, ..Self::default() };
+        for option in words {
+            let Some(names) = option.strip_prefix(b"flags=") else {
+                return unexpected("Unknown lua shebang option", option);
+            };
+            for name in names.split(|byte| *byte == b',') {
+                match name {
+                    b"no-writes" => flags.is_read_only = true,
+                    b"allow-oom" => flags.allows_oom = true,
+                    b"" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+                    _ => return unexpected("Unexpected flag in script shebang", name),
+                }
+            }
+        }
+        Ok(flags)
+    }
 }
 
 impl From<mlua::Error> for CommandError {
@@ -76,6 +114,11 @@ impl Scripts {
         Self { budget: Rc::new(ScriptBudget::new(clock)), interpreter: None }
     }
 
+    /// Returns the number of cached scripts, and the memory of the interpreter in bytes.
+    pub(crate) fn counts(&self) -> [usize; 2] {
+        self.interpreter.as_ref().map_or([0; 2], |it| [it.known.len(), it.lua.used_memory()])
+    }
+
     /// Compiles a script unless it is already cached. Returns its SHA-1 digest.
     fn load(&mut self, text: &[u8]) -> Result<String, CommandError> {
         self.budget.start();
@@ -98,7 +141,8 @@ impl Scripts {
                 lua.gc_collect()?;
             }
             // A first line such as `#!lua` becomes a comment.
-            let text = if text.starts_with(b"#!") { [b"--", text].concat() } else { text.to_vec() };
+            let flags = ScriptFlags::parse(text)?;
+            let text = if flags.is_declared { [b"--", text].concat() } else { text.to_vec() };
             let script = lua
                 .load(text)
                 .set_name("@user_script")
@@ -106,7 +150,7 @@ impl Scripts {
                 .into_function();
             known.insert(
                 name.clone(),
-                script.map_err(|error| match error {
+                script.map(|script| (script, flags)).map_err(|error| match error {
                     mlua::Error::SyntaxError { .. } => {
                         CommandError::with_err_code(format_args!("Error compiling script: {error}"))
                     }
@@ -117,7 +161,7 @@ impl Scripts {
         Ok(name)
     }
 
-    fn find(&self, name: &[u8]) -> Option<(&Interpreter, &Function)> {
+    fn find(&self, name: &[u8]) -> Option<(&Interpreter, &(Function, ScriptFlags))> {
         let interpreter = self.interpreter.as_ref()?;
         Some((
             interpreter,
@@ -157,7 +201,7 @@ impl Interpreter {
         // function returns.
         let triggers = HookTriggers::new().every_nth_instruction(100).on_returns();
         lua.set_global_hook(triggers, move |_, _| hooked.check().map(|()| VmState::Continue))?;
-        Ok(Self { lua, environment, runner, known: BTreeMap::new() })
+        Ok(Self { lua, environment, runner, budget: Rc::clone(budget), known: BTreeMap::new() })
     }
 }
 
@@ -194,20 +238,30 @@ fn run(
     let parts = words[3..].split_at_checked(count);
     let (keys, arguments) =
         parts.ok_or(CommandError::of("ERR Number of keys can't be greater than number of args"))?;
-    let CommandContext {
-        table,
-        channels,
-        scripts,
-        settings,
-        config,
-        place,
-        asked,
-        waiters,
-        answers,
-        out,
-        ..
-    } = call;
-    let scripts = scripts.as_deref_mut().ok_or(NESTED)?;
+    let scripts = call.scripts.take().ok_or(NESTED)?;
+    let budget = call.table.budget;
+    let done = prepare(scripts, words[1], is_named).and_then(|(interpreter, (script, flags))| {
+        let is_read_only = !may_write || flags.is_read_only;
+        if flags.allows_oom {
+            // Such a script may exceed the limit of the space by an eighth, so that memory stays bounded.
+            let configured = call.config.memory_bytes / u64::from(call.place.partitions);
+            call.table.budget = usize::try_from(configured / 8 * 9).unwrap_or(usize::MAX);
+        } else if flags.is_declared && !is_read_only {
+            call.check_room()?;
+        }
+        interpreter.execute(call, script, [keys, arguments], is_read_only)
+    });
+    let outcome = scripts.budget.outcome();
+    (call.scripts, call.table.budget) = (Some(scripts), budget);
+    outcome.and(done)
+}
+
+/// Starts the timer, and returns the script that has the text or the digest `word`.
+fn prepare<'s>(
+    scripts: &'s mut Scripts,
+    word: &[u8],
+    is_named: bool,
+) -> Result<(&'s Interpreter, &'s (Function, ScriptFlags)), CommandError> {
     scripts.budget.start();
     // Lua 5.1 does not collect garbage when an allocation fails.
     if let Some(Interpreter { lua, .. }) = &scripts.interpreter
@@ -215,53 +269,56 @@ fn run(
     {
         lua.gc_collect().map_err(CommandError::exceeded)?;
     }
-    let name = if is_named { words[1].to_vec() } else { scripts.load(words[1])?.into_bytes() };
-    let (interpreter, script) = scripts
-        .find(&name)
-        .ok_or(CommandError::of("NOSCRIPT No matching script. Please use EVAL."))?;
-    let Interpreter { lua, runner, .. } = interpreter;
-    let (mut replies, asked) =
-        (ReplyWriter::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
-    let mut inner = CommandContext {
-        table,
-        out: &mut replies,
-        channels,
-        scripts: None,
-        settings,
-        config,
-        place: *place,
-        asked,
-        waiters,
-        answers,
-        wait: None,
-    };
-    let list = |words: Args<'_>| {
-        lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
-    };
-    let ended = lua.scope(|scope| {
-        let dispatch = scope.create_function_mut(|lua, words: Variadic<Value>| {
-            dispatch(lua, &mut inner, &scripts.budget, &words)
-        })?;
-        runner.call::<(bool, Value)>((script, list(keys)?, list(arguments)?, dispatch))
-    });
-    let done = ended.map_err(CommandError::from).and_then(|ended| match ended {
-        (true, value) | (false, value @ Value::Table(_)) => write(out, &value, DEPTH_MAX - 1),
-        (false, Value::Error(error)) => Err((*error).into()),
-        (false, other) => refuse(format_args!("{:.1000}", other.to_string()?)),
-    });
-    scripts.budget.outcome().and(done)
+    let name = if is_named { word.to_vec() } else { scripts.load(word)?.into_bytes() };
+    scripts.find(&name).ok_or(CommandError::of("NOSCRIPT No matching script. Please use EVAL."))
 }
 
-/// Implements `redis.pcall`: executes a command on behalf of a script.
+impl Interpreter {
+    /// Runs a script with its keys and arguments, and writes its result.
+    fn execute(
+        &self,
+        call: &mut CommandContext<'_>,
+        script: &Function,
+        [keys, arguments]: [Args<'_>; 2],
+        is_read_only: bool,
+    ) -> CommandResult {
+        let Self { lua, runner, budget, .. } = self;
+        let list = |words: Args<'_>| {
+            lua.create_sequence_from(words.iter().map(|word| mlua::BString::from(*word)))
+        };
+        let (out, asked) = (std::mem::replace(call.out, ReplyWriter::large()), call.asked);
+        call.asked = AskSpace { may_write: asked.may_write && !is_read_only, ..asked };
+        let ended = lua.scope(|scope| {
+            let dispatch =
+                scope.create_function_mut(|lua, (is_resp3, words): (bool, Variadic<Value>)| {
+                    (call.out.is_resp3, call.out.start) = (is_resp3, 0);
+                    call.out.bytes.clear();
+                    dispatch(call, budget, &words, is_read_only)?;
+                    to_lua(lua, &mut &call.out.bytes[..])
+                })?;
+            runner.call::<(bool, Value, bool)>((script, list(keys)?, list(arguments)?, dispatch))
+        });
+        (*call.out, call.asked, call.wait) = (out, asked, None);
+        match ended? {
+            (true, value, is_resp3) | (false, value @ Value::Table(_), is_resp3) => {
+                ScriptResult { out: call.out, budget, is_resp3 }.write(&value, DEPTH_MAX - 1)
+            }
+            (false, Value::Error(error), _) => Err((*error).into()),
+            (false, other, _) => refuse(format_args!("{:.1000}", other.to_string()?)),
+        }
+    }
+}
+
+/// Implements `redis.pcall`: executes a command on behalf of a script, and writes its reply.
 fn dispatch(
-    lua: &Lua,
     call: &mut CommandContext<'_>,
     budget: &ScriptBudget,
     values: &[Value],
-) -> mlua::Result<Value> {
+    is_read_only: bool,
+) -> mlua::Result<()> {
     let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
-    if bytes.sum::<usize>() > COMMAND_BYTES_MAX {
-        let text = format_args!("a command has at most {COMMAND_BYTES_MAX} bytes");
+    if bytes.sum::<usize>() > TRANSFER_BYTES_MAX {
+        let text = format_args!("a command has at most {TRANSFER_BYTES_MAX} bytes");
         return Err(budget.exceed(CommandError::exceeded(text)));
     }
     let words = values.iter().map(|value| match value {
@@ -270,58 +327,22 @@ fn dispatch(
         Value::Number(number) => Some(number.to_string().into_bytes()),
         _ => None,
     });
-    call.out.bytes.clear();
-    match words.collect::<Option<Vec<_>>>().filter(|words| !words.is_empty()) {
-        Some(words) => {
-            let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
-            if let Some(limit) = call.run(&words, true) {
-                return Err(budget.exceed(limit));
+    let words = words.collect::<Option<Vec<_>>>();
+    let words: Option<Vec<_>> = words.as_ref().map(|all| all.iter().map(Vec::as_slice).collect());
+    let problem = match words.as_deref() {
+        None => "Lua redis lib command arguments must be strings or integers",
+        Some([]) => "Please specify at least one argument for this redis lib call",
+        Some(words) => match commands::find(words, false) {
+            Ok(command) if is_read_only && command.effect > Effect::Reads => {
+                "Write commands are not allowed from read-only scripts."
             }
-        }
-        None => call.out.error("ERR Lua redis lib command arguments must be strings or integers"),
-    }
-    to_lua(lua, Reply::read(&mut &call.out.bytes[..]).unwrap_or(Reply::Null))
-}
-
-fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
-    Ok(match reply {
-        Reply::Null => Value::Boolean(false),
-        Reply::Status(text) => Value::Table(lua.create_table_from([("ok", text)])?),
-        Reply::Error(text) => Value::Table(lua.create_table_from([("err", text)])?),
-        Reply::Integer(number) => Value::Integer(number),
-        Reply::Bytes(bytes) => Value::String(lua.create_string(bytes)?),
-        Reply::List(replies) => {
-            let list = lua.create_table()?;
-            for reply in replies {
-                list.raw_push(to_lua(lua, reply)?)?;
+            Err(error) if error.0.starts_with("ERR wrong number") => {
+                "Wrong number of args calling Redis command from script"
             }
-            Value::Table(list)
-        }
-    })
-}
-
-fn write(out: &mut ReplyWriter, value: &Value, depth: usize) -> CommandResult {
-    match value {
-        _ if out.is_too_long() => {}
-        Value::Boolean(true) => out.integer(1),
-        Value::Integer(number) => out.integer(*number),
-        Value::Number(number) => out.integer(truncate_to_integer(*number)),
-        Value::String(text) => out.bulk(text.as_bytes()),
-        Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
-            (Value::String(text), _) => out.error(&text.to_string_lossy()),
-            (_, Value::String(text)) => out.status(&text.to_string_lossy()),
-            _ => {
-                let depth = depth
-                    .checked_sub(1)
-                    .ok_or(CommandError::limit("ERR reached lua stack limit"))?;
-                let len = (1..=REPLY_BYTES_MAX)
-                    .take_while(|at| table.raw_get::<Value>(*at).is_ok_and(|it| !it.is_nil()))
-                    .count();
-                out.list(len);
-                (1..=len).try_for_each(|at| write(out, &table.raw_get(at)?, depth))?;
-            }
+            Err(error) if !error.is_limit() => "Unknown Redis command called from script",
+            _ => return call.run(words, true).map_or(Ok(()), |limit| Err(budget.exceed(limit))),
         },
-        _ => out.null(),
-    }
+    };
+    call.out.error(&format!("ERR {problem}"));
     Ok(())
 }

@@ -9,6 +9,7 @@
 
 mod access_clock;
 mod cells;
+mod defragment;
 mod eviction;
 mod expiring;
 mod fields;
@@ -16,6 +17,7 @@ mod index;
 mod journal;
 mod list;
 mod load;
+mod pages;
 mod sorted;
 mod store;
 pub(crate) mod stream;
@@ -23,17 +25,19 @@ mod undo;
 mod value;
 
 use std::marker::PhantomData;
+use std::ops::Range;
 
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{Eviction, SpaceStats};
 
 use cells::{CellAddress, CellHeader};
-pub(crate) use fields::{Fields, ORDERED_MAX};
+pub(crate) use fields::{FIELD_EXPIRY_MAX, Fields, ORDERED_MAX};
 pub use index::HASH_BITS;
 pub use journal::Changes;
-pub(crate) use journal::{ElementJournal, Journal, JournalMode};
+pub(crate) use journal::{ChangedKey, ElementJournal, Journal, JournalMode};
 pub(crate) use list::List;
 pub use load::UnrecognizedRecordError;
+use pages::Difference;
 pub(crate) use sorted::Sorted;
 use store::{NewValue, Object, Store};
 pub(crate) use value::{CollectionType, Hashes, Lists, Sets, SortedSets, Streams};
@@ -66,6 +70,9 @@ pub(crate) enum ImplicitKeyEvent {
     Evicted,
     /// The last element of the key's collection was removed.
     Emptied,
+    FieldsExpired,
+    /// The key was removed, because the last field of its hash expired.
+    LastFieldExpired,
 }
 
 /// A reference to a collection. It is valid until the collection's key is changed.
@@ -96,11 +103,13 @@ pub(crate) struct Table {
     pub(crate) peak_bytes: usize,
     pub(crate) journal: Journal,
     reclamation: eviction::ReclamationState,
-    loading: Option<load::LoadState>,
+    loading: Option<Box<load::LoadState>>,
     /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
     pub(crate) budget: usize,
     pub(crate) evict: Eviction,
+    /// Whether keys without an expiry are never evicted, as with Redis's `volatile` policies.
+    pub(crate) evicts_only_expiring: bool,
     pub(crate) ttl_ms: u64,
     /// Whether all writes are suspended, including the removal of expired keys.
     pub(crate) is_frozen: bool,
@@ -127,10 +136,11 @@ impl Table {
             peak_bytes: 0,
             journal: Journal::new(keeps, first, random.u64(1..)),
             reclamation: eviction::ReclamationState::default(),
-            loading: (keeps == JournalMode::Everything).then(|| load::LoadState::new(first)),
+            loading: (keeps == JournalMode::Everything).then(|| load::LoadState::new(first).into()),
             undo: None,
             budget: usize::MAX,
             evict: Eviction::Refuse,
+            evicts_only_expiring: false,
             ttl_ms: 0,
             is_frozen: false,
             implicit_events: None,
@@ -200,6 +210,9 @@ impl Table {
 
     /// Looks up a key like `find`, but does not mark it as used.
     fn find_unused(&mut self, key: &[u8]) -> Option<(CellAddress, CellHeader)> {
+        if self.store.field_deadlines.first().is_some_and(|(deadline, _)| *deadline < self.now) {
+            self.expire_fields(key, usize::MAX);
+        }
         if let Some(place) = self.store.find(key) {
             let head = self.store.cells.head(place);
             if !self.is_expired(head) {
@@ -236,6 +249,12 @@ impl Table {
         })
     }
 
+    /// Returns the type of a key without any side effect, so even if the key has expired.
+    pub(crate) fn peek_kind(&self, key: &[u8]) -> Option<&'static str> {
+        let value = self.store.value(self.store.find(key)?);
+        Some(value.map_or_else(|number| self.store.object(number).value.name(), |_| "string"))
+    }
+
     /// Returns the string at a key that the current command has already looked up, without marking the key as used.
     pub(crate) fn peek_text(&self, key: &[u8]) -> Option<&[u8]> {
         self.store.value(self.store.find(key)?).ok()
@@ -266,6 +285,41 @@ impl Table {
         self.put(old, key, NewValue::Text(value), expiry);
     }
 
+    /// Calls `edit` on the string at `key`, after padding the string with zeros to at least `len` bytes. `edit` returns
+    /// the byte ranges that it changed. Returns whether the string has changed or grown. The key must not hold a
+    /// collection.
+    pub(crate) fn edit_text(
+        &mut self,
+        key: &[u8],
+        len: usize,
+        edit: impl FnOnce(&mut [u8]) -> Vec<Range<usize>>,
+    ) -> bool {
+        let old = self.find(key);
+        self.save(key);
+        let mut text = old.map_or_else(Vec::new, |(place, _)| self.store.take_text(place));
+        let has_grown = text.len() < len || old.is_none();
+        text.reserve_exact(len.saturating_sub(text.len()));
+        text.resize(text.len().max(len), 0);
+        let mut changed = edit(&mut text);
+        // Growth counts as a change of the last byte, so that it differs from a change of only the expiry.
+        changed.extend((has_grown && len > 0).then(|| len - 1..len));
+        let new = || CellHeader { expiry: self.default_expiry(), ..CellHeader::default() };
+        let mut head = old.map_or_else(new, |(_, head)| head);
+        let has_changed = has_grown || !changed.is_empty();
+        if has_changed {
+            let difference = Difference::Bytes(&changed);
+            self.seen = self.journal.edited_key(key, Some((&text, None)), head.expiry, difference);
+            head.version = self.seen;
+        }
+        if old.is_none() {
+            head = self.record_access(head);
+            self.note(ImplicitKeyEvent::New, key);
+        }
+        let replaced = self.store.put(old.map(|it| it.0), key, NewValue::Owned(text), head);
+        self.discard(replaced);
+        has_changed
+    }
+
     fn default_expiry(&self) -> u64 {
         if self.ttl_ms == 0 { 0 } else { self.now + self.ttl_ms }
     }
@@ -280,6 +334,7 @@ impl Table {
         self.save(key);
         self.seen = match &new {
             NewValue::Text(text) => self.journal.key(key, Some((text, None)), expiry),
+            NewValue::Owned(text) => self.journal.key(key, Some((text, None)), expiry),
             NewValue::Collection(id, value) => {
                 write_collection(&mut self.journal, key, (*id, value), expiry)
             }
@@ -298,7 +353,9 @@ impl Table {
         let Some((place, head)) = self.find(key) else { return false };
         self.save(key);
         self.seen = match self.store.value(place) {
-            Ok(text) => self.journal.key(key, Some((text, None)), expiry),
+            Ok(text) => {
+                self.journal.edited_key(key, Some((text, None)), expiry, Difference::Bytes(&[]))
+            }
             Err(number) => {
                 let Object { id, value, .. } = self.store.object(number);
                 write_collection(&mut self.journal, key, (*id, value), expiry)
@@ -351,8 +408,7 @@ impl Table {
             (Err(_), Some(object)) => NewValue::Collection(object.id, object.value),
             (Err(number), None) => {
                 let (id, value) = (self.random.u64(..), self.store.object(*number).value.clone());
-                let (mut spare, mut log) = (value.clone(), self.journal.elements(to, id));
-                while spare.shed(&mut |name, value| log.set(name, Some(value))) {}
+                value.write_elements(&mut self.journal.elements(to, id));
                 NewValue::Collection(id, value)
             }
         };
@@ -414,8 +470,7 @@ impl Table {
             self.discard(emptied);
             self.note(ImplicitKeyEvent::Emptied, key);
         } else if has_changed {
-            self.journal.version += 1;
-            self.seen = self.journal.version;
+            self.seen = self.journal.next_version(key);
             self.store.cells.set_head(place, CellHeader { version: self.seen, ..head });
         }
         Ok(result)

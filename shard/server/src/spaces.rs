@@ -6,6 +6,7 @@
 //! is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
 
 pub(crate) mod blocking;
+mod publishing;
 mod table_task;
 
 use std::cell::{Cell, RefCell};
@@ -18,20 +19,19 @@ use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
-use pyralog_wire::message::{AskSpace, SpaceStats};
+use pyralog_wire::message::{AskSpace, SpaceInfo, SpaceStats};
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Response};
 
 use crate::cluster::LeaderEpoch;
 use crate::partitions::OwnedPartition;
 use crate::request::read_level;
-use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::message::ShardResponse;
 use crate::shard::{Phase, Shard};
 
-/// The first feature level at which nodes load the transactional batches of a key-value space. Older nodes skip such
-/// batches.
-const MARKERS_FEATURE_LEVEL: u32 = 6;
+/// The first feature level at which nodes support the transactional batches, paged values and field expiry of a key-value
+/// space, and the request headers, transfers and relayed messages of Redis connections.
+const EXTENDED_FEATURE_LEVEL: u32 = 6;
 
 /// The key-value tables of a core.
 #[derive(Debug, Default)]
@@ -40,6 +40,8 @@ pub(crate) struct Spaces {
     /// The number of open Redis client connections.
     pub(crate) connections: Cell<usize>,
     pub(crate) clients: Rc<pyralog_resp::ClientRegistry>,
+    /// A cache of the spaces that have a database number, with the catalog version for which it is valid.
+    databases: RefCell<Option<(u64, Rc<[SpaceInfo]>)>>,
 }
 
 /// The in-memory table for a partition of a key-value space. Each table lasts for one epoch of this node's leadership
@@ -66,6 +68,8 @@ struct Table {
     due: Event,
     /// Fires when loading makes progress or ends.
     loaded: Event,
+    /// Fires when published messages must be forwarded.
+    published: Event,
 }
 
 impl Spaces {
@@ -74,9 +78,9 @@ impl Spaces {
         self.all.take();
     }
 
-    /// Reports the counters of the Redis connections, and the connections of `account` if it is given.
-    pub(crate) fn report_clients(&self, account: Option<&str>) -> ShardResponse {
-        ShardResponse::RedisClients(self.clients.report(account))
+    /// Executes a query on the Redis connections of this core.
+    pub(crate) fn query_clients(&self, query: &pyralog_resp::ClientQuery) -> ShardResponse {
+        ShardResponse::RedisClients(self.clients.execute(query))
     }
 
     /// Returns the statistics of each table, with the name of its key-value space.
@@ -85,6 +89,19 @@ impl Spaces {
             |table: &Rc<Table>| (table.owned.name().to_owned(), table.owner.borrow().stats());
         self.all.borrow().values().map(stats).collect()
     }
+}
+
+/// Returns whether all nodes support [`EXTENDED_FEATURE_LEVEL`].
+pub(crate) fn is_upgraded(shard: &Shard) -> bool {
+    shard.directory.as_ref().is_none_or(|it| it.members().level() >= EXTENDED_FEATURE_LEVEL)
+}
+
+/// Returns the key-value spaces that have a database number.
+pub(crate) fn databases(shard: &Shard) -> Rc<[SpaceInfo]> {
+    let (catalog, mut known) = (shard.catalog.borrow(), shard.spaces.databases.borrow_mut());
+    known.take_if(|(version, _)| *version != catalog.version());
+    let list = || catalog.spaces().filter(|it| it.config.database.is_some()).collect();
+    Rc::clone(&known.get_or_insert_with(|| (catalog.version(), list())).1)
 }
 
 fn epoch(owned: &OwnedPartition) -> Option<Epoch> {
@@ -130,6 +147,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         changed,
         due,
         loaded,
+        published: Event::new(),
     });
     shard.spaces.all.borrow_mut().insert(key, Rc::clone(&table));
     spawn(table_task::run(Rc::clone(shard), Rc::clone(&table))).detach(); // Ends when the table is dropped.
@@ -218,18 +236,22 @@ impl Table {
             pending.refuse(error.clone());
         }
         self.end.replace(Some(error));
-        [&self.changed, &self.due, &self.loaded].into_iter().for_each(Event::notify_all);
+        [&self.changed, &self.due, &self.loaded, &self.published]
+            .into_iter()
+            .for_each(Event::notify_all);
     }
 
     /// Runs `work` on the `SpacePartition`, and dispatches the resulting changes, replies and published messages.
-    fn step<R>(&self, shard: &Rc<Shard>, work: impl FnOnce(&mut SpacePartition) -> R) -> R {
+    fn step<R>(&self, shard: &Shard, work: impl FnOnce(&mut SpacePartition) -> R) -> R {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
         let is_frozen = self.is_lasting() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
-        let directory = shard.directory.as_ref();
-        owner.use_markers(directory.is_none_or(|it| it.members().level() >= MARKERS_FEATURE_LEVEL));
+        let is_upgraded = is_upgraded(shard);
+        owner.set_upgraded(is_upgraded);
+        let is_shared = is_upgraded && config.database.is_some() && databases(shard).len() > 1;
+        owner.share_channels(is_shared.then(|| self.owned.log()));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);
         owner.record_step_time(time::now().since(began));
@@ -239,13 +261,13 @@ impl Table {
         if owner.next_deadline() != deadline {
             self.due.notify_all();
         }
-        let (answers, published) = (owner.take_responses(), owner.published());
+        if owner.has_published() {
+            self.published.notify_all();
+        }
+        let answers = owner.take_responses();
         drop(owner);
         for answer in answers {
             self.respond_when_appended(answer);
-        }
-        if !published.is_empty() {
-            spawn(publish(Rc::clone(shard), self.owned.log(), published)).detach(); // Ends with its requests.
         }
         result
     }
@@ -304,18 +326,5 @@ fn reply(answer: PartitionResponse) -> CoreReply {
         response: Response::AskSpace(answer.answered),
         payload: Payload::Bytes(vec![answer.replies.into()]),
         reservation: None,
-    }
-}
-
-/// Takes the messages that a script or an event has published, and delivers them to the partition that holds the
-/// pub/sub channels. As in Redis, a message may be lost.
-async fn publish(shard: Rc<Shard>, log: LogId, mut commands: Vec<u8>) {
-    let asked =
-        AskSpace { log, partition: PartitionId::ZERO, client: 0, may_write: true, is_resp3: false };
-    while !commands.is_empty()
-        && let Ok(CoreReply { response: Response::AskSpace(answered), .. }) =
-            submit_request(&shard, asked.into(), commands.clone()).await.await
-    {
-        commands.drain(..answered.bytes as usize);
     }
 }

@@ -97,7 +97,7 @@ impl ProtocolPlan {
             session_timeout: SESSION_TIMEOUT,
         };
         let redis =
-            RedisConfig { listen: SocketAddr::new(ip, REDIS_PORT), is_optional, has_core_ports };
+            RedisConfig { has_core_ports, ..RedisConfig::new(SocketAddr::new(ip, REDIS_PORT)) };
         ServerConfig {
             kafka: Some(kafka),
             redis: Some(redis),

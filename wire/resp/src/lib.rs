@@ -11,5 +11,6 @@ pub mod limits;
 mod session;
 
 pub use session::{
-    ClientRegistry, ClientReport, Core, RedisConnection, RedisNode, ResponseFuture, Topology,
+    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, RedisConnection, RedisNode,
+    ResponseFuture, Topology,
 };

@@ -9,7 +9,11 @@ mod info;
 mod introspection;
 mod keyspace;
 mod pipeline;
+mod registry;
+mod requests;
+mod routing;
 mod subscriber;
+mod tracking;
 mod transaction;
 
 use std::future::poll_fn;
@@ -18,28 +22,25 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{Either, LocalBoxFuture, select};
-use pyralog_kv::arguments::{
-    Args, CommandError, check_names, check_value, lower, printable_argument, refuse,
-};
-use pyralog_kv::commands::{
-    self, CROSS_SLOT_ERROR, Command, CommandResult, CommandRouting, Effect, Keys, server,
-};
-use pyralog_kv::limits::{DATABASES_MADE_MAX, PATIENCE};
+use futures_util::future::LocalBoxFuture;
+use pyralog_kv::arguments::{Args, CommandError, lower, refuse};
+use pyralog_kv::commands::{self, Command, CommandResult, CommandRouting, Effect, Keys, server};
+use pyralog_kv::limits::TRANSFER_BYTES_MAX;
 use pyralog_kv::reply::ReplyWriter;
 use pyralog_kv::request::{self, CommandParseError};
-use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceInfo};
-use pyralog_wire::resp::{Reply, partition_of, write_command};
+use pyralog_wire::message::SpaceInfo;
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
+use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::inline::read_inline;
-pub use clients::{ClientRegistry, ClientReport};
-use clients::{Registration, ReplyMode};
+use clients::ReplyMode;
 pub use cluster::{RedisNode, Topology};
 use pipeline::PipelineBatch;
+use registry::Registration;
+pub use registry::{ClientQuery, ClientRegistry, ClientReport, ConnectionHandle};
+use requests::{Replies, command, send};
 use subscriber::Subscriber;
+use tracking::Tracker;
 use transaction::Transaction;
 
 /// Once the buffered replies reach this size, they are sent before more replies are produced.
@@ -51,13 +52,19 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 /// A future that resolves to the response to a request and its payload.
 pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
 
-/// The outcome of sending commands to a partition: how many were executed, and their encoded replies.
-type Replies = Result<(SpaceAnswered, Vec<u8>), CommandError>;
-
 /// The core that serves a connection. It executes requests on behalf of the client.
 pub trait Core {
     /// Submits a request when the returned future is first polled.
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture;
+
+    /// Submits a request like [`Self::ask`], but with the server's own rights.
+    fn ask_as_server(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture;
+
+    /// Returns whether all nodes have been upgraded from release 0.2.
+    fn is_upgraded(&self) -> bool;
+
+    /// Returns a random number.
+    fn random(&self) -> u64;
 
     /// Returns the client's current permissions.
     ///
@@ -76,6 +83,15 @@ pub trait Core {
 
     /// Returns the key-value space whose name or database number is `selected`.
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>>;
+
+    /// Returns all key-value spaces that have a database number.
+    fn databases(&self) -> Rc<[SpaceInfo]>;
+
+    /// Returns whether `FLUSHALL` empties all databases, and not only the selected one.
+    fn flushes_all_databases(&self) -> bool;
+
+    /// Returns whether the `CLUSTER` command is enabled.
+    fn is_cluster_enabled(&self) -> bool;
 
     /// Creates the key-value space for a Redis database number, using the server's own rights.
     fn create(&self, name: &str, database: u16) -> ResponseFuture;
@@ -99,10 +115,10 @@ pub trait Core {
     /// Returns the registry of this core's connections.
     fn registry(&self) -> Rc<ClientRegistry>;
 
-    /// Collects the [report](ClientRegistry::report) of each core of this node.
-    fn client_reports(
+    /// [Executes](ClientRegistry::execute) a query on each core of this node, and collects the reports.
+    fn query_clients(
         &self,
-        account: Option<String>,
+        query: ClientQuery,
     ) -> LocalBoxFuture<'static, Result<Vec<ClientReport>, ErrorReply>>;
 
     /// Returns the maximum number of Redis connections to this node.
@@ -134,54 +150,22 @@ pub struct RedisConnection {
     subscriber: Subscriber,
     /// The blocking command in progress, if any. Dropping it cancels the wait.
     blocked: Option<LocalBoxFuture<'static, Replies>>,
+    tracker: Tracker,
+    /// The timer after which a command that `CLIENT PAUSE` has delayed is tried again.
+    paused: Option<LocalBoxFuture<'static, ()>>,
+    /// Whether the client may have written to the selected key-value space.
+    has_written: bool,
+    /// The smallest write quorum among the previously selected spaces that the client may have written to.
+    earlier_quorum: Option<usize>,
     is_closed: bool,
-}
-
-/// Sends commands to a partition for execution, and retries for up to `PATIENCE` while the error is `Busy`.
-fn send(
-    core: &Rc<dyn Core>,
-    asked: AskSpace,
-    commands: Rc<Vec<u8>>,
-) -> impl Future<Output = Replies> + use<> {
-    let core = Rc::clone(core);
-    async move {
-        let mut deadline = None;
-        loop {
-            // If a blocking command waits for `PATIENCE` without an error, a leader has accepted it. A later failure
-            // therefore starts a new series of retries with a new deadline.
-            let accepted = deadline.as_ref().map(|_| core.sleep(PATIENCE));
-            let outcome = core.ask(asked.into(), Rc::clone(&commands)).await;
-            if asked.client != 0 && accepted.and_then(FutureExt::now_or_never).is_some() {
-                deadline = None;
-            }
-            match outcome {
-                Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
-                Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
-                Err(error) if error.is(ErrorCode::Busy) => {
-                    // Retries are limited by a deadline and not by a count, because a single attempt may itself take
-                    // seconds.
-                    let deadline = deadline.get_or_insert_with(|| core.sleep(PATIENCE));
-                    if let Either::Left(_) = select(deadline, core.sleep(RETRY_BACKOFF)).await {
-                        return Err(error.into());
-                    }
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-}
-
-fn command(words: &[impl AsRef<[u8]>]) -> Rc<Vec<u8>> {
-    let mut command = Vec::new();
-    write_command(&mut command, words);
-    command.into()
+    is_oversized: bool,
 }
 
 impl RedisConnection {
     /// Creates the state of a new connection. The client id is derived from `random`.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, random: u64) -> Self {
-        let (reply_mode, space, out, round, transaction, watched, subscriber, blocked) =
+        let (reply_mode, space, round, transaction, watched, subscriber, blocked, tracker) =
             Default::default();
         let (id, selected) = (random >> 12 | 1, "0".to_owned());
         Self {
@@ -191,13 +175,18 @@ impl RedisConnection {
             reply_mode,
             selected,
             space,
-            out,
+            out: ReplyWriter::large(),
             round,
             transaction,
             watched,
             subscriber,
             blocked,
+            tracker,
+            paused: None,
+            has_written: false,
+            earlier_quorum: None,
             is_closed: false,
+            is_oversized: false,
         }
     }
 
@@ -209,7 +198,21 @@ impl RedisConnection {
     /// Returns whether to close the connection once the output has been sent.
     #[must_use]
     pub fn should_close(&self) -> bool {
-        self.is_closed && self.round.len() == 0
+        // A client whose cache was invalidated still gets the reply to its blocking command, which may have popped a value.
+        self.is_closed && self.round.len() == 0 && !(self.is_blocked() && self.tracker.is_on())
+    }
+
+    /// Returns whether the connection closes because a command is too large. The client is then still sending, and can
+    /// read the error only if its input is consumed.
+    #[must_use]
+    pub fn is_oversized(&self) -> bool {
+        self.is_oversized
+    }
+
+    /// Returns the handle through which the caller reports its buffers, and learns that the connection was killed.
+    #[must_use]
+    pub fn handle(&self) -> ConnectionHandle {
+        self.registration.handle.clone()
     }
 
     /// Returns whether a blocking command awaits its reply.
@@ -227,6 +230,8 @@ impl RedisConnection {
         }
         self.update_registration();
         self.registration.count_traffic(taken, self.out.bytes.len());
+        let queued = self.transaction.as_ref().map_or(0, Transaction::bytes) + self.round.bytes();
+        self.registration.handle.set_output_bytes(self.out.bytes.len() + queued);
         (taken, needed)
     }
 
@@ -238,7 +243,11 @@ impl RedisConnection {
         }
         if self.round.len() > 0 {
             self.round.finish(&self.core, &mut self.out).await;
+        } else if self.tracker.is_on() || self.registration.has_mail() {
+            // A client that sends commands without a pause must still get its invalidations.
+            poll_fn(|context| Poll::Ready(self.poll_invalidations(context).is_ready())).await;
         }
+        self.round.header = self.request_header();
         while self.round.len() < ROUND_COMMANDS_MAX && input.len() - rest.len() < OUTPUT_BYTES {
             if self.is_closed || self.blocked.is_some() {
                 needed = usize::MAX;
@@ -262,30 +271,56 @@ impl RedisConnection {
             };
             match read {
                 Ok((_, [], len)) => rest = &rest[len..],
+                Ok((_, words, _)) if self.is_paused(words) => {
+                    (self.paused, needed) = (Some(self.core.sleep(RETRY_BACKOFF)), usize::MAX);
+                    break;
+                }
                 Ok((bytes, words, len))
                     if self.try_fast_path(bytes, words)
                         || Box::pin(self.step(bytes, words)).await =>
                 {
                     rest = &rest[len..];
-                    if let ReplyMode::Skip(left) = &mut self.reply_mode {
-                        *left -= 1;
-                    }
+                    self.end_command();
                 }
                 Ok(_) => break,
                 Err(CommandParseError::Incomplete(len)) => {
                     needed = len;
                     break;
                 }
-                Err(CommandParseError::Protocol(problem)) => {
-                    self.round.push_local_reply(self.out.is_resp3, |out| {
-                        out.error(&format!("ERR Protocol error: {problem}"));
-                    });
-                    self.is_closed = true;
+                Err(CommandParseError::Protocol(problem)) => self.close_with_error(&problem),
+                Err(CommandParseError::TooLarge) => {
+                    self.is_oversized = true;
+                    self.close_with_error(&format!(
+                        "invalid bulk length: a command has at most {TRANSFER_BYTES_MAX} bytes"
+                    ));
                 }
             }
         }
         let is_done = self.round.finish(&self.core, &mut self.out).await;
         (input.len() - rest.len(), if is_done { needed } else { 0 })
+    }
+
+    fn close_with_error(&mut self, problem: &str) {
+        let write = |out: &mut ReplyWriter| out.error(&format!("ERR Protocol error: {problem}"));
+        self.round.push_local_reply(self.out.is_resp3, write);
+        self.is_closed = true;
+    }
+
+    fn begin_command(&mut self, command: &Command) {
+        self.registration.info.borrow_mut().command = command.name;
+        self.has_written |= may_modify(command);
+    }
+
+    /// Ends the modes that apply only to the next command.
+    fn end_command(&mut self) {
+        if let ReplyMode::Skip(left) = &mut self.reply_mode {
+            *left -= 1;
+        }
+        if self.tracker.is_on() {
+            self.tracker.is_toggled &=
+                self.transaction.is_some() || self.registration.info.borrow().command == "client";
+            self.round.header = self.request_header();
+        }
     }
 
     /// Routes a command to the single partition that owns its keys. This is the fast path for most commands. Returns
@@ -298,9 +333,10 @@ impl RedisConnection {
         if self.transaction.is_some() || self.subscriber.is_active() {
             return false;
         }
+        self.begin_command(command);
         let Some((space, may_write)) = &self.space else { return false };
-        self.registration.info.borrow_mut().command = command.name;
         let partition = match space.partitions {
+            _ if self.tracker.must_register(space) => return false,
             _ if command.effect > Effect::Reads && !may_write => return false,
             1 => Ok(None),
             partitions => command.partition(words, partitions),
@@ -331,6 +367,7 @@ impl RedisConnection {
             && found.as_ref().is_ok_and(|it| {
                 matches!(it.routing, CommandRouting::Session | CommandRouting::Blocking)
                     && !matches!(it.name, "multi" | "exec")
+                    && !(it.name == "client" && words[1].eq_ignore_ascii_case(b"caching"))
             });
         if is_alone
             && !(self.round.finish(&self.core, &mut self.out).await
@@ -366,7 +403,7 @@ impl RedisConnection {
             // connection, because the request's body could contain commands.
             self.is_closed |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
-        self.registration.info.borrow_mut().command = command.name;
+        self.begin_command(command);
         self.subscriber.permit(command.name, self.out.is_resp3)?;
         let needs_space = command.routing != CommandRouting::Session
             || matches!(command.name, "keys" | "watch" | "exec" | "cluster" | "wait")
@@ -374,136 +411,17 @@ impl RedisConnection {
         if self.space.is_none() && !matches!(command.name, "auth" | "hello" | "quit" | "reset") {
             let rights = self.core.rights()?;
             if needs_space {
-                let space = match self.core.space(&self.selected) {
-                    Some(space) => space,
-                    None => Box::pin(self.create()).await?,
-                };
-                self.core.require(Permission::Read, &space.name)?;
-                self.open(&rights);
-                self.space
-                    .as_ref()
-                    .ok_or(CommandError::of("TRYAGAIN the user's permissions have just changed"))?;
+                Box::pin(self.require_space(&rights)).await?;
             }
+        }
+        if needs_space && self.space.as_ref().is_some_and(|it| self.tracker.must_register(&it.0)) {
+            Box::pin(self.register_tracker()).await?;
         }
         if let Some((space, false)) = self.space.as_ref().filter(|_| command.effect > Effect::Reads)
         {
             self.core.require(Permission::Write, &space.name)?;
         }
         Ok(command)
-    }
-
-    /// Creates the key-value space of a database on first use.
-    async fn create(&self) -> Result<Rc<SpaceInfo>, CommandError> {
-        let Ok(database @ ..DATABASES_MADE_MAX) = self.selected.parse() else {
-            self.core.require(Permission::Read, &self.selected)?;
-            return refuse(format_args!(
-                "the key-value space {} does not exist: create it with `pyralog kv create`",
-                self.selected
-            ));
-        };
-        let name = if database == 0 { "default".to_owned() } else { format!("default-{database}") };
-        self.core.require(Permission::Read, &name)?;
-        let created = self.core.create(&name, database).await;
-        // Another client may have created the space first, and this core may learn of it slightly later.
-        for _ in 0..100 {
-            if let Some(space) = self.core.space(&self.selected) {
-                return Ok(space);
-            }
-            self.core.sleep(RETRY_BACKOFF).await;
-        }
-        let why = created.err().map(|error| error.message).unwrap_or_default();
-        refuse(format_args!(
-            "database {database} has no key-value space ({why}): run `pyralog kv create NAME --database {database}`"
-        ))
-    }
-
-    fn partitions(&self) -> u32 {
-        self.space.as_ref().map_or(1, |(space, _)| space.partitions)
-    }
-
-    fn partition_request(&self, partition: u32) -> AskSpace {
-        let (space, may_write) = self.space.as_ref().expect("the command was admitted");
-        AskSpace {
-            log: space.log,
-            partition: partition.into(),
-            client: 0,
-            may_write: *may_write,
-            is_resp3: self.out.is_resp3,
-        }
-    }
-
-    /// Sends one command to a partition, and returns its reply in RESP2.
-    async fn ask(&self, partition: u32, words: Args<'_>) -> Result<Reply, CommandError> {
-        let (_, replies) = send(
-            &self.core,
-            AskSpace { is_resp3: false, ..self.partition_request(partition) },
-            command(words),
-        )
-        .await?;
-        match Reply::read(&mut &replies[..]) {
-            Some(Reply::Error(text)) => Err(CommandError::coded(text)),
-            reply => Ok(reply.unwrap_or(Reply::Null)),
-        }
-    }
-
-    /// Queues a command for the partitions that must execute it.
-    fn route(&mut self, found: &Command, bytes: &[u8], words: Args<'_>) -> CommandResult {
-        let partitions = self.partitions();
-        let partition = match (found.partition(words, partitions), found.routing, found.keys) {
-            (Err(refusal), CommandRouting::Split(merge), Keys::At(_, _, step))
-                if refusal == CROSS_SLOT_ERROR && (words.len() - 1).is_multiple_of(step.into()) =>
-            {
-                // Validate the whole command before splitting it. Otherwise one partition could reject its part after
-                // another partition has already executed its part.
-                check_names(found.keys(words))?;
-                words.iter().try_for_each(|word| check_value(word.len()))?;
-                let part = |part: Args<'_>| {
-                    (
-                        self.partition_request(partition_of(part[0], partitions)),
-                        command(&[&words[..1], part].concat()),
-                    )
-                };
-                let parts = words[1..].chunks(step.into()).map(part).collect();
-                self.round.push_split_command(merge, parts);
-                return Ok(());
-            }
-            (_, CommandRouting::AllPartitions(merge), _)
-                if partitions > 1 || found.name == "dbsize" =>
-            {
-                let all = || (0..partitions).collect();
-                let covered =
-                    if found.name == "dbsize" { self.covered_partitions() } else { all() };
-                let parts = covered
-                    .into_iter()
-                    .map(|partition| (self.partition_request(partition), Rc::new(bytes.to_vec())))
-                    .collect();
-                self.round.push_split_command(merge, parts);
-                return Ok(());
-            }
-            _ if found.name == "scan" => return self.scan(bytes, words),
-            (partition, ..) => partition?.unwrap_or(0),
-        };
-        if found.routing == CommandRouting::Blocking {
-            let may_write = found.effect > Effect::Reads;
-            let asked =
-                AskSpace { client: self.id, may_write, ..self.partition_request(partition) };
-            self.blocked = Some(Box::pin(send(&self.core, asked, bytes.to_vec().into())));
-        } else {
-            self.round.push_command(self.partition_request(partition), bytes);
-        }
-        Ok(())
-    }
-
-    fn select(&mut self, word: &[u8]) -> CommandResult {
-        let wanted = printable_argument(word).into_owned();
-        if !wanted.parse::<u16>().is_ok_and(|it| it < DATABASES_MADE_MAX) {
-            let space = self.core.space(&wanted).filter(|it| {
-                self.core.rights().is_ok_and(|rights| rights.show(Scope::Log, &it.name))
-            });
-            space.ok_or(CommandError::of("ERR DB index is out of range"))?;
-        }
-        (self.selected, self.space) = (wanted, None);
-        Ok(())
     }
 
     /// Executes a command that concerns the connection itself.
@@ -530,9 +448,12 @@ impl RedisConnection {
             ("discard" | "unwatch", _) => (self.transaction, self.watched) = Default::default(),
             ("auth", [_, password]) => self.log_in(None, password).await?,
             ("auth", [_, user, password]) => self.log_in(Some(user), password).await?,
-            ("select", _) => self.select(words[1])?,
+            ("select", _) => {
+                self.select(words[1])?;
+                self.register_broadcasts().await?;
+            }
             ("quit", _) => self.is_closed = true,
-            ("readonly" | "readwrite", _) => {}
+            ("readonly" | "readwrite" | "asking", _) => {}
             // Functions are not supported, so there is nothing to flush.
             ("function", [_, sub, ..]) if *lower(sub) == *b"flush" => {}
             ("reset", _) => {
@@ -547,6 +468,7 @@ impl RedisConnection {
                     self.reply_mode,
                 ) = Default::default();
                 (self.selected, self.out.is_resp3) = ("0".to_owned(), false);
+                self.round.header = self.request_header();
                 self.registration.info.borrow_mut().name.clear();
                 self.out.status("RESET");
                 return Ok(());
@@ -558,13 +480,17 @@ impl RedisConnection {
         Ok(())
     }
 
-    /// Waits until a blocked command has its reply or pub/sub messages arrive. Dropping the future loses nothing.
+    /// Waits until a blocked command has its reply, messages arrive or a pause may have ended. Dropping the future loses nothing.
     pub async fn wait(&mut self) {
         poll_fn(|context| {
+            if self.paused.take_if(|timer| timer.as_mut().poll(context).is_ready()).is_some() {
+                return Poll::Ready(());
+            }
             match self.blocked.as_mut().map(|replies| replies.as_mut().poll(context)) {
                 Some(Poll::Ready(_)) if self.round.is_muted => {}
                 Some(Poll::Ready(Ok((_, replies)))) => self.out.bytes.extend_from_slice(&replies),
                 Some(Poll::Ready(Err(CommandError(text, _)))) => self.out.error(&text),
+                _ if self.poll_invalidations(context).is_ready() => return Poll::Ready(()),
                 _ => return self.poll_messages(context),
             }
             self.blocked = None;
@@ -577,9 +503,15 @@ impl RedisConnection {
     /// messages are queued for it.
     pub async fn leave(&mut self) {
         self.blocked = None;
+        self.stop_tracking().await;
         if let Some(asked) = self.subscriber.hub.take() {
             // The error can be ignored, because this request fails only if the key-value space no longer exists.
             send(&self.core, asked, command(&["unblock", &self.id.to_string(), "gone"])).await.ok();
         }
     }
+}
+
+/// Returns whether a command may change data.
+fn may_modify(command: &Command) -> bool {
+    command.effect > Effect::Reads || matches!(command.name, "eval" | "evalsha")
 }

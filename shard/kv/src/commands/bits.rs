@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use pyralog_wire::resp;
 
-use super::strings::{change, padded, substring_range};
+use super::strings::{edit, substring_range};
 use super::{Command, CommandResult, FIRST, Keys, grows, reads};
 use crate::arguments::{
     Args, CommandError, Options, SYNTAX, exceed, integer, lower, magnitude, refuse,
@@ -78,12 +78,12 @@ fn set_bit(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let [value @ (b'0' | b'1')] = words[3] else {
         return refuse("bit is not an integer or out of range");
     };
-    let (mut text, has_grown) = padded(call, words[1], bit / 8 + 1)?;
-    let was_set = is_set(&text, bit);
-    if was_set != (*value == b'1') || has_grown {
-        write_bit(&mut text, bit, *value == b'1');
-        change(call, "setbit", words[1], &text);
-    }
+    let (byte, mut was_set) = (bit / 8..bit / 8 + 1, false);
+    edit(call, ("setbit", words[1]), byte.end, |text| {
+        was_set = is_set(text, bit);
+        write_bit(text, bit, *value == b'1');
+        Vec::from_iter((was_set != (*value == b'1')).then_some(byte))
+    })?;
     call.out.integer(was_set);
     Ok(())
 }
@@ -230,26 +230,22 @@ fn run_fields(
         }
         return Ok(());
     };
-    let (mut text, mut has_changed) = padded(call, key, end.div_ceil(8))?;
     let mut replies = Vec::new();
-    for operation in operations {
-        let old = operation.read(&text);
-        let new = operation.new_value(old);
-        if let Some(new) = new.filter(|new| *new != old) {
-            for (shift, bit) in operation.bits.clone().rev().enumerate() {
-                write_bit(&mut text, bit, new >> shift & 1 == 1);
+    edit(call, ("setbit", key), end.div_ceil(8), |text| {
+        let mut changed = Vec::new();
+        for operation @ FieldOperation { bits, action, .. } in operations {
+            let old = operation.read(text);
+            let new = operation.new_value(old);
+            if let Some(new) = new.filter(|new| *new != old) {
+                for (shift, bit) in bits.clone().rev().enumerate() {
+                    write_bit(text, bit, new >> shift & 1 == 1);
+                }
+                changed.push(bits.start / 8..bits.end.div_ceil(8));
             }
-            has_changed = true;
+            replies.push(if let FieldAction::Set(_) = action { new.and(Some(old)) } else { new });
         }
-        replies.push(if let FieldAction::Set(_) = operation.action {
-            new.and(Some(old))
-        } else {
-            new
-        });
-    }
-    if has_changed {
-        change(call, "setbit", key, &text);
-    }
+        changed
+    })?;
     for reply in replies {
         call.out.optional_integer(reply);
     }

@@ -37,6 +37,9 @@ pub(super) const COMMANDS: &[Command] = &[
     own("cluster", -2),
     own("acl", -2),
     own("function", -2),
+    own("latency", -2),
+    own("module", -2),
+    own("asking", 1),
     own("readonly", 1),
     own("readwrite", 1),
 ];

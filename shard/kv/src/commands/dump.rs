@@ -12,12 +12,15 @@ mod stream;
 use super::keys::{Unit, deadline};
 use super::{Command, CommandResult, FIRST, reads, writes};
 use crate::arguments::{
-    Args, CommandError, Options, SYNTAX, check_names, check_value, exceed, float, integer, refuse,
+    Args, CommandError, NOT_UPGRADED, Options, SYNTAX, check_names, check_value, exceed, float,
+    integer, refuse,
 };
 use crate::limits::{DUMP_BYTES_MAX, RESTORE_BYTES_MAX};
 use crate::owner::CommandContext;
-use crate::table::{Expiry, Hashes, Lists, Sets, SortedSets, Streams, Table};
-use encoding::{Decoded, MALFORMED, RdbReader, RdbWriter, checksum};
+use crate::table::{
+    Expiry, FIELD_EXPIRY_MAX, Fields, Hashes, KeyUsage, Lists, Sets, SortedSets, Streams, Table,
+};
+use encoding::{Decoded, MALFORMED, RdbReader, RdbWriter, checksum, entry_integer};
 use stream::RestoredStream;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -28,8 +31,10 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The RDB version of Redis 7.0. Later versions of Redis accept it too.
 const WRITTEN_VERSION: u16 = 10;
-/// The RDB version of Redis 7.4.
-const READ_VERSION_MAX: u16 = 12;
+/// The RDB version of Redis 7.4, which added the expiry of hash fields.
+const FIELD_EXPIRY_VERSION: u16 = 12;
+/// The RDB version of Redis 8.8. Each version only adds types, and an unknown type is rejected.
+const READ_VERSION_MAX: u16 = 14;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -44,12 +49,15 @@ const QUICKLIST: u8 = 18;
 const STREAM_V2: u8 = 19;
 const SET_LISTPACK: u8 = 20;
 const STREAM_V3: u8 = 21;
+const EXPIRING_HASH: u8 = 24;
+const EXPIRING_HASH_LISTPACK: u8 = 25;
 
 enum RestoredValue {
     Text(Vec<u8>),
     List(Vec<Vec<u8>>),
     Set(Vec<Vec<u8>>),
-    Hash(Vec<(Vec<u8>, Vec<u8>)>),
+    /// The names, the values, and the expiry times, which are 0 for never.
+    Hash(Vec<(Vec<u8>, Vec<u8>, u64)>),
     SortedSet(Vec<(Vec<u8>, f64)>),
     Stream(RestoredStream),
 }
@@ -77,9 +85,7 @@ fn dump(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
         out.count(set.len());
         set.iter().for_each(|(member, _)| out.string(member));
     } else if let Some(hash) = table.peek::<Hashes>(key) {
-        out.0.push(HASH);
-        out.count(hash.len());
-        hash.iter().flat_map(<[_; 2]>::from).for_each(|part| out.string(part));
+        write_hash(&mut out, hash);
     } else if let Some(set) = table.peek::<SortedSets>(key) {
         out.0.push(SORTED_SET);
         out.count(set.len());
@@ -94,21 +100,68 @@ fn dump(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     if out.0.len() + 10 > DUMP_BYTES_MAX {
         return too_large();
     }
-    out.0.extend(WRITTEN_VERSION.to_le_bytes());
+    let version = if out.0[0] == EXPIRING_HASH { FIELD_EXPIRY_VERSION } else { WRITTEN_VERSION };
+    out.0.extend(version.to_le_bytes());
     out.0.extend(checksum(&out.0).to_le_bytes());
     call.out.bulk(out.0);
     Ok(())
 }
 
+/// Writes a hash. Each expiry time is stored as 1 more than its distance from the earliest one.
+fn write_hash(out: &mut RdbWriter, hash: &Fields) {
+    let earliest = hash.next_deadline();
+    out.0.push(if earliest.is_some() { EXPIRING_HASH } else { HASH });
+    out.0.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
+    out.count(hash.len());
+    for (field, value) in hash.iter() {
+        if let Some(earliest) = earliest {
+            out.length((hash.expiry(field).unwrap_or(0) + 1).saturating_sub(earliest));
+        }
+        out.string(field);
+        out.string(value);
+    }
+}
+
+fn read_hash(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<RestoredValue> {
+    let has_expiry = matches!(kind, EXPIRING_HASH | EXPIRING_HASH_LISTPACK);
+    if has_expiry && !reader.is_upgraded {
+        return Err(NOT_UPGRADED);
+    }
+    let earliest = if has_expiry { u64::from_le_bytes(reader.array()?) } else { 0 };
+    if matches!(kind, HASH | EXPIRING_HASH) {
+        let fields = reader.counted(|it| {
+            let distance = if has_expiry { it.length()?.checked_sub(1) } else { None };
+            Ok((it.string()?, it.string()?, distance.map_or(0, |it| it.saturating_add(earliest))))
+        });
+        return fields.map(RestoredValue::Hash);
+    }
+    let (mut entries, mut fields) = (reader.listpack()?.into_iter(), Vec::new());
+    while let Some(name) = entries.next() {
+        let value = entries.next().ok_or(MALFORMED)?;
+        let expiry = if has_expiry { entry_integer(entries.next())? } else { 0 };
+        fields.push((name, value, expiry.cast_unsigned()));
+    }
+    Ok(RestoredValue::Hash(fields))
+}
+
 fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[4..]));
     let (mut replaces, mut unit) = (false, Unit::Milliseconds);
+    let mut usage = None;
     while let Some(name) = options.name() {
         match &*name {
             b"replace" => replaces = true,
             b"absttl" => unit = Unit::Millisecond,
-            // A restored key counts as just used.
-            b"idletime" | b"freq" if integer(options.value()?)? >= 0 => {}
+            b"idletime" if usage.is_none() => {
+                let seconds = u64::try_from(integer(options.value()?)?);
+                let idle_seconds = seconds.or(refuse("Invalid IDLETIME value, must be >= 0"))?;
+                usage = Some(KeyUsage { idle_seconds, frequency: 1 });
+            }
+            b"freq" if usage.is_none() => {
+                let count = u8::try_from(integer(options.value()?)?);
+                let frequency = count.or(refuse("Invalid FREQ value, must be >= 0 and <= 255"))?;
+                usage = Some(KeyUsage { idle_seconds: 0, frequency });
+            }
             _ => return Err(SYNTAX),
         }
     }
@@ -122,9 +175,9 @@ fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     };
     let body = verified_body(words[3])
         .ok_or(CommandError::of("ERR DUMP payload version or checksum are wrong"))?;
-    let mut reader = RdbReader::new(body);
+    let mut reader = RdbReader::new(body, call.table.journal.is_upgraded);
     let value = RestoredValue::read(&mut reader)?;
-    value.check()?;
+    value.check(reader.is_upgraded)?;
     if let RestoredValue::Stream(stream) = &value {
         reader.charge(stream.records().saturating_mul(key.len()))?; // Each record repeats the key.
     }
@@ -136,6 +189,9 @@ fn restore(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     } else {
         call.make_room(key.len() + reader.decoded_bytes())?;
         value.store(call.table, key, expiry)?;
+        if let Some(usage) = usage {
+            call.table.set_key_usage(key, &usage);
+        }
         call.notify_key_event(b'g', "restore", key);
     }
     call.out.ok();
@@ -151,14 +207,11 @@ fn verified_body(payload: &[u8]) -> Option<&[u8]> {
     .then_some(body)
 }
 
-/// Reads a listpack of alternating names and values.
-fn read_pairs<T>(
-    reader: &mut RdbReader<'_>,
-    parse: fn(Vec<u8>) -> Option<T>,
-) -> Decoded<Vec<(Vec<u8>, T)>> {
+/// Reads a listpack of alternating members and scores.
+fn read_scores(reader: &mut RdbReader<'_>) -> Decoded<Vec<(Vec<u8>, f64)>> {
     let (mut entries, mut pairs) = (reader.listpack()?.into_iter(), Vec::new());
     while let Some(name) = entries.next() {
-        pairs.push((name, entries.next().and_then(parse).ok_or(MALFORMED)?));
+        pairs.push((name, entries.next().and_then(|score| float(&score)).ok_or(MALFORMED)?));
     }
     Ok(pairs)
 }
@@ -180,23 +233,25 @@ impl RestoredValue {
             SET => Self::Set(reader.counted(RdbReader::string)?),
             INTSET => Self::Set(reader.intset()?),
             SET_LISTPACK => Self::Set(reader.listpack()?),
-            HASH => Self::Hash(reader.counted(|it| Ok((it.string()?, it.string()?)))?),
-            HASH_LISTPACK => Self::Hash(read_pairs(reader, Some)?),
+            HASH | HASH_LISTPACK | EXPIRING_HASH | EXPIRING_HASH_LISTPACK => {
+                read_hash(reader, kind)?
+            }
             SORTED_SET => Self::SortedSet(
                 reader.counted(|it| Ok((it.string()?, f64::from_le_bytes(it.array()?))))?,
             ),
-            SORTED_SET_LISTPACK => Self::SortedSet(read_pairs(reader, |score| float(&score))?),
+            SORTED_SET_LISTPACK => Self::SortedSet(read_scores(reader)?),
             STREAM_V1 | STREAM_V2 | STREAM_V3 => Self::Stream(RestoredStream::read(reader, kind)?),
             _ => {
                 return exceed(format_args!(
-                    "RESTORE does not support the RDB type {kind}: create the payload with Redis 7.0 or 7.2"
+                    "RESTORE does not support the RDB type {kind}: create the payload with Redis 7.0 to 7.4"
                 ));
             }
         })
     }
 
     /// Checks that a collection is not empty, and that all parts are within the limits.
-    fn check(&self) -> CommandResult {
+    fn check(&self, is_upgraded: bool) -> CommandResult {
+        let check_value = |len| check_value(len, is_upgraded);
         let name = |name: &Vec<u8>| check_names([&&name[..]]);
         match self {
             Self::Text(text) => check_value(text.len()),
@@ -204,8 +259,9 @@ impl RestoredValue {
                 all.iter().try_for_each(|it| check_value(it.len()))
             }
             Self::Set(all) if !all.is_empty() => all.iter().try_for_each(name),
-            Self::Hash(all) if !all.is_empty() => {
-                all.iter().try_for_each(|(field, value)| name(field).and(check_value(value.len())))
+            Self::Hash(all) if !all.is_empty() && all.iter().all(|it| it.2 <= FIELD_EXPIRY_MAX) => {
+                all.iter()
+                    .try_for_each(|(field, value, _)| name(field).and(check_value(value.len())))
             }
             Self::SortedSet(all) if !all.is_empty() && !all.iter().any(|it| it.1.is_nan()) => {
                 all.iter().try_for_each(|(member, _)| name(member))
@@ -229,12 +285,12 @@ impl RestoredValue {
             }),
             Self::Set(all) => table.change::<Sets, _>(key, |set, log| {
                 for member in all {
-                    set.set(log, &member, &[]);
+                    set.add(log, &member);
                 }
             }),
             Self::Hash(all) => table.change::<Hashes, _>(key, |hash, log| {
-                for (field, value) in all {
-                    hash.set(log, &field, &value);
+                for (field, value, expiry) in all {
+                    hash.set(log, &field, &value, expiry);
                 }
             }),
             Self::SortedSet(all) => table.change::<SortedSets, _>(key, |set, log| {

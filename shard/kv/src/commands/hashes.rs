@@ -39,6 +39,7 @@ fn value<'c>(
     Ok(table.view::<Hashes>(words[1])?.and_then(|hash| hash.get(words[2])))
 }
 
+/// Sets a field, and keeps its expiry.
 fn store(
     call: &mut CommandContext<'_>,
     words: Args<'_>,
@@ -46,7 +47,9 @@ fn store(
     value: &[u8],
 ) -> CommandResult {
     check_names([&words[2]])?;
-    call.table.change::<Hashes, _>(words[1], |hash, log| hash.set(log, words[2], value))?;
+    call.table.change::<Hashes, _>(words[1], |hash, log| {
+        hash.set(log, words[2], value, hash.expiry(words[2]).unwrap_or(0))
+    })?;
     call.notify_key_event(b'h', event, words[1]);
     Ok(())
 }
@@ -55,7 +58,7 @@ fn set(call: &mut CommandContext<'_>, words: Args<'_>, name: &str) -> CommandRes
     let (pairs, []) = words[2..].as_chunks() else { return Err(CommandError::arity(name)) };
     check_names(pairs.iter().map(|[field, _]| field))?;
     let added = call.table.change::<Hashes, _>(words[1], |hash, log| {
-        pairs.iter().filter(|[field, value]| hash.set(log, field, value)).count()
+        pairs.iter().filter(|[field, value]| hash.set(log, field, value, 0)).count()
     })?;
     call.notify_key_event(b'h', "hset", words[1]);
     if name == "hset" {

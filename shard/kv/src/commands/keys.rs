@@ -58,7 +58,7 @@ pub(super) enum Unit {
 
 impl Unit {
     /// Returns the unit's length in milliseconds, and its origin in milliseconds since 1970.
-    fn scale(self, call: &CommandContext<'_>) -> (i64, i64) {
+    pub(super) fn scale(self, call: &CommandContext<'_>) -> (i64, i64) {
         let is_relative = matches!(self, Self::Seconds | Self::Milliseconds);
         let ms = if matches!(self, Self::Seconds | Self::Second) { 1000 } else { 1 };
         (ms, if is_relative { call.table.now().cast_signed() } else { 0 })

@@ -20,7 +20,7 @@ fn object(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
         call.out.null();
         return Ok(());
     };
-    match (&*subcommand, call.config.evict == Eviction::Lfu) {
+    match (&*subcommand, call.table.evict == Eviction::Lfu) {
         (b"encoding", _) => call.out.bulk(encoding(call.table, key)),
         (b"idletime", false) => call.out.integer(usage.idle_seconds),
         (b"idletime", true) => {

@@ -53,7 +53,7 @@ fn insert(
     event: &str,
 ) -> Result<usize, CommandError> {
     let added = call.table.change::<Sets, _>(key, |set, log| {
-        members.iter().map(AsRef::as_ref).filter(|it| !set.has(it) && set.set(log, it, &[])).count()
+        members.iter().map(AsRef::as_ref).filter(|it| set.add(log, it)).count()
     })?;
     if added > 0 {
         call.notify_key_event(b's', event, key);

@@ -8,9 +8,7 @@ use std::ops::RangeInclusive;
 use pyralog_wire::resp::write_command;
 
 use super::{Command, CommandResult, CommandRouting, FIRST, Keys, grows, reads, writes};
-use crate::arguments::{
-    Args, CommandError, NO_KEY, Options, SYNTAX, check_value, integer, magnitude, refuse,
-};
+use crate::arguments::{Args, CommandError, NO_KEY, Options, SYNTAX, integer, magnitude, refuse};
 use crate::owner::CommandContext;
 use crate::reply::ReplyWriter;
 use crate::table::stream::{Counts, Id, Stream};
@@ -232,7 +230,7 @@ fn add(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     }
     let mut packed = Vec::new();
     write_command(&mut packed, fields);
-    check_value(packed.len())?;
+    call.check_value(packed.len())?;
     let run = call.settings.stream_run;
     let trimmed = call.table.change::<Streams, _>(key, |stream, log| {
         stream.add(log, id, fields, packed);
@@ -426,8 +424,7 @@ impl StreamReadReply {
 fn read(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     let StreamReadOptions { count, wait_ms, keys, ids, .. } =
         StreamReadOptions::read(words, false)?;
-    let (mut found, mut seen) =
-        (StreamReadReply(ReplyWriter::new(call.out.is_resp3), 0), Vec::new());
+    let (mut found, mut seen) = (StreamReadReply(call.out.empty_like(), 0), Vec::new());
     for (key, word) in keys.iter().zip(ids) {
         let stream = call.table.view::<Streams>(key)?;
         let last = stream.map_or(Id(0), |stream| stream.counts().last);

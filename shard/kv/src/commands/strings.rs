@@ -7,8 +7,8 @@ use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
 use crate::arguments::{
-    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, check_value, decimal_sum, exceed, float,
-    integer, magnitude, refuse, span,
+    Args, CommandError, NOT_A_FLOAT, Options, SYNTAX, decimal_sum, exceed, float, integer,
+    magnitude, refuse, span,
 };
 use crate::owner::CommandContext;
 use crate::table::Expiry;
@@ -61,7 +61,7 @@ fn store(call: &mut CommandContext<'_>, key: &[u8], value: &[u8], expiry: Expiry
 }
 
 /// Parses the time after the option `name`, which must be `EX`, `PX`, `EXAT` or `PXAT`.
-fn expiry(
+pub(super) fn expiry(
     call: &CommandContext<'_>,
     name: &[u8],
     options: &mut Options<'_>,
@@ -203,20 +203,21 @@ fn length(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the string at `key`, padded with zeros to at least `len` bytes, and whether it needed padding.
-pub(super) fn padded(
+/// Edits the string at `key` in place, after padding it with zeros to at least `len` bytes. `edit` returns the byte ranges
+/// that it changed.
+pub(super) fn edit(
     call: &mut CommandContext<'_>,
-    key: &[u8],
+    (event, key): (&str, &[u8]),
     len: usize,
-) -> Result<(Vec<u8>, bool), CommandError> {
-    let old_len = call.table.text(key)?.unwrap_or_default().len();
-    check_value(len)?;
-    call.make_room(len.saturating_sub(old_len))?;
-    // Read the key after eviction. Otherwise an evicted key would return with its old value, but without its expiry.
-    let mut text = call.table.peek_text(key).unwrap_or_default().to_vec();
-    let is_short = text.len() < len;
-    text.resize(text.len().max(len), 0);
-    Ok((text, is_short))
+    edit: impl FnOnce(&mut [u8]) -> Vec<Range<usize>>,
+) -> CommandResult {
+    let growth = len.saturating_sub(call.table.text(key)?.unwrap_or_default().len());
+    call.check_value(len)?;
+    call.make_room(growth)?;
+    if call.table.edit_text(key, len, edit) {
+        call.notify_key_event(b'$', event, key);
+    }
+    Ok(())
 }
 
 pub(super) fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], value: &[u8]) {
@@ -225,10 +226,16 @@ pub(super) fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], val
 }
 
 fn append(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
-    let text = [call.table.text(words[1])?.unwrap_or_default(), words[2]].concat();
-    check_value(text.len())?;
-    change(call, "append", words[1], &text);
-    call.out.integer(text.len());
+    let start = call.table.text(words[1])?.unwrap_or_default().len();
+    let range = start..start + words[2].len();
+    call.check_value(range.end)?;
+    // Memory was freed before the command started. A later eviction could remove the string that `start` refers to.
+    call.table.edit_text(words[1], range.end, |text| {
+        text[start..].copy_from_slice(words[2]);
+        vec![range.clone()]
+    });
+    call.notify_key_event(b'$', "append", words[1]);
+    call.out.integer(range.end);
     Ok(())
 }
 
@@ -251,10 +258,13 @@ fn set_range(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
     if words[3].is_empty() {
         return length(call, words);
     }
-    let (mut text, _) = padded(call, words[1], start + words[3].len())?;
-    text[start..][..words[3].len()].copy_from_slice(words[3]);
-    change(call, "setrange", words[1], &text);
-    call.out.integer(text.len());
+    let (range, mut len) = (start..start + words[3].len(), 0);
+    edit(call, ("setrange", words[1]), range.end, |text| {
+        text[range.clone()].copy_from_slice(words[3]);
+        len = text.len();
+        vec![range]
+    })?;
+    call.out.integer(len);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use super::CommandContext;
 use crate::arguments::{Args, Cause, CommandError, exceed};
 use crate::channels::DeferredMessages;
 use crate::commands::{CommandFn, CommandResult};
-use crate::limits::{REPLY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use crate::limits::TRANSACTION_BYTES_MAX;
 
 impl CommandContext<'_> {
     /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other
@@ -44,8 +44,8 @@ impl CommandContext<'_> {
         }
         if self.out.is_too_long() {
             return exceed(format_args!(
-                "the reply is longer than {REPLY_BYTES_MAX} bytes: request a range, or use a scan \
-                 command"
+                "the reply is longer than {} bytes: request a range, or use a scan command",
+                self.out.bytes_max()
             ));
         }
         if let Some(deferred) = &self.channels.deferred

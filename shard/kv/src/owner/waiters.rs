@@ -7,6 +7,7 @@ use pyralog_wire::message::{AskSpace, SpaceAnswered};
 use super::{PartitionResponse, Ticket};
 use crate::limits::WAIT_LEASE;
 use crate::reply::ReplyWriter;
+use crate::request::RequestHeader;
 
 /// The condition that a blocked command is waiting for.
 pub(crate) struct BlockCondition {
@@ -20,6 +21,7 @@ pub(crate) struct BlockCondition {
 pub(super) struct Waiter {
     pub(super) ticket: Ticket,
     pub(super) asked: AskSpace,
+    pub(super) header: Option<RequestHeader>,
     pub(super) answered: SpaceAnswered,
     pub(super) wait: BlockCondition,
     /// The expiry time of the lease, in milliseconds. After this time, the client is considered disconnected. It is

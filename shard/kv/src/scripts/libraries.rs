@@ -61,15 +61,27 @@ impl Read for MessagePackInput<'_, '_> {
 pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     let (cjson, cmsgpack, bit) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
     cjson.set("null", Value::NULL)?;
-    let [encoding, decoding, packing, unpacking] = [budget; 4].map(Rc::clone);
+    let [encoding, decoding, packing, unpacking, limited] = [budget; 5].map(Rc::clone);
     let encode = move |_: &Lua, value: Value| {
         Ok(json(tree(&value, DEPTH_MAX, &mut ConversionBudget::new(&encoding))?)?.to_string())
     };
     cjson.set("encode", lua.create_function(encode)?)?;
     cjson.set("decode", lua.create_function(move |lua, text| decode(lua, &text, &decoding))?)?;
     cmsgpack.set("pack", lua.create_function(move |lua, all| pack(lua, all, &packing))?)?;
-    cmsgpack
-        .set("unpack", lua.create_function(move |lua, text| unpack(lua, &text, &unpacking))?)?;
+    let unpack_all = move |lua: &Lua, text: LuaString| {
+        unpack(lua, &mut &text.as_bytes()[..], usize::MAX, &unpacking)
+    };
+    cmsgpack.set("unpack", lua.create_function(unpack_all)?)?;
+    // The first result is the offset of the next value, or -1 at the end.
+    let unpack_limit = move |lua: &Lua, (text, most, offset): (LuaString, usize, Option<usize>)| {
+        let text = text.as_bytes();
+        let rest = text.get(offset.unwrap_or(0)..);
+        let mut rest =
+            rest.ok_or_else(|| Error::runtime("the offset is greater than the input length"))?;
+        let values = unpack(lua, &mut rest, most, &limited)?;
+        Ok((if rest.is_empty() { -1 } else { (text.len() - rest.len()).cast_signed() }, values))
+    };
+    cmsgpack.set("unpack_limit", lua.create_function(unpack_limit)?)?;
     let word = |number: f64| {
         i32::from_le_bytes(
             *truncate_to_integer(number)
@@ -78,12 +90,14 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
                 .expect("an i64 has eight bytes"),
         )
     };
-    let folds: [(&str, Fold); 7] = [
+    let folds: [(&str, Fold); 9] = [
         ("tobit", |a, _| a),
         ("band", |a, b| a & b),
         ("bor", |a, b| a | b),
         ("bxor", |a, b| a ^ b),
         ("lshift", |a, b| a << (b & 31)),
+        ("rol", |a, b| a.rotate_left(b.cast_unsigned())),
+        ("ror", |a, b| a.rotate_right(b.cast_unsigned())),
         ("arshift", |a, b| a >> (b & 31)),
         ("rshift", |a, b| (a.cast_unsigned() >> (b & 31)).cast_signed()),
     ];
@@ -129,11 +143,17 @@ fn pack(lua: &Lua, values: Variadic<Value>, budget: &ScriptBudget) -> Result<Lua
     lua.create_string(packed)
 }
 
-fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variadic<Value>> {
-    let (packed, mut values) = (packed.as_bytes(), Variadic::new());
-    let mut rest = MessagePackInput(&packed, ConversionBudget::new(budget));
+/// Removes up to `most` values from `packed`, and returns them.
+fn unpack(
+    lua: &Lua,
+    packed: &mut &[u8],
+    most: usize,
+    budget: &ScriptBudget,
+) -> Result<Variadic<Value>> {
+    let mut values = Variadic::new();
+    let mut rest = MessagePackInput(packed, ConversionBudget::new(budget));
     rest.1.spend(1, packed.len())?;
-    while !rest.0.is_empty() {
+    while !rest.0.is_empty() && values.len() < most {
         let tree = match rmpv::decode::read_value_with_max_depth(&mut rest, 2 * DEPTH_MAX) {
             Err(rmpv::decode::Error::DepthLimitExceeded) => return Err(rest.1.exceed()),
             tree => tree.map_err(Error::runtime)?,
@@ -143,6 +163,7 @@ fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variad
         }
         values.push(value(lua, tree, &Value::Nil)?);
     }
+    *packed = &packed[packed.len() - rest.0.len()..];
     Ok(values)
 }
 

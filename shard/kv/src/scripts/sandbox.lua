@@ -1,17 +1,19 @@
 -- What a script may use. It cannot load code, change what the next script sees, or catch the error of a limit.
 local native = ...
-local dispatch
-local sealed = {}
+local dispatch, is_resp3
+local sealed, hidden = {}, false
 
 local function seal(content)
   local proxy = setmetatable({}, {
     __index = content,
     __newindex = function() error("Attempt to modify a readonly table", 2) end,
-    __metatable = false,
+    __metatable = hidden,
   })
   sealed[proxy] = true
   return proxy
 end
+
+hidden = seal({})
 
 local function inspected(ok, ...)
   if not ok then native.inspect((...)) end
@@ -76,30 +78,52 @@ string.dump = nil
 getmetatable("").__metatable = false
 
 local redis = seal({
-  pcall = function(...) return dispatch(...) end,
+  pcall = function(...) return dispatch(is_resp3, ...) end,
   call = function(...)
-    local reply = dispatch(...)
+    local reply = dispatch(is_resp3, ...)
     if type(reply) == "table" and reply.err then error(reply, 0) end
     return reply
   end,
-  error_reply = function(text) return { err = text } end,
+  error_reply = function(text) return { err = text == "" and "ERR" or text } end,
   status_reply = function(text) return { ok = text } end,
-  sha1hex = native.sha1,
+  sha1hex = function(...)
+    if select("#", ...) ~= 1 then error("wrong number of arguments", 2) end
+    return native.sha1(...)
+  end,
   log = function() end, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-  setresp = function(version) if version ~= 2 then native.abort("redis.setresp supports only version 2") end end,
+  setresp = function(version)
+    if version ~= 2 and version ~= 3 then error("RESP version must be 2 or 3.", 2) end
+    is_resp3 = version == 3
+  end,
+  REDIS_VERSION = "7.2.0", REDIS_VERSION_NUM = 0x070200,
   replicate_commands = function() return true end,
 })
+
+native.bit.bswap = function(number)
+  local bit = native.bit
+  return bit.bor(bit.band(bit.rol(number, 8), 0x00FF00FF), bit.band(bit.ror(number, 8), 0xFF00FF00))
+end
+native.bit.tohex = function(number, digits)
+  digits = digits or 8
+  local text = string.format(digits < 0 and "%08X" or "%08x", native.bit.tobit(number) % 2 ^ 32)
+  return text:sub(9 - math.min(math.abs(digits), 8))
+end
+native.cmsgpack.unpack_one = function(text, offset) return native.cmsgpack.unpack_limit(text, 1, offset) end
 
 local globals = {
   redis = redis, server = redis, string = seal(string), table = seal(table), math = seal(math),
   cjson = seal(native.cjson), cmsgpack = seal(native.cmsgpack), bit = seal(native.bit), struct = seal(native.struct),
   assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal,
-  rawget = rawget, select = select, setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+  rawget = rawget, select = select, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   pcall = guarded,
   xpcall = function(work, handler)
     local result = { guarded(work) }
     if result[1] then return unpack(result) end
     return false, handler(result[2])
+  end,
+  setmetatable = function(target, metatable)
+    if sealed[target] then error("Attempt to modify a readonly table", 2) end
+    return setmetatable(target, metatable)
   end,
   rawset = function(target, key, value)
     if sealed[target] then error("Attempt to modify a readonly table", 2) end
@@ -115,6 +139,7 @@ local environment = seal(globals)
 globals._G = environment
 
 return environment, function(script, keys, arguments, call)
-  globals.KEYS, globals.ARGV, dispatch = keys, arguments, call
-  return guarded(script)
+  globals.KEYS, globals.ARGV, dispatch, is_resp3 = keys, arguments, call, false
+  local ok, result = guarded(script)
+  return ok, result, is_resp3
 end

@@ -9,6 +9,11 @@ const TICK_MASK: usize = (1 << 24) - 1;
 /// The history merges intervals up to 1/32 of their age, so it covers 50 years with fewer than 1,500 entries.
 const HISTORY_RESOLUTION: u64 = 32;
 const HISTORY_MAX: usize = 2048;
+/// The number of ticks before the first access. They represent the idle times of restored keys: the newer half has one
+/// tick per second, and the older half one tick per `COARSE_SECONDS`, which covers six months.
+const PAST_TICKS: usize = 1 << 16;
+const FINE_SECONDS: u64 = PAST_TICKS as u64 / 2;
+const COARSE_SECONDS: u64 = 512;
 
 #[derive(Default)]
 pub(super) struct AccessClock {
@@ -37,7 +42,20 @@ impl AccessClock {
     pub(super) fn second_of(&self, last_use: u32) -> u64 {
         let tick = self.tick().saturating_sub(self.age(last_use));
         let later = self.history.partition_point(|(start, _)| *start <= tick);
-        self.history[later.saturating_sub(1)].1
+        let (start, second) = self.history[later.saturating_sub(1)];
+        let back = start.saturating_sub(tick) as u64;
+        second.saturating_sub(back + back.saturating_sub(FINE_SECONDS) * (COARSE_SECONDS - 1))
+    }
+
+    /// Returns the tick to store for an access in the past, at about `second`.
+    pub(super) fn tick_at(&self, second: u64) -> u32 {
+        let later = self.history.partition_point(|(_, start)| *start <= second);
+        let (tick, start) = self.history[later.saturating_sub(1)];
+        let back = start.saturating_sub(second);
+        let back = back.min(FINE_SECONDS) + back.saturating_sub(FINE_SECONDS) / COARSE_SECONDS;
+        let tick = tick.saturating_sub(usize::try_from(back).unwrap_or(usize::MAX));
+        let tick = tick.max(self.tick().saturating_sub(TICK_MASK / 2));
+        u32::try_from(tick & TICK_MASK).expect("the tick was masked to 24 bits")
     }
 
     /// Starts a new tick if the second has changed and the current tick is in use.
@@ -46,7 +64,7 @@ impl AccessClock {
             Some((_, second)) if *second >= now => {}
             Some((tick, second)) if *tick * USES_PER_TICK == self.uses => *second = now,
             _ => {
-                self.uses = (self.tick() + 1) * USES_PER_TICK;
+                self.uses = (self.tick() + 1).max(PAST_TICKS) * USES_PER_TICK;
                 if self.history.len() >= HISTORY_MAX {
                     self.thin_history(now);
                 }

@@ -9,9 +9,11 @@
 
 use std::ops::Range;
 
+use super::defragment::batch_bytes;
 use crate::limits::KEYS_MAX;
 
-const PAGE_BYTES: usize = 8 << 10;
+/// The maximum size of a page. Pages are small, so that they fit into the gaps that evicted strings leave in the heap.
+const PAGE_BYTES: usize = 2 << 10;
 const HEAD_BYTES: usize = 20;
 /// The maximum combined size of the key and the value in a cell.
 pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
@@ -20,8 +22,10 @@ pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
 const IS_OBJECT: usize = 0xFFF;
 /// The latest expiry time that a cell can store, which is in the year 10889.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
-/// The memory used by a page, including the overhead of the allocator and the page list.
-const PAGE_COST: usize = PAGE_BYTES + 48;
+/// The overhead of the allocator and the page list for one page.
+const PAGE_OVERHEAD_BYTES: usize = 48;
+/// The precision of [`SizeClass::inverse`]. It is exact for 26-bit cell numbers and up to 256 cells per page.
+const INVERSE_BITS: u32 = 34;
 const NUMBER_BITS: u32 = KEYS_MAX.count_ones();
 
 /// The address of a cell. It is valid until a cell of the same size class is removed.
@@ -49,7 +53,7 @@ pub(super) enum Content<'c> {
 struct SizeClass {
     size: usize,
     per_page: usize,
-    /// 2^40 divided by `per_page`, rounded up. Multiplying by this value replaces a division by `per_page`, which would
+    /// 2^34 divided by `per_page`, rounded up. Multiplying by this value replaces a division by `per_page`, which would
     /// take longer than the rest of a lookup.
     inverse: usize,
     len: usize,
@@ -59,6 +63,8 @@ struct SizeClass {
 #[derive(Debug)]
 pub(super) struct Cells {
     classes: Vec<SizeClass>,
+    /// Unused pages. They are freed together, so that they leave one large gap in the heap.
+    retired: Vec<Box<[u8]>>,
     len: usize,
     bytes: usize,
 }
@@ -97,7 +103,7 @@ impl Content<'_> {
 impl SizeClass {
     /// Returns the page that contains a cell, and the cell's byte range in that page.
     fn locate(&self, number: usize) -> (usize, Range<usize>) {
-        let page = (number * self.inverse) >> 40;
+        let page = (number * self.inverse) >> INVERSE_BITS;
         let start = (number - page * self.per_page) * self.size;
         (page, start..start + self.size)
     }
@@ -105,7 +111,11 @@ impl SizeClass {
     /// Returns the memory that is charged for one cell. The first cell of a size class is also charged for a whole
     /// page, to cover the class's partly filled page.
     fn cost(&self) -> usize {
-        PAGE_COST.div_ceil(self.per_page) + if self.len == 1 { PAGE_COST } else { 0 }
+        self.page_cost().div_ceil(self.per_page) + if self.len == 1 { self.page_cost() } else { 0 }
+    }
+
+    fn page_cost(&self) -> usize {
+        self.per_page * self.size + PAGE_OVERHEAD_BYTES
     }
 }
 
@@ -114,10 +124,10 @@ impl Default for Cells {
         let sizes = (24..=256).step_by(8).chain((288..=1024).step_by(32));
         let class = |size| {
             let per_page = PAGE_BYTES / size;
-            let inverse = (1_usize << 40).div_ceil(per_page);
+            let inverse = (1_usize << INVERSE_BITS).div_ceil(per_page);
             SizeClass { size, per_page, inverse, len: 0, pages: Vec::new() }
         };
-        Self { classes: sizes.map(class).collect(), len: 0, bytes: 0 }
+        Self { classes: sizes.map(class).collect(), retired: Vec::new(), len: 0, bytes: 0 }
     }
 }
 
@@ -224,7 +234,7 @@ impl Cells {
     pub(super) fn add(&mut self, content: Content<'_>) -> CellAddress {
         let class = &mut self.classes[content.class()];
         if class.len == class.pages.len() * class.per_page {
-            class.pages.push(vec![0; PAGE_BYTES].into());
+            class.pages.push(vec![0; class.per_page * class.size].into());
         }
         let place = CellAddress::new(content.class(), class.len);
         class.len += 1;
@@ -247,7 +257,12 @@ impl Cells {
         self.bytes -= class.cost();
         self.len -= 1;
         class.len -= 1;
-        class.pages.truncate(class.len.div_ceil(class.per_page));
+        if class.len.is_multiple_of(class.per_page) {
+            self.retired.extend(class.pages.pop());
+            if self.retired.len() * PAGE_BYTES > batch_bytes(self.bytes) {
+                self.retired.clear();
+            }
+        }
         (last != place).then_some(last)
     }
 
@@ -258,7 +273,7 @@ impl Cells {
         };
         let freed = class.pages.len().min(most);
         class.pages.truncate(class.pages.len() - freed);
-        self.bytes = self.bytes.saturating_sub(freed * PAGE_COST);
+        self.bytes = self.bytes.saturating_sub(freed * class.page_cost());
         true
     }
 }

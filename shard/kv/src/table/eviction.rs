@@ -3,7 +3,9 @@
 use pyralog_wire::message::Eviction;
 
 use super::access_clock::USES_PER_TICK;
-use super::cells::{CellAddress, CellHeader};
+use super::cells::{CellAddress, CellHeader, Content};
+use super::defragment::Defragmenter;
+use super::journal::JournalMode;
 use super::store::{Object, Store};
 use super::value::Value;
 use super::{ImplicitKeyEvent, KeyUsage, Table};
@@ -14,14 +16,15 @@ const SAMPLES: usize = 10;
 /// The half-life of a key's access count, in table accesses per stored key. The count is halved each time the table has
 /// had this many accesses times its number of keys.
 const HALF_LIFE_USES: usize = 8;
+/// Every second starts a new tick, so without this minimum the counts of a small table would halve every second.
+const HALF_LIFE_TICKS_MIN: usize = 64;
 
 #[derive(Default)]
 pub(super) struct ReclamationState {
-    /// The position of the expiry sweep, as a cell index.
-    swept: usize,
     /// Collections that no longer have a key. Tombstones must still be written for their elements.
     orphans: Vec<Object>,
     flushed: Vec<Store>,
+    defragmenter: Defragmenter,
     /// The memory used by `orphans` and `flushed`.
     bytes: usize,
 }
@@ -46,9 +49,21 @@ impl Table {
         Some(KeyUsage { idle_seconds, frequency: self.uses(head) })
     }
 
+    /// Sets the idle time and the access count of a key that `RESTORE` has written.
+    pub(crate) fn set_key_usage(&mut self, key: &[u8], usage: &KeyUsage) {
+        let Some((place, head)) = self.find_unused(key) else { return };
+        let second = (self.now / 1000).saturating_sub(usage.idle_seconds);
+        let head = match self.evict {
+            Eviction::Lfu => CellHeader { uses: usage.frequency, ..head },
+            _ => CellHeader { last_use: self.clock.tick_at(second), ..head },
+        };
+        self.store.cells.set_head(place, head);
+    }
+
     /// Returns the access count of a key, decayed by its age.
     fn uses(&self, head: CellHeader) -> u8 {
-        let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK + 1;
+        let half_life =
+            self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK + HALF_LIFE_TICKS_MIN;
         // Halve the count once for each half-life boundary that the table's clock has crossed since the key's last
         // access. Dividing the key's age by the half-life would not work: a key that is used at least once per
         // half-life would never decay.
@@ -74,7 +89,47 @@ impl Table {
             fates.push((fate, self.store.key(place).into()));
         }
         let object = self.take(place);
+        self.journal.mark_implicit();
         self.discard(object);
+    }
+
+    /// Removes up to `most` expired fields of the hash at `key`, and removes the key if no field is left.
+    #[cold]
+    pub(super) fn expire_fields(&mut self, key: &[u8], most: usize) {
+        let Some(place) = self.store.find(key) else { return };
+        let (Err(number), head) = (self.store.value(place), self.store.cells.head(place)) else {
+            return;
+        };
+        if self.store.object(number).value.field_deadline().is_none_or(|it| it >= self.now) {
+            return;
+        }
+        self.save(key);
+        // A frozen table writes no tombstones. The records of the fields have the expiry times, so the fields do not
+        // return after a restart.
+        let mode = self.journal.mode;
+        if self.is_frozen {
+            self.journal.mode = JournalMode::Nothing;
+        }
+        self.store.change_object(number, |Object { id, value, .. }| {
+            if let Value::Hashes(hash) = value {
+                hash.remove_expired(&mut self.journal.elements(key, *id), self.now, most);
+            }
+        });
+        self.journal.mode = mode;
+        self.note(ImplicitKeyEvent::FieldsExpired, key);
+        match (self.store.object(number).value.is_gone(), self.is_frozen) {
+            (true, true) => return self.store.set_head(place, CellHeader { expiry: 1, ..head }),
+            (false, true) => return,
+            (true, false) => {
+                self.take(place);
+                self.note(ImplicitKeyEvent::LastFieldExpired, key);
+            }
+            (false, false) => {
+                let version = self.journal.next_version(key);
+                self.store.cells.set_head(place, CellHeader { version, ..head });
+            }
+        }
+        self.journal.mark_implicit();
     }
 
     /// Frees the former value of a key. A large collection is freed incrementally.
@@ -143,23 +198,26 @@ impl Table {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
         while self.bytes() > enough || self.store.cells.len() + wanted / 8 >= KEYS_MAX {
-            if wanted > self.budget || !(self.free_discarded() || self.evict_one()) {
+            if wanted > self.budget || !(self.free_discarded() || self.evict_one(wanted)) {
                 return false;
             }
         }
         self.evict != Eviction::Refuse || self.bytes() + wanted <= self.budget
     }
 
-    /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during loading, because the key may
-    /// have a newer record that has not been replayed yet, and the eviction's tombstone would supersede that record.
-    fn evict_one(&mut self) -> bool {
+    /// Evicts one key to make room for `wanted` bytes. Returns `false` if no key may be evicted. Nothing is evicted during
+    /// loading, because the key may have a newer record that has not been replayed yet, and the eviction's tombstone
+    /// would supersede that record.
+    fn evict_one(&mut self, wanted: usize) -> bool {
         let len = self.store.cells.len();
-        if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {
+        let candidates = if self.evicts_only_expiring { self.store.expiring.len() } else { len };
+        if candidates == 0 || self.evict == Eviction::Refuse || self.is_loading() {
             return false;
         }
         let Store { cells, expiring, .. } = &self.store;
         let places: [_; SAMPLES] = std::array::from_fn(|_| match (self.evict, expiring.len()) {
             (Eviction::Ttl, count @ 1..) => expiring.nth(self.random.usize(..count)),
+            (_, count) if self.evicts_only_expiring => expiring.nth(self.random.usize(..count)),
             _ => cells.nth(self.random.usize(..len)),
         });
         let heads = places.map(|place| (place, cells.head(place)));
@@ -171,6 +229,10 @@ impl Table {
         };
         let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
         let (place, head) = worst.expect("the sample is not empty");
+        let freed = match cells.content(place) {
+            Content::Object(number) => Some(self.store.object(number).bytes()),
+            Content::Text { .. } => None,
+        };
         self.expire_or_evict(
             place,
             if self.is_expired(head) {
@@ -179,6 +241,10 @@ impl Table {
                 ImplicitKeyEvent::Evicted
             },
         );
+        // A transaction keeps the evicted value until it ends, so there is no gap yet.
+        if let Some(freed) = freed.filter(|_| !self.is_in_transaction()) {
+            self.reclamation.defragmenter.fill_gap(&mut self.store, freed, wanted);
+        }
         true
     }
 
@@ -187,28 +253,37 @@ impl Table {
         if self.is_frozen || self.is_loading() {
             return false;
         }
+        let has_expired = self.sweep() | self.sweep_fields();
         self.free_discarded()
-            || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one())
-            || self.sweep()
+            || has_expired
+            || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one(0))
     }
 
-    /// Checks some keys and removes the expired ones. Returns whether many had expired.
+    /// Removes some expired keys. Returns whether more keys may have expired.
     fn sweep(&mut self) -> bool {
-        let mut expired = 0;
-        for _ in 0..self.store.cells.len().min(4 * STEP_KEYS_MAX) {
-            if self.store.expiring.len() == 0 || expired == STEP_KEYS_MAX / 2 {
+        let mut removed = 0;
+        for _ in 0..STEP_KEYS_MAX / 4 {
+            let Store { cells, expiring, .. } = &mut self.store;
+            let Some(expired) = expiring.take_expired(self.now, |it| cells.head(it).expiry) else {
+                return false;
+            };
+            removed += expired.len();
+            for place in expired {
+                self.expire_or_evict(place, ImplicitKeyEvent::Expired);
+            }
+            if removed >= STEP_KEYS_MAX / 2 {
                 break;
             }
-            // Sweep downwards, because the cell that replaces a removed cell comes from a higher index.
-            let len = self.store.cells.len();
-            self.reclamation.swept =
-                self.reclamation.swept.min(len).checked_sub(1).unwrap_or(len - 1);
-            let place = self.store.cells.nth(self.reclamation.swept);
-            if self.is_expired(self.store.cells.head(place)) {
-                self.expire_or_evict(place, ImplicitKeyEvent::Expired);
-                expired += 1;
-            }
         }
-        expired > STEP_KEYS_MAX / 16
+        true
+    }
+
+    /// Removes some expired hash fields. Returns whether more fields may have expired.
+    fn sweep_fields(&mut self) -> bool {
+        (0..16).all(|_| {
+            let first = self.store.field_deadlines.first().filter(|(time, _)| *time < self.now);
+            let key = first.map(|(_, number)| self.store.object(*number).key.clone());
+            key.map(|key| self.expire_fields(&key, STEP_KEYS_MAX / 16)).is_some()
+        })
     }
 }

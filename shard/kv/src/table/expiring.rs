@@ -3,6 +3,9 @@
 //!
 //! Each size class has a bitmap with one bit per cell, and a count of the set bits per block. Selecting the n-th cell
 //! skips whole size classes and blocks by their counts.
+//!
+//! Each word and each block also has a lower bound on the expiry times of its cells. The expiry sweep reads only the
+//! words whose bound has passed, so it finds an expired key at once, for two bits of memory per cell in total.
 
 use super::cells::CellAddress;
 
@@ -20,6 +23,8 @@ pub(super) struct ExpiringCells {
 struct ClassBitmap {
     words: Vec<u64>,
     block_counts: Vec<usize>,
+    word_deadlines: Vec<u64>,
+    block_deadlines: Vec<u64>,
     len: usize,
 }
 
@@ -33,16 +38,23 @@ impl ExpiringCells {
     }
 
     /// Adds a cell that is not in the set.
-    pub(super) fn insert(&mut self, place: CellAddress) {
+    pub(super) fn insert(&mut self, place: CellAddress, expiry: u64) {
         let (class, number) = place.parts();
         if self.classes.len() <= class {
             self.classes.resize_with(class + 1, ClassBitmap::default);
         }
         let (class, word) = (&mut self.classes[class], number / 64);
         if class.words.len() <= word {
-            self.bytes += 8 * (word + 1 - class.words.len());
+            self.bytes += 16 * (word + 1 - class.words.len());
             class.words.resize(word + 1, 0);
             class.block_counts.resize(word / BLOCK_WORDS + 1, 0);
+            class.word_deadlines.resize(word + 1, u64::MAX);
+            class.block_deadlines.resize(word / BLOCK_WORDS + 1, u64::MAX);
+        }
+        for bound in
+            [&mut class.word_deadlines[word], &mut class.block_deadlines[word / BLOCK_WORDS]]
+        {
+            *bound = expiry.min(*bound);
         }
         class.words[word] |= 1 << (number % 64);
         class.block_counts[word / BLOCK_WORDS] += 1;
@@ -58,6 +70,34 @@ impl ExpiringCells {
         class.block_counts[word / BLOCK_WORDS] -= 1;
         class.len -= 1;
         self.len -= 1;
+    }
+
+    /// Checks the cells of one word whose bound is before `now`, and returns the expired ones, which the caller must
+    /// remove. They are in descending order, so that each removal leaves the later addresses valid. Returns `None` if no
+    /// cell has expired at all.
+    pub(super) fn take_expired(
+        &mut self,
+        now: u64,
+        expiry_of: impl Fn(CellAddress) -> u64,
+    ) -> Option<Vec<CellAddress>> {
+        let due = |bounds: &[u64]| bounds.iter().rposition(|bound| *bound < now);
+        let mut classes = self.classes.iter_mut().enumerate();
+        let (block, index, class) = classes
+            .find_map(|(index, class)| Some((due(&class.block_deadlines)?, index, class)))?;
+        let first = block * BLOCK_WORDS;
+        let bounds = &mut class.word_deadlines[first..class.words.len().min(first + BLOCK_WORDS)];
+        let word = due(bounds).expect("the bound of a block is the lowest bound of its words");
+        let (mut expired, mut earliest) = (Vec::new(), u64::MAX);
+        for bit in (0..64).rev().filter(|bit| class.words[first + word] >> bit & 1 == 1) {
+            let place = CellAddress::new(index, 64 * (first + word) + bit);
+            match expiry_of(place) {
+                expiry if expiry < now => expired.push(place),
+                expiry => earliest = earliest.min(expiry),
+            }
+        }
+        bounds[word] = earliest;
+        class.block_deadlines[block] = bounds.iter().copied().min().unwrap_or(u64::MAX);
+        Some(expired)
     }
 
     /// Returns the cell at index `rank` in address order. `rank` must be less than the number of cells in the set.
@@ -91,7 +131,7 @@ mod tests {
         for _ in 0..3000 {
             let (class, number) = (7 * rng.usize(..3), 16_380 * rng.usize(..4) + rng.usize(..200));
             if model.insert((class, number)) {
-                cells.insert(CellAddress::new(class, number));
+                cells.insert(CellAddress::new(class, number), 1);
             } else {
                 model.remove(&(class, number));
                 cells.remove(CellAddress::new(class, number));

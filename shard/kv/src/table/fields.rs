@@ -1,19 +1,56 @@
 //! The fields of a Redis hash. A set is stored as a hash with empty values.
+//!
+//! Compaction leaves the records of a hash in the order of their last change. Each field of a small hash therefore has
+//! a sort key in its record, which restores the insertion order. A set needs none, because its members never change.
+
+use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
 
 use super::journal::ElementJournal;
-use super::value::{Collection, ElementCallback, StoredElements, allocated};
+use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
 /// The maximum number of fields for which a hash keeps its insertion order. Applications rely on this order.
 pub(crate) const ORDERED_MAX: usize = 128;
+/// The latest expiry time of a field, in milliseconds since 1970, as in Redis.
+pub(crate) const FIELD_EXPIRY_MAX: u64 = (1 << 46) - 1;
+
+type Deadlines = BTreeSet<(u64, Box<[u8]>)>;
 
 /// The fields of a hash or set. A field never moves to a higher index, so a scan from last to first misses no field.
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
-    map: IndexMap<Box<[u8]>, Box<[u8]>>,
-    /// The memory allocated for the field names and values.
+    map: IndexMap<Box<[u8]>, Field>,
+    /// The fields that expire, with their expiry times. The set is boxed, because few hashes have one.
+    deadlines: Option<Box<Deadlines>>,
+    /// The memory allocated for the field names and values, and for `deadlines`.
     bytes: usize,
+}
+
+#[derive(Clone)]
+struct Field {
+    value: Box<[u8]>,
+    /// The expiry time in the upper 48 bits, or 0, and the sort key in the lower 16 bits.
+    stamp: u64,
+}
+
+impl Field {
+    fn new(value: &[u8], expiry: u64, order: u16) -> Self {
+        Self { value: value.into(), stamp: expiry << 16 | u64::from(order) }
+    }
+
+    fn expiry(&self) -> u64 {
+        self.stamp >> 16
+    }
+
+    fn order(&self) -> u16 {
+        u16::try_from(self.stamp & 0xFFFF).expect("the value was masked to 16 bits")
+    }
+
+    fn bytes(&self, name: &[u8]) -> usize {
+        let deadline = if self.expiry() > 0 { allocated(name.len()) + 48 } else { 0 };
+        allocated(name.len()) + allocated(self.value.len()) + deadline
+    }
 }
 
 impl Fields {
@@ -22,63 +59,121 @@ impl Fields {
     }
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<&[u8]> {
-        self.map.get(field).map(|value| &**value)
+        self.map.get(field).map(|it| &*it.value)
     }
 
     pub(crate) fn has(&self, field: &[u8]) -> bool {
         self.map.contains_key(field)
     }
 
+    /// Returns the expiry time of a field, which is 0 for never. Returns `None` if the field does not exist.
+    pub(crate) fn expiry(&self, field: &[u8]) -> Option<u64> {
+        self.map.get(field).map(Field::expiry)
+    }
+
+    /// Returns the earliest expiry time of any field.
+    pub(crate) fn next_deadline(&self) -> Option<u64> {
+        self.deadlines.as_ref()?.first().map(|(deadline, _)| *deadline)
+    }
+
     /// Returns the field at index `number`, and its value.
     pub(crate) fn nth(&self, number: usize) -> (&[u8], &[u8]) {
-        let (field, value) = self.map.get_index(number).expect("the index is in range");
-        (field, value)
+        let (name, field) = self.map.get_index(number).expect("the index is in range");
+        (name, &field.value)
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
-        self.map.iter().map(|(field, value)| (&**field, &**value))
+        self.map.iter().map(|(name, field)| (&**name, &*field.value))
     }
 
-    /// Sets a field. Returns whether the field is new.
-    pub(crate) fn set(&mut self, log: &mut ElementJournal<'_>, field: &[u8], value: &[u8]) -> bool {
-        log.set(&[field], Some(value));
-        if let Some(inverses) = log.inverses() {
-            let (field, old) = (field.to_vec(), self.map.get(field).cloned());
-            inverses.push(move |fields: &mut Self, log| match old {
-                Some(old) => drop(fields.insert(&field, &old)),
-                None => drop(fields.remove(log, &field)),
-            });
-        }
-        self.insert(field, value)
-    }
-
-    pub(super) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.bytes += allocated(value.len());
-        if let Some(old) = self.map.get_mut(field) {
-            self.bytes -= allocated(old.len());
-            *old = value.into();
+    /// Adds a member to a set. Returns whether the member is new.
+    pub(crate) fn add(&mut self, log: &mut ElementJournal<'_>, member: &[u8]) -> bool {
+        if self.has(member) {
             return false;
         }
-        self.bytes += allocated(field.len());
-        self.map.insert(field.into(), value.into());
-        true
+        log.set(&[member], Some(&[]));
+        self.replace(log, member, Field::new(&[], 0, 0))
+    }
+
+    /// Sets a field and its expiry time, which is 0 for never. Returns whether the field is new.
+    pub(crate) fn set(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        name: &[u8],
+        value: &[u8],
+        expiry: u64,
+    ) -> bool {
+        let old = self.map.get(name).map(Field::order);
+        let is_ordered = self.len() + usize::from(old.is_none()) <= ORDERED_MAX;
+        if is_ordered && old.is_none() && self.next_order() == u16::MAX {
+            for (order, (name, field)) in (0..).zip(self.map.clone()) {
+                log.field(&name, &field.value, Some(order), field.expiry());
+                self.replace(log, &name, Field::new(&field.value, field.expiry(), order));
+            }
+        }
+        let order = old.unwrap_or_else(|| self.next_order());
+        log.field(name, value, is_ordered.then_some(order), expiry);
+        self.replace(log, name, Field::new(value, expiry, order))
+    }
+
+    fn next_order(&self) -> u16 {
+        self.map.last().map_or(0, |(_, last)| last.order().saturating_add(1))
+    }
+
+    /// Stores a field, and registers the inverse change. Returns whether the field is new.
+    fn replace(&mut self, log: &mut ElementJournal<'_>, name: &[u8], field: Field) -> bool {
+        let old = self.insert(name, field);
+        let is_new = old.is_none();
+        if let Some(inverses) = log.inverses() {
+            let name = name.to_vec();
+            inverses.push(move |fields: &mut Self, log| match old {
+                Some(old) => drop(fields.insert(&name, old)),
+                None => drop(fields.remove(log, &name)),
+            });
+        }
+        is_new
+    }
+
+    fn insert(&mut self, name: &[u8], field: Field) -> Option<Field> {
+        let expiry = field.expiry();
+        self.bytes += field.bytes(name);
+        let old = match self.map.get_mut(name) {
+            Some(old) => Some(std::mem::replace(old, field)),
+            None => self.map.insert(name.into(), field),
+        };
+        if let Some(old) = &old {
+            self.release(name, old);
+        }
+        if expiry > 0 {
+            self.deadlines.get_or_insert_default().insert((expiry, name.into()));
+        }
+        old
+    }
+
+    /// Updates the memory use and the deadlines for a field that is no longer in the map.
+    fn release(&mut self, name: &[u8], field: &Field) {
+        self.bytes -= field.bytes(name);
+        if let Some(deadlines) = self.deadlines.as_mut().filter(|_| field.expiry() > 0) {
+            deadlines.remove(&(field.expiry(), name.into()));
+            self.deadlines.take_if(|it| it.is_empty());
+        }
     }
 
     /// Removes a field. Returns whether it existed.
-    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, field: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, name: &[u8]) -> bool {
         let map = &mut self.map;
         let (len, is_ordered) = (map.len(), map.len() <= ORDERED_MAX);
         let removed =
-            if is_ordered { map.shift_remove_full(field) } else { map.swap_remove_full(field) };
-        let Some((index, name, value)) = removed else { return false };
+            if is_ordered { map.shift_remove_full(name) } else { map.swap_remove_full(name) };
+        let Some((index, name, field)) = removed else { return false };
         if map.len() * 8 + 16 < map.capacity() {
             map.shrink_to(map.len() * 2);
         }
-        self.bytes -= allocated(field.len()) + allocated(value.len());
-        log.set(&[field], None);
+        self.release(&name, &field);
+        log.set(&[&name], None);
         if let Some(inverses) = log.inverses() {
             inverses.push(move |fields: &mut Self, _| {
-                fields.insert(&name, &value);
+                fields.insert(&name, field);
                 if is_ordered {
                     fields.map.move_index(len - 1, index);
                 } else {
@@ -88,11 +183,35 @@ impl Fields {
         }
         true
     }
+
+    /// Removes up to `most` fields that expired before `now`.
+    pub(super) fn remove_expired(&mut self, log: &mut ElementJournal<'_>, now: u64, most: usize) {
+        for _ in 0..most {
+            let first = self.deadlines.as_ref().and_then(|all| all.first());
+            let Some((_, name)) = first.filter(|(deadline, _)| *deadline < now).cloned() else {
+                break;
+            };
+            self.remove(log, &name);
+        }
+    }
+
+    pub(super) fn write_all(&self, log: &mut ElementJournal<'_>) {
+        for (name, field) in &self.map {
+            let order = (self.len() <= ORDERED_MAX).then(|| field.order());
+            log.field(name, &field.value, order, field.expiry());
+        }
+    }
+
+    /// Returns the names and values in the order of the names.
+    pub(super) fn into_sorted(mut self) -> impl Iterator<Item = (Box<[u8]>, Box<[u8]>)> {
+        self.map.sort_unstable_keys();
+        self.map.into_iter().map(|(name, field)| (name, field.value))
+    }
 }
 
 impl Collection for Fields {
     fn bytes(&self) -> usize {
-        self.bytes + self.map.capacity() * 52
+        self.bytes + self.map.capacity() * 60 + if self.deadlines.is_some() { 320 } else { 0 }
     }
 
     fn is_gone(&self) -> bool {
@@ -100,17 +219,29 @@ impl Collection for Fields {
     }
 
     fn shed(&mut self, each: ElementCallback<'_>) -> bool {
-        let Some((field, value)) = self.map.pop() else { return false };
-        self.bytes -= allocated(field.len()) + allocated(value.len());
-        each(&[&field], &value);
+        let Some((name, field)) = self.map.pop() else { return false };
+        self.release(&name, &field);
+        each(&[&name], &field.value);
         true
     }
 
-    fn restore(elements: StoredElements) -> Option<Self> {
-        let mut fields = Self::default();
-        for (field, value) in elements {
-            fields.insert(&field, &value);
+    fn load(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        StoredElement { name, value, order, expiry }: StoredElement<'_>,
+        _: &mut StoredElements,
+    ) -> Option<()> {
+        let Some(value) = value else {
+            self.remove(log, name);
+            return Some(());
+        };
+        let old = self.map.get(name).map(Field::order);
+        let new = order.or(old).unwrap_or_else(|| self.next_order());
+        self.insert(name, Field::new(value, expiry, new));
+        if order.is_some() && order != old && self.len() <= ORDERED_MAX {
+            let earlier = self.map.values().filter(|it| it.order() <= new).count() - 1;
+            self.map.move_index(self.map.get_index_of(name)?, earlier);
         }
-        Some(fields)
+        Some(())
     }
 }

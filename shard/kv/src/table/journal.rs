@@ -4,18 +4,20 @@
 //! |---|---|---|---|
 //! | a string | the key | the string | `expires` |
 //! | a collection | the key | its id, 16 hex digits | `type`, `expires` |
-//! | an element of a collection | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for a stream entry |
+//! | an element of a collection | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for a stream entry; `order`, `expires` for a hash field |
 //! | a flush of all keys | `FF 'f'` | empty | |
 //!
 //! Reserved record keys start with the byte `FF`, which never occurs in UTF-8 text. A user key that starts with `FF` is
 //! therefore prefixed with `FF 'k'`. Elements are stored under the collection's id, so renaming or deleting a
 //! collection does not rewrite them. The tombstones for the elements of a deleted collection are written later.
 //!
+//! A large value is split into [pages](super::pages).
+//!
 //! A crash preserves either all of a batch or none of it. If the records of a command fill more than one batch, they
 //! are written as a log transaction: transactional batches followed by a commit marker. Readers and compaction ignore
 //! these batches if the marker is missing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use pyralog_formats::batch::{
     BuilderConfig, Flags, Outcome, PushError, Record, RowsBuilder, Session, marker, reflag,
@@ -24,9 +26,12 @@ use pyralog_formats::ids::{SessionId, Timestamp};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use pyralog_wire::resp::{ELEMENT, FLUSH_KEY, record_key};
 
+use super::pages::{Difference, PagedValue};
 use super::undo::{CHANGE_OVERHEAD_BYTES, Inverses, Staged};
+use crate::limits::VALUE_BYTES_MAX;
 
 pub(super) const EXPIRES: &str = "expires";
+pub(super) const ORDER: &str = "order";
 pub(super) const TYPE: &str = "type";
 
 /// The capacity reserved for a new batch, so that a small batch needs no reallocation.
@@ -36,7 +41,7 @@ const SMALL_BATCH_BYTES: usize = 4 << 10;
 /// the batch fits into one append to the small log of an in-memory key-value space.
 const KEYS_BATCH_BYTES: usize = 128 << 10;
 
-type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
+pub(super) type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
 
 /// The level of detail that the journal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +75,7 @@ impl Changes {
     }
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Journal {
     pub(crate) mode: JournalMode,
     /// The version of the latest change.
@@ -84,12 +90,26 @@ pub(crate) struct Journal {
     pub(crate) waiting_bytes: usize,
     /// The uncommitted records of the current transaction or script, if one is running.
     pub(super) staged: Option<Staged>,
-    /// Whether every node that may load the log supports transactional batches.
-    pub(crate) may_use_markers: bool,
+    /// Whether every node that may load the log supports transactional batches, paged values and field expiry.
+    pub(crate) is_upgraded: bool,
+    /// The paged values in the log, by record key.
+    pub(super) paged: BTreeMap<Box<[u8]>, PagedValue>,
+    pub(super) random: fastrand::Rng,
+    /// Whether the table has ever held a value that exceeds one record.
+    pub(crate) has_large_values: bool,
+    /// The changed keys that have not been reported yet, or `None` if no client tracks keys.
+    pub(crate) changed_keys: Option<Vec<ChangedKey>>,
     /// The producer session of the next transactional batch.
     session: Session,
     /// Whether the current command has filled a transactional batch, and therefore needs a commit marker.
     needs_marker: bool,
+}
+
+/// A key whose cached copies must be invalidated.
+pub(crate) struct ChangedKey {
+    pub(crate) key: Box<[u8]>,
+    /// Whether the cause is expiry or eviction, and not the client's command.
+    pub(crate) is_implicit: bool,
 }
 
 /// The journal writer through which a collection records changes to its elements.
@@ -114,7 +134,11 @@ impl Journal {
             waiting_bytes: 0,
             full,
             staged: None,
-            may_use_markers: true,
+            is_upgraded: true,
+            paged: BTreeMap::new(),
+            random: fastrand::Rng::with_seed(session),
+            has_large_values: false,
+            changed_keys: None,
             session: Session { id: SessionId::new(session), epoch: 0, first_sequence: 0 },
             needs_marker: false,
         }
@@ -128,7 +152,18 @@ impl Journal {
         value: Option<(&[u8], Option<&str>)>,
         expiry: u64,
     ) -> u64 {
-        self.version += 1;
+        self.edited_key(key, value, expiry, Difference::Everything)
+    }
+
+    /// Records a value like [`Self::key`], but may write only the part that differs.
+    pub(super) fn edited_key(
+        &mut self,
+        key: &[u8],
+        value: Option<(&[u8], Option<&str>)>,
+        expiry: u64,
+        difference: Difference<'_>,
+    ) -> u64 {
+        self.has_large_values |= value.is_some_and(|(it, _)| it.len() > VALUE_BYTES_MAX);
         if self.mode != JournalMode::Nothing {
             let expiry = (expiry > 0).then(|| expiry.to_string());
             let headers = [(TYPE, value.and_then(|it| it.1)), (EXPIRES, expiry.as_deref())];
@@ -136,12 +171,25 @@ impl Journal {
             let headers: Vec<_> = headers.map(|(name, it)| (name, it.map(str::as_bytes))).collect();
             let value =
                 value.map(|(value, _)| if self.mode == JournalMode::Keys { &[] } else { value });
-            if let Some(staged) = &mut self.staged {
-                staged.supersede(key, value.map_or(0, <[u8]>::len));
-            }
-            self.push(&record_key(key), value, &headers);
+            self.write(&record_key(key), value, &headers, difference);
         }
+        self.next_version(key)
+    }
+
+    /// Returns the version for a change of `key`.
+    pub(super) fn next_version(&mut self, key: &[u8]) -> u64 {
+        if let Some(changed) = &mut self.changed_keys {
+            changed.push(ChangedKey { key: key.into(), is_implicit: false });
+        }
+        self.version += 1;
         self.version
+    }
+
+    /// Attributes the latest change to expiry or eviction.
+    pub(super) fn mark_implicit(&mut self) {
+        if let Some(last) = self.changed_keys.as_mut().and_then(|all| all.last_mut()) {
+            last.is_implicit = true;
+        }
     }
 
     /// Records that all keys were deleted. Returns the version of the change.
@@ -150,11 +198,27 @@ impl Journal {
         if self.mode != JournalMode::Nothing {
             self.push(FLUSH_KEY, Some(&[]), &[]);
         }
+        for key in self.paged.keys().cloned().collect::<Vec<_>>() {
+            self.set_paged(&key, None);
+        }
         self.version
     }
 
     pub(super) fn elements<'j>(&'j mut self, key: &'j [u8], id: u64) -> ElementJournal<'j> {
         ElementJournal { journal: self, key, id, has_changed: false }
+    }
+
+    /// Adds a record that may replace an earlier large record of the open transaction.
+    pub(super) fn push_superseding(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        headers: Headers<'_>,
+    ) {
+        if let Some(staged) = &mut self.staged {
+            staged.supersede(key, value.map_or(0, <[u8]>::len));
+        }
+        self.push(key, value, headers);
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: Headers<'_>) {
@@ -193,7 +257,7 @@ impl Journal {
     /// not take effect without the rest of the command. Earlier commands in the same batch therefore also take effect
     /// only with the commit marker.
     fn close_batch_within_command(&mut self) {
-        if !self.may_use_markers || self.mode != JournalMode::Everything {
+        if !self.is_upgraded || self.mode != JournalMode::Everything {
             return self.close_batch();
         }
         let records = self.builder.len() as u64;
@@ -246,6 +310,17 @@ impl ElementJournal<'_> {
         self.write(name, value, &[]);
     }
 
+    /// Records a hash field with its sort key, if it has one, and its expiry time, which is 0 for never.
+    pub(super) fn field(&mut self, name: &[u8], value: &[u8], order: Option<u16>, expiry: u64) {
+        if self.journal.mode != JournalMode::Everything {
+            return self.set(&[name], Some(value));
+        }
+        let numbers = [(ORDER, order.map(u64::from)), (EXPIRES, Some(expiry).filter(|it| *it > 0))];
+        let texts = numbers.map(|(header, it)| Some((header, it?.to_string())));
+        let headers = texts.iter().flatten().map(|(header, it)| (*header, Some(it.as_bytes())));
+        self.write(&[name], Some(value), &headers.collect::<Vec<_>>());
+    }
+
     /// Returns the collector for the inverse of a change, or `None` if a rollback would not need the inverse.
     pub(super) fn inverses(&mut self) -> Option<Inverses<'_>> {
         let staged = self.journal.staged.as_mut().filter(|it| it.existing.contains(&self.id));
@@ -275,9 +350,12 @@ impl ElementJournal<'_> {
     }
 
     fn write(&mut self, name: &[&[u8]], value: Option<&[u8]>, headers: Headers<'_>) {
+        let is_large = value.is_some_and(|it| it.len() > VALUE_BYTES_MAX);
         self.has_changed = true;
+        self.journal.has_large_values |= is_large;
         if let Some(staged) = &mut self.journal.staged {
-            let parts = name.iter().copied().chain(value);
+            // The pages of a larger value are counted when they are written.
+            let parts = name.iter().copied().chain(value.filter(|_| !is_large));
             staged.bytes += parts.map(<[u8]>::len).sum::<usize>() + CHANGE_OVERHEAD_BYTES;
         }
         if self.journal.mode == JournalMode::Everything {
@@ -285,7 +363,7 @@ impl ElementJournal<'_> {
             for part in [ELEMENT, &self.id.to_be_bytes()].iter().chain(name) {
                 key.extend_from_slice(part);
             }
-            self.journal.push(&key, value, headers);
+            self.journal.write(&key, value, headers, Difference::Everything);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::journal::ElementJournal;
-use super::value::{Collection, ElementCallback, StoredElements, allocated};
+use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
 /// The gap between the labels of adjacent elements. It allows 16 insertions at one position, and 2^47 insertions at
 /// each end, before a relabeling is needed.
@@ -14,6 +14,9 @@ const FIRST_LABEL: u64 = 1 << 63;
 /// The number of labels that must be free above the last element. It is larger than the amount by which one relabeling
 /// can raise a label.
 const LABEL_HEADROOM: u64 = 1 << 48;
+/// The maximum number of elements that the replay of one record moves. Records for other positions are applied together
+/// at the end, so that loading does not take quadratic time.
+const MOVED_MAX: usize = 1024;
 
 #[derive(Clone, Default)]
 pub(crate) struct List {
@@ -166,12 +169,40 @@ impl Collection for List {
         true
     }
 
-    fn restore(elements: StoredElements) -> Option<Self> {
-        let mut list = Self::default();
-        for (label, value) in elements {
-            list.bytes += allocated(value.len());
-            list.elements.push_back((u64::from_be_bytes(label.try_into().ok()?), value.into()));
+    fn load(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        StoredElement { name, value, .. }: StoredElement<'_>,
+        deferred: &mut StoredElements,
+    ) -> Option<()> {
+        let label = u64::from_be_bytes(name.try_into().ok()?);
+        let found = self.elements.binary_search_by_key(&label, |(label, _)| *label);
+        let is_near_end = |at: usize| at.min(self.len() - at) <= MOVED_MAX;
+        deferred.remove(name);
+        match (found, value) {
+            (Ok(at), Some(value)) => self.set(log, at, value),
+            (Ok(at), None) if is_near_end(at) => drop(self.remove(log, at)),
+            (Err(at), Some(value)) if is_near_end(at) => {
+                self.bytes += allocated(value.len());
+                self.elements.insert(at, (label, value.into()));
+            }
+            // A deferred label is either in the list, and must be removed, or is not in it, and must be inserted.
+            (Ok(_), None) | (Err(_), Some(_)) => {
+                deferred.insert(name.to_vec(), value.unwrap_or_default().to_vec());
+            }
+            (Err(_), None) => {}
         }
-        Some(list)
+        Some(())
+    }
+
+    fn load_deferred(&mut self, mut deferred: StoredElements) -> Option<()> {
+        self.elements.retain(|(label, _)| deferred.remove(&label.to_be_bytes()[..]).is_none());
+        for (label, value) in deferred {
+            self.elements.push_back((u64::from_be_bytes(label.try_into().ok()?), value.into()));
+        }
+        // Merges the two sorted runs.
+        self.elements.make_contiguous().sort_by_key(|(label, _)| *label);
+        self.bytes = self.iter().map(|value| allocated(value.len())).sum();
+        Some(())
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use indexmap::IndexMap;
 
 use super::journal::ElementJournal;
-use super::value::{Collection, ElementCallback, StoredElements, allocated};
+use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
 /// The maximum number of members in a block. A longer block is split.
 const BLOCK_MAX: usize = 256;
@@ -164,12 +164,19 @@ impl Collection for Sorted {
         true
     }
 
-    fn restore(elements: StoredElements) -> Option<Self> {
-        let mut sorted = Self::default();
-        for (member, score) in elements {
-            let score = f64::from_le_bytes(score.try_into().ok()?);
-            sorted.insert(&member, Some(score).filter(|score| !score.is_nan())?);
+    fn load(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        StoredElement { name, value, .. }: StoredElement<'_>,
+        _: &mut StoredElements,
+    ) -> Option<()> {
+        match value {
+            Some(score) => {
+                let score = f64::from_le_bytes(score.try_into().ok()?);
+                self.insert(name, Some(score).filter(|score| !score.is_nan())?);
+            }
+            None => drop(self.remove(log, name)),
         }
-        Some(sorted)
+        Some(())
     }
 }

@@ -1,5 +1,7 @@
 //! Stores keys with their values and cell headers. This layer is independent of time and of the journal.
 
+use std::collections::BTreeSet;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::cells::{CONTENT_BYTES_MAX, CellAddress, CellHeader, Cells, Content};
@@ -19,6 +21,8 @@ pub(super) struct Object {
 /// A new value for a key.
 pub(super) enum NewValue<'n> {
     Text(&'n [u8]),
+    /// A string whose allocation the table may keep.
+    Owned(Vec<u8>),
     Collection(u64, Value),
 }
 
@@ -28,11 +32,13 @@ pub(super) struct Store {
     pub(super) seed: u64,
     pub(super) cells: Cells,
     pub(super) index: Index,
-    objects: Vec<Option<Box<Object>>>,
+    pub(super) objects: Vec<Option<Box<Object>>>,
     /// The indexes of the unused slots in `objects`.
     free: Vec<usize>,
     object_bytes: usize,
     pub(super) expiring: ExpiringCells,
+    /// The object number of each hash that has expiring fields, after the earliest expiry time among them.
+    pub(super) field_deadlines: BTreeSet<(u64, usize)>,
 }
 
 impl Object {
@@ -43,8 +49,8 @@ impl Object {
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
-        let (cells, index, objects, free, expiring) = Default::default();
-        Self { seed, cells, index, objects, free, object_bytes: 0, expiring }
+        let (cells, index, objects, free, expiring, field_deadlines) = Default::default();
+        Self { seed, cells, index, objects, free, object_bytes: 0, expiring, field_deadlines }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -94,10 +100,15 @@ impl Store {
         self.objects[number].as_ref().expect("a cell refers to this object")
     }
 
-    /// Returns the object in slot `number`. Returns `Some(Err(()))` if the slot is unused, and `None` if `number` is
-    /// past the last slot.
-    pub(super) fn nth_object(&self, number: usize) -> Option<Result<&Object, ()>> {
-        self.objects.get(number).map(|object| object.as_deref().ok_or(()))
+    /// Returns the string of a cell, without copying a large one. The caller must then [put](Self::put) a new value.
+    pub(super) fn take_text(&mut self, place: CellAddress) -> Vec<u8> {
+        match self.cells.content(place) {
+            Content::Text { value, .. } => value.to_vec(),
+            Content::Object(number) => self.change_object(number, |it| match &mut it.value {
+                Value::Text(text) => std::mem::take(text).into(),
+                _ => unreachable!("the command has checked the type"),
+            }),
+        }
     }
 
     pub(super) fn change_object<R>(
@@ -107,16 +118,23 @@ impl Store {
     ) -> R {
         let object = self.objects[number].as_mut().expect("a cell refers to this object");
         self.object_bytes -= object.bytes();
+        let before = object.value.field_deadline();
         let result = change(object);
         self.object_bytes += object.bytes();
+        let after = object.value.field_deadline();
+        if after != before {
+            self.field_deadlines.remove(&(before.unwrap_or(0), number));
+            self.field_deadlines.extend(after.map(|deadline| (deadline, number)));
+        }
         result
     }
 
     pub(super) fn set_head(&mut self, place: CellAddress, head: CellHeader) {
-        match (self.cells.head(place).expiry > 0, head.expiry > 0) {
-            (false, true) => self.expiring.insert(place),
-            (true, false) => self.expiring.remove(place),
-            _ => {}
+        if self.cells.head(place).expiry > 0 {
+            self.expiring.remove(place);
+        }
+        if head.expiry > 0 {
+            self.expiring.insert(place, head.expiry);
         }
         self.cells.set_head(place, head);
     }
@@ -134,6 +152,10 @@ impl Store {
                 Content::Text { key, value }
             }
             NewValue::Text(value) => self.add_object(key, 0, Value::Text(value.into())),
+            NewValue::Owned(value) if key.len() + value.len() <= CONTENT_BYTES_MAX => {
+                return self.put(old, key, NewValue::Text(&value), head);
+            }
+            NewValue::Owned(value) => self.add_object(key, 0, Value::Text(value.into())),
             NewValue::Collection(id, value) => self.add_object(key, id, value),
         };
         let is_text =
@@ -148,7 +170,7 @@ impl Store {
         let place = self.cells.add(content);
         self.cells.set_head(place, head);
         if head.expiry > 0 {
-            self.expiring.insert(place);
+            self.expiring.insert(place, head.expiry);
         }
         self.index.add(self.hash(key), place);
         replaced
@@ -161,6 +183,7 @@ impl Store {
             self.objects.push(None);
             self.objects.len() - 1
         });
+        self.field_deadlines.extend(object.value.field_deadline().map(|it| (it, number)));
         self.objects[number] = Some(object);
         Content::Object(number)
     }
@@ -174,6 +197,9 @@ impl Store {
         let object = match self.cells.content(place) {
             Content::Text { .. } => None,
             Content::Object(number) => {
+                if let Some(deadline) = self.object(number).value.field_deadline() {
+                    self.field_deadlines.remove(&(deadline, number));
+                }
                 self.free.push(number);
                 self.objects[number].take()
             }
@@ -181,9 +207,9 @@ impl Store {
         self.object_bytes -= object.as_ref().map_or(0, |object| object.bytes());
         if let Some(from) = self.cells.remove(place) {
             self.index.change(self.hash(self.key(place)), from, Some(place));
-            if self.cells.head(place).expiry > 0 {
+            if let expiry @ 1.. = self.cells.head(place).expiry {
                 self.expiring.remove(from);
-                self.expiring.insert(place);
+                self.expiring.insert(place, expiry);
             }
         }
         object
@@ -192,7 +218,7 @@ impl Store {
     /// Frees part of a discarded store. Returns `false` if nothing was left.
     pub(super) fn free_incrementally(&mut self) -> bool {
         if self.objects.is_empty() {
-            return self.cells.free_pages(32) || (0..16).all(|_| self.index.free_one_table());
+            return self.cells.free_pages(128) || (0..16).all(|_| self.index.free_one_table());
         }
         for _ in 0..STEP_KEYS_MAX {
             let Some(last) = self.objects.len().checked_sub(1) else { break };

@@ -19,7 +19,7 @@ use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde::ser::Serializer as _;
 
 use super::journal::ElementJournal;
-use super::value::{Collection, ElementCallback, StoredElements, allocated};
+use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 use crate::limits::VALUE_BYTES_MAX;
 
 /// The approximate memory cost of a stream entry in bytes, assuming half-full B-trees. `PENDING_COST` is the cost of a
@@ -417,22 +417,37 @@ impl Collection for Stream {
         false
     }
 
-    fn restore(elements: StoredElements) -> Option<Self> {
-        let mut stream = Self::default();
-        for (name, value) in elements {
-            let (kind, mut name) = name.split_first()?;
-            match kind {
-                b'e' => stream.insert(id(&mut name)?, packed(value)?),
-                b'm' => {
-                    let value = &mut &value[..];
-                    let (last, last_deleted) = (id(value)?, id(value)?);
-                    stream.counts =
-                        Counts { last, last_deleted, added: u64::from_be_bytes(take(value)?) };
+    fn load(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        StoredElement { name, value, .. }: StoredElement<'_>,
+        deferred: &mut StoredElements,
+    ) -> Option<()> {
+        match (name.split_first()?, value) {
+            ((b'e', mut name), value) => {
+                let id = id(&mut name)?;
+                self.remove(log, id);
+                if let Some(value) = value {
+                    self.insert(id, packed(value.to_vec())?);
                 }
-                _ => stream.restore_group_element(*kind, name, &value)?,
             }
+            ((b'm', _), Some(mut value)) => {
+                let (last, last_deleted) = (id(&mut value)?, id(&mut value)?);
+                let added = u64::from_be_bytes(take(&mut value)?);
+                self.counts = Counts { last, last_deleted, added };
+            }
+            // A pending entry refers to its consumer, whose record may be newer.
+            (_, Some(value)) => drop(deferred.insert(name.to_vec(), value.to_vec())),
+            (_, None) => drop(deferred.remove(name)),
         }
-        Some(stream)
+        Some(())
+    }
+
+    fn load_deferred(&mut self, deferred: StoredElements) -> Option<()> {
+        deferred.into_iter().try_for_each(|(name, value)| {
+            let (kind, name) = name.split_first()?;
+            self.restore_group_element(*kind, name, &value)
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Table;
 use super::cells::CellHeader;
 use super::journal::{ElementJournal, JournalMode};
+use super::pages::PagedValue;
 use super::store::{NewValue, Object, Store};
 use super::value::Value;
 
@@ -18,7 +19,7 @@ use super::value::Value;
 pub(super) const CHANGE_OVERHEAD_BYTES: usize = 128;
 
 /// If a key is set to several strings of at least this size, only the latest stays staged. This matters because setting
-/// one bit rewrites the whole string.
+/// one bit rewrites a whole string or page.
 const COALESCED_BYTES_MIN: usize = 1 << 10;
 
 type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut ElementJournal<'_>)>;
@@ -52,6 +53,8 @@ pub(super) struct Staged {
     /// operations.
     pub(super) existing: BTreeSet<u64>,
     inverses: Vec<(u64, Inverse)>,
+    /// The original state of each changed entry of the journal's paged values.
+    pub(super) paged: BTreeMap<Box<[u8]>, Option<PagedValue>>,
     pub(super) bytes: usize,
 }
 
@@ -189,6 +192,9 @@ impl Table {
             inverse(collection.as_any(), &mut self.journal.elements(&[], id));
         }
         self.journal.mode = keeps;
+        for (key, paged) in staged.paged {
+            self.journal.set_paged(&key, paged);
+        }
         for (key, saved) in undo.keys {
             let Some((head, value)) = saved else { continue };
             let new = match &value {

@@ -4,12 +4,25 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use super::fields::Fields;
+use super::journal::ElementJournal;
 use super::list::List;
 use super::sorted::Sorted;
 use super::stream::Stream;
 
 /// The element names and values of a collection, as stored in its records.
 pub(super) type StoredElements = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The content of an element's record.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StoredElement<'e> {
+    pub(super) name: &'e [u8],
+    /// The value, or `None` for a tombstone.
+    pub(super) value: Option<&'e [u8]>,
+    /// The sort key of a field in a small hash.
+    pub(super) order: Option<u16>,
+    /// The expiry time of a hash field, or 0.
+    pub(super) expiry: u64,
+}
 
 /// A callback that receives an element as stored in its record: the parts of its name, and its value.
 pub(super) type ElementCallback<'e> = &'e mut dyn FnMut(&[&[u8]], &[u8]);
@@ -30,8 +43,19 @@ pub(crate) trait Collection: Default {
     /// Permanently removes one element and passes it to `each`. Returns `false` if no element was left.
     fn shed(&mut self, each: ElementCallback<'_>) -> bool;
 
-    /// Builds a collection from stored elements. Returns `None` if they are not valid for this type.
-    fn restore(elements: StoredElements) -> Option<Self>;
+    /// Applies a record of the log, or stores it in `deferred` if it can be applied only after all other records.
+    /// `log` discards all changes. Returns `None` if the record is not valid for this type.
+    fn load(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        element: StoredElement<'_>,
+        deferred: &mut StoredElements,
+    ) -> Option<()>;
+
+    /// Applies the records that [`Self::load`] has deferred. Returns `None` if they are not valid.
+    fn load_deferred(&mut self, deferred: StoredElements) -> Option<()> {
+        deferred.is_empty().then_some(())
+    }
 }
 
 /// A marker type by which commands request a specific kind of collection.
@@ -70,9 +94,22 @@ macro_rules! types {
                 match self { Self::Text(_) => false, $(Self::$type(it) => it.shed(each),)+ }
             }
 
-            /// Builds a collection of the type called `name` from stored elements.
-            pub(super) fn restore(name: &[u8], elements: StoredElements) -> Option<Self> {
-                match str::from_utf8(name).ok()? { $($name => $of::restore(elements).map(Self::$type),)+ _ => None }
+            /// Returns an empty collection of the type called `name`.
+            pub(super) fn empty(name: &[u8]) -> Option<Self> {
+                match str::from_utf8(name).ok()? { $($name => Some(Self::$type($of::default())),)+ _ => None }
+            }
+
+            pub(super) fn load(
+                &mut self,
+                log: &mut ElementJournal<'_>,
+                element: StoredElement<'_>,
+                deferred: &mut StoredElements,
+            ) -> Option<()> {
+                match self { Self::Text(_) => None, $(Self::$type(it) => it.load(log, element, deferred),)+ }
+            }
+
+            pub(super) fn load_deferred(&mut self, deferred: StoredElements) -> Option<()> {
+                match self { Self::Text(_) => None, $(Self::$type(it) => it.load_deferred(deferred),)+ }
             }
         }
 
@@ -105,4 +142,20 @@ types! {
     Lists = "list", List;
     SortedSets = "zset", Sorted;
     Streams = "stream", Stream;
+}
+
+impl Value {
+    /// Returns the earliest expiry time among the fields of a hash.
+    pub(super) fn field_deadline(&self) -> Option<u64> {
+        Hashes::of(self)?.next_deadline()
+    }
+
+    /// Records all elements of a collection.
+    pub(super) fn write_elements(&self, log: &mut ElementJournal<'_>) {
+        if let Self::Hashes(fields) | Self::Sets(fields) = self {
+            return fields.write_all(log);
+        }
+        let mut spare = self.clone();
+        while spare.shed(&mut |name, value| log.set(name, Some(value))) {}
+    }
 }

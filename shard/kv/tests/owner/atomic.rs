@@ -125,7 +125,7 @@ fn a_script_cannot_catch_a_limit_and_changes_nothing() {
     partition.line("set kept 1");
     let mebibyte = "local m = ('x'):rep(1024):rep(1024)";
     for (work, reason) in [
-        ("redis.pcall('set', 'k', m:rep(5))", "maximum allowed size"),
+        ("redis.pcall('setrange', 'k', 2^26, 'x')", "maximum allowed size"),
         ("redis.pcall('sadd', 'k', m)", "a key, field or member"),
         ("for i = 1, 9 do redis.pcall('set', i, m) end", "OOM"),
         ("for i = 1, 300 do redis.pcall('hset', 'k', 'f', m) end", "may write and publish"),

@@ -5,6 +5,7 @@
 
 mod atomic;
 mod compatibility;
+mod large;
 mod memory;
 mod recovery;
 

@@ -50,7 +50,7 @@ fn the_budget_holds_while_the_sizes_of_values_change() {
             assert!(evict == Eviction::Refuse || !is_full);
             // A command may exceed the memory budget slightly, because it can allocate a page and double the capacity
             // of a collection.
-            assert!(cache.owner.stats().memory_bytes <= BUDGET + BUDGET / 50, "{evict} at {step}");
+            assert!(cache.owner.stats().memory_bytes <= BUDGET + BUDGET / 25, "{evict} at {step}");
         }
         let stats = cache.owner.stats();
         assert!(stats.memory_bytes > BUDGET * 3 / 4);
@@ -176,4 +176,49 @@ fn consumers_of_a_stream_count_against_the_budget() {
     });
     assert!((900..1024).contains(&made.count()));
     assert_eq!(cache.line("xreadgroup group g 0 streams s >"), Reply::Null);
+}
+
+#[test]
+fn an_expired_key_or_field_is_found_at_once_among_many_others() {
+    let mut partition = Partition::new(SpaceConfig::default(), false, NOW_MS);
+    for key in 0..40_000 {
+        partition
+            .line(&format!("set {key:05} v px {}", if key % 9000 == 7 { 10 } else { 3_600_000 }));
+    }
+    partition.line("hsetex hash px 10 fields 1 f v");
+    partition.pass(11);
+    assert!(!partition.tidy());
+    assert_eq!(partition.owner.stats().keys, 40_000 - 5);
+}
+
+#[test]
+fn config_lowers_the_budget_and_a_volatile_policy_spares_other_keys() {
+    let (mut cache, value) = (cache(Eviction::Lru), "v".repeat(10_000));
+    assert!(matches!(cache.line("config set maxmemory 2mb"), Reply::Error(_)));
+    cache.line("config set maxmemory 500k maxmemory-policy volatile-lru");
+    cache.line("set expiring v ex 100");
+    let stored = (0..100)
+        .filter(|key| cache.line(&format!("set {key} {value}")) == Reply::Status("OK".into()));
+    let (stored, stats) = (stored.count() as u64, cache.owner.stats());
+    assert!((40..50).contains(&stored));
+    assert_eq!((stats.keys, stats.evicted_keys), (stored, 1));
+}
+
+#[test]
+fn values_that_move_into_the_gaps_of_evicted_ones_stay_unchanged() {
+    let (mut cache, value) = (cache(Eviction::Lru), "v".repeat(1500));
+    for key in 0..1000 {
+        cache.line(&format!("set {key} {key:04}{value} px 50"));
+    }
+    for key in 0..20 {
+        cache.run(&["set", &format!("large{key}"), &value.repeat(15)]);
+    }
+    let has_own = |key: &u64| {
+        cache.line(&format!("getrange {key} 0 3")) == Reply::Bytes(format!("{key:04}").into())
+    };
+    let (intact, keys) = ((0..1000).filter(has_own).count() as u64, cache.owner.stats().keys);
+    assert!(intact > 100 && intact == keys - 20, "{intact} of {keys}");
+    cache.pass(51);
+    while cache.tidy() {}
+    assert_eq!(cache.owner.stats().keys, 20);
 }

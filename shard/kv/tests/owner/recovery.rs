@@ -19,6 +19,8 @@ fn word(pattern: &str, rng: &mut Rng, step: usize) -> Vec<u8> {
     match pattern {
         "K" => return rng.choice(KEYS).unwrap().to_vec(),
         "V" if rng.u8(..40) == 0 => "long".repeat(rng.usize(..600)),
+        // Such an offset makes a string paged.
+        "O" => (rng.u32(..8) * rng.u32(..40_000)).to_string(),
         "V" => rng.u8(..9).to_string(),
         "G" => rng.char('g'..='h').to_string(),
         "I" => rng.i8(-4..5).to_string(),
@@ -51,29 +53,22 @@ fn remove_seen_times(reply: &mut Reply) {
 
 /// Returns all state of the keys that commands can observe.
 pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
-    let questions = "pexpiretime K|get K|hgetall K|smembers K|lrange K 0 -1|zrange K 0 -1 withscores|xinfo stream K full count 0";
+    let questions = "pexpiretime K|get K|hgetall K|hpexpiretime K fields 9 0 1 2 3 4 5 6 7 8|smembers K|lrange K 0 -1|zrange K 0 -1 withscores|xinfo stream K full count 0";
     let mut replies = Vec::new();
     for (key, question) in KEYS.iter().flat_map(|key| questions.split('|').map(move |it| (key, it)))
     {
         let words = question.split(' ').map(|word| if word == "K" { key } else { word.as_bytes() });
         let mut reply = partition.run(&words.collect::<Vec<_>>());
         remove_seen_times(&mut reply);
-        if let Reply::List(all) = &mut reply {
-            // Hashes and sets are unordered, so their elements are sorted for the comparison.
-            let width =
-                if question.starts_with('h') { 2 } else { usize::from(question.starts_with('s')) };
-            if width > 0 {
-                let mut parts: Vec<_> = all.chunks(width).map(<[_]>::to_vec).collect();
-                parts.sort_by_key(|part| format!("{part:?}"));
-                *all = parts.concat();
-            }
+        if let (Reply::List(all), true) = (&mut reply, question.starts_with("smembers")) {
+            all.sort_by_key(|member| format!("{member:?}"));
         }
         replies.push(reply);
     }
     replies
 }
 
-fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
+pub(super) fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
     let (mut decoder, mut number) = (Decoder::new(), 0);
     let batches: Vec<_> = log.iter().map(|batch| Batch::parse(batch).unwrap()).collect();
     // A transaction without a marker can occur only at the end of the log, so drop the trailing transactional batches.
@@ -144,7 +139,7 @@ fn odd_words_get_one_reply_and_leave_a_log_that_loads() {
     let more = "hrandfield K I withvalues|srandmember K I|spop K N|zrandmember K I withscores|scan N count N|hscan K N|zscan K N|zrangebylex K - +|\
                 blpop K N|bzpopmin K N|blmove K K left left N|xsetid K S|xinfo groups K|xinfo consumers K G|xpending K G idle N - + N|\
                 setver K N V|expireat K N|setex K N V|publish K V|memory usage K|config set K V|eval V N K|\
-                pfadd K V|pfcount K K|pfmerge K K|sort K by * get *->f get # store K|object encoding K|dump K|geoadd K F F V|geopos K V|\
+                pfadd K V|pfcount K K|pfmerge K K|sort K by * get *->f get # store K|object encoding K|dump K|lcs K K len|slowlog get I|upload N N V|download N N|relay V V K V|track V K|geoadd K F F V|geopos K V|\
                 geohash K V|geodist K V V|georadius K F F T km count N storedist K|geosearch K frommember V bybox T T mi withcoord";
     for seed in seeds() {
         let (mut rng, mut partition) = (Rng::with_seed(seed), empty());
@@ -215,7 +210,7 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
 #[test]
 fn without_markers_a_crash_within_a_command_loses_nothing_that_was_there() {
     let (mut partition, large) = (empty(), "v".repeat(1 << 20));
-    partition.owner.use_markers(false);
+    partition.owner.set_upgraded(false);
     for element in 0..12 {
         partition.line(&format!("sadd set {element}"));
         partition.line(&format!("rpush list {element}"));

@@ -6,6 +6,7 @@ use super::{ConfigError, ServerConfig};
 
 /// The settings of the Redis listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct RedisConfig {
     /// The address that all shards share for this protocol. Port 0 selects any free port.
     pub listen: SocketAddr,
@@ -13,9 +14,20 @@ pub struct RedisConfig {
     pub is_optional: bool,
     /// Whether each shard appears as a separate Redis Cluster node. Shard `i` then uses the shared port plus `1 + i`.
     pub has_core_ports: bool,
+    /// Whether a standalone server without core ports accepts Redis Cluster clients. Other servers always do.
+    pub is_cluster_enabled: bool,
+    /// Whether `FLUSHALL` empties all key-value spaces that have a database number, and not only the selected one.
+    pub flushes_all_databases: bool,
 }
 
 impl RedisConfig {
+    /// Returns the default settings for a listener that must get the address `listen`.
+    #[must_use]
+    pub fn new(listen: SocketAddr) -> Self {
+        let [is_optional, has_core_ports, is_cluster_enabled, flushes_all_databases] = [false; 4];
+        Self { listen, is_optional, has_core_ports, is_cluster_enabled, flushes_all_databases }
+    }
+
     pub(super) fn validate(&self, server: &ServerConfig) -> Result<(), ConfigError> {
         let (port, shards) = (self.listen.port(), server.shards);
         if !self.has_core_ports || u16::try_from(usize::from(port) + shards).is_ok() {

@@ -185,7 +185,7 @@ impl Server {
         {
             config.kafka = None;
         }
-        if let Some(RedisConfig { listen, is_optional, has_core_ports }) = config.redis
+        if let Some(RedisConfig { listen, is_optional, has_core_ports, .. }) = config.redis
             && !can_listen_for("Redis", listen, is_optional, ports(has_core_ports))?
         {
             config.redis = None;

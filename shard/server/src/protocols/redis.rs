@@ -12,9 +12,12 @@ use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_log::durability::Durability;
-use pyralog_resp::limits::BACKLOG_BYTES_MAX;
-use pyralog_resp::{ClientRegistry, ClientReport, Core, RedisConnection, ResponseFuture, Topology};
-use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
+use pyralog_resp::limits::{BACKLOG_BYTES_MAX, STALL_TIME_MAX};
+use pyralog_resp::{
+    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, RedisConnection,
+    ResponseFuture, Topology,
+};
+use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
 use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
@@ -28,9 +31,12 @@ use crate::service::Payload;
 use crate::service::local_requests::submit_request_as;
 use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
+use crate::spaces;
 
 /// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.
 const RECEIVE_BYTES: usize = 16 << 10;
+/// The receive buffer doubles in size, but grows by at most this many bytes at a time.
+const GROWTH_BYTES_MAX: usize = 32 << 20;
 
 /// Gives a Redis session access to this core, on behalf of its client.
 struct RedisCore {
@@ -63,6 +69,31 @@ fn ask(
 impl Core for RedisCore {
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture {
         ask(&self.shard, Some(Rc::clone(&self.principal)), request, payload)
+    }
+
+    fn ask_as_server(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture {
+        ask(&self.shard, None, request, payload)
+    }
+
+    fn is_upgraded(&self) -> bool {
+        spaces::is_upgraded(&self.shard)
+    }
+
+    fn random(&self) -> u64 {
+        rng::entropy_u64()
+    }
+
+    fn databases(&self) -> Rc<[SpaceInfo]> {
+        spaces::databases(&self.shard)
+    }
+
+    fn flushes_all_databases(&self) -> bool {
+        self.shard.config.redis.is_some_and(|redis| redis.flushes_all_databases)
+    }
+
+    fn is_cluster_enabled(&self) -> bool {
+        let is_set = self.shard.config.redis.is_some_and(|redis| redis.is_cluster_enabled);
+        is_set || self.is_cluster() || self.shard.directory.is_some()
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
@@ -138,9 +169,9 @@ impl Core for RedisCore {
         Rc::clone(&self.shard.spaces.clients)
     }
 
-    fn client_reports(
+    fn query_clients(
         &self,
-        account: Option<String>,
+        query: ClientQuery,
     ) -> LocalBoxFuture<'static, Result<Vec<ClientReport>, ErrorReply>> {
         let shard = Rc::clone(&self.shard);
         let report = |response| match response {
@@ -148,7 +179,7 @@ impl Core for RedisCore {
             _ => None,
         };
         Box::pin(
-            async move { shard.call_all_shards(ShardRequest::RedisClients(account), report).await },
+            async move { shard.call_all_shards(ShardRequest::RedisClients(query), report).await },
         )
     }
 
@@ -200,7 +231,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         } {}
     });
     let (socket, write) = stream.split();
-    let input = Input { socket, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
+    let handle = session.handle();
+    let input = Input { socket, handle, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
     Box::pin(serve_commands(&shard, &mut session, (input, write), late)).await;
     Box::pin(session.leave()).await;
 }
@@ -208,6 +240,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
 /// The receiving half of a connection. `buffer[start..end]` holds the bytes that have not been processed yet.
 struct Input {
     socket: ReadHalf,
+    handle: ConnectionHandle,
     buffer: Vec<u8>,
     start: usize,
     end: usize,
@@ -224,11 +257,34 @@ impl Input {
         if self.start == self.end || self.end == self.buffer.len() {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
-            self.buffer.resize((2 * self.end).max(RECEIVE_BYTES), 0);
+            let len = (self.end + self.end.min(GROWTH_BYTES_MAX)).max(RECEIVE_BYTES);
+            self.buffer.reserve_exact(len.saturating_sub(self.buffer.len()));
+            self.buffer.resize(len, 0);
             self.buffer.shrink_to_fit();
+            self.handle.set_input_bytes(len);
         }
         let count = self.socket.read(&mut self.buffer[self.end..]).await.unwrap_or(0);
         (self.end, self.is_closed) = (self.end + count, count == 0);
+    }
+
+    /// Receives more bytes while replies wait to be sent. Returns `false` if the backlog has stayed full for too long.
+    async fn receive_backlog(&mut self) -> bool {
+        let is_full = self.end - self.start >= BACKLOG_BYTES_MAX;
+        if is_full {
+            time::sleep(STALL_TIME_MAX).await;
+        } else {
+            self.receive().await;
+        }
+        !is_full
+    }
+
+    /// Drops all input until the client closes the connection.
+    async fn discard(&mut self) {
+        while !self.is_closed {
+            self.start = self.end;
+            self.receive().await;
+            yield_if_needed().await;
+        }
     }
 }
 
@@ -241,7 +297,9 @@ async fn serve_commands(
     logged_out: impl Future,
 ) {
     let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiesced)), pin!(logged_out));
-    loop {
+    let handle = session.handle();
+    let mut killed = pin!(handle.killed());
+    while !handle.is_killed() {
         let (taken, mut needed) =
             session.process_input(&input.buffer[input.start..input.end]).await;
         input.start += taken;
@@ -251,15 +309,15 @@ async fn serve_commands(
             let rest = [IoSlice::new(&output[sent..])];
             let mut sending = pin!(socket.write_some(&rest));
             sent += loop {
-                match select(sending.as_mut(), select(pin!(input.receive()), logged_out.as_mut()))
-                    .await
-                {
+                let ended = select(logged_out.as_mut(), killed.as_mut());
+                match select(sending.as_mut(), select(pin!(input.receive_backlog()), ended)).await {
                     Either::Left((Ok(count), _)) => break count,
-                    Either::Left((Err(_), _)) | Either::Right((Either::Right(_), _)) => return,
-                    Either::Right(_) => {}
+                    Either::Right((Either::Left((true, _)), _)) => {}
+                    _ => return,
                 }
             };
         }
+        handle.release_output(sent);
         output.clear();
         output.shrink_to(RECEIVE_BYTES);
         yield_if_needed().await;
@@ -276,7 +334,12 @@ async fn serve_commands(
                 }
                 select(quiet.as_mut(), logged_out.as_mut()).await;
             };
-            match select(pin!(ended), select(pin!(session.wait()), pin!(input.receive()))).await {
+            match select(
+                select(pin!(ended), killed.as_mut()),
+                select(pin!(session.wait()), pin!(input.receive())),
+            )
+            .await
+            {
                 Either::Left(_) => return,
                 Either::Right((Either::Left(_), _)) => needed = 0,
                 Either::Right(_) => {}
@@ -287,7 +350,11 @@ async fn serve_commands(
                 return;
             }
         }
-        if session.should_close() {
+        if session.should_close() && session.output().is_empty() {
+            // Closing a socket with unread input resets the connection, and the client would never read the error.
+            if session.is_oversized() && socket.shutdown(Shutdown::Write).is_ok() {
+                time::timeout(STALL_TIME_MAX, select(pin!(input.discard()), quiet)).await.ok(); // The connection closes anyway.
+            }
             return;
         }
     }

@@ -132,7 +132,7 @@ pub(crate) async fn handle_shard_request(
         ShardRequest::Usage(logs) => {
             return ShardResponse::Usage(request::measure_local(shard, &logs).await);
         }
-        ShardRequest::RedisClients(user) => return shard.spaces.report_clients(user.as_deref()),
+        ShardRequest::RedisClients(query) => return shard.spaces.query_clients(&query),
         ShardRequest::Stats => return ShardResponse::Stats(request::stats_local(shard)),
         ShardRequest::Snapshot => return ShardResponse::Snapshot(Box::new(shard.snapshot())),
         ShardRequest::Counters(list) => {

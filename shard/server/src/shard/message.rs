@@ -148,8 +148,8 @@ pub(crate) enum ShardRequest {
     Replica(PartitionKey),
     /// Requests the usage of the receiver's partitions of these logs.
     Usage(BTreeSet<LogId>),
-    /// Requests the counters of the core's Redis connections, and the connections of an account if one is given.
-    RedisClients(Option<String>),
+    /// Requests the counters of the core's Redis connections, or applies an action to some of them.
+    RedisClients(pyralog_resp::ClientQuery),
     /// Requests the core's statistics.
     Stats,
     /// Requests a full snapshot of the core's metrics and state.

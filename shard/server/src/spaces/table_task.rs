@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::{try_join_all, try_join3};
 use pyralog_kv::limits::STEP_KEYS_MAX;
 use pyralog_kv::{Changes, UnrecognizedRecordError};
 use pyralog_log::batch::{Decoder, Flags, Items, Outcome, RecordView};
@@ -15,7 +15,7 @@ use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, FetchKey, ReadLevel,
 use pyralog_wire::resp::{FLUSH_KEY, record_key};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
-use super::Table;
+use super::{Table, publishing};
 use crate::connection::run_until_interrupted;
 use crate::service::CoreReply;
 use crate::service::local_requests::{append_here, submit_request};
@@ -52,12 +52,15 @@ pub(super) async fn run(shard: Rc<Shard>, table: Rc<Table>) {
         }
         run_maintenance(&shard, &table).await
     };
-    if let Err(error) = try_join(Box::pin(tidying), Box::pin(append(&shard, &table))).await {
+    let forwarding = Box::pin(publishing::forward(&shard, &table));
+    if let Err(error) =
+        try_join3(Box::pin(tidying), Box::pin(append(&shard, &table)), forwarding).await
+    {
         table.drop_for(&shard, error);
     }
 }
 
-fn check(shard: &Shard, table: &Table) -> TableTaskResult {
+pub(super) fn check(shard: &Shard, table: &Table) -> TableTaskResult {
     if table.is_current(shard) {
         Ok(())
     } else {

@@ -22,7 +22,7 @@ const HOUR: Duration = Duration::from_hours(1);
 
 fn serve(config: ServerConfig) -> (Server, Client) {
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    let redis = Some(RedisConfig { listen, is_optional: false, has_core_ports: false });
+    let redis = Some(RedisConfig::new(listen));
     let server = start(ServerConfig { redis, ..config });
     let config =
         ClientConfig { request_timeout: Duration::from_mins(10), ..ClientConfig::default() };
@@ -257,7 +257,7 @@ fn clients_that_do_not_read_or_break_the_protocol_hold_only_themselves_up() {
          eval return({('k:12'):match('(%a+):(%d+)',-4)}) 0 -> [k 12]
          eval table.insert({},-2^28,1) 0 -> ERR position out of bounds
          eval t=('x'):rep(2^23) 0 -> ERR user_script:1: Attempt to modify a readonly table
-         eval (function(t)redis.call('exists',t,t,t)end)(('x'):rep(2^23)) 0 -> ERR a command has at most
+         eval (function(t)redis.call('exists',t,t,t,t,t,t,t,t,t)end)(('x'):rep(2^12):rep(2^12)) 0 -> ERR a command has at most
          eval return(os.execute('true')) 0 -> ERR
          exists large -> 1",
     );

@@ -89,6 +89,12 @@ keys! {
     /// Present each shard as a node to Redis Cluster clients, so that commands do not move
     /// between cores. Shard i uses the port of redis.listen + 1 + i.
     "redis.core_ports" = "false", Kind::Flag;
+    /// Let Redis Cluster clients connect to a standalone server. A member of a cluster, and a
+    /// server with redis.core_ports, always accepts them.
+    "redis.cluster_enabled" = "false", Kind::Flag;
+    /// Make FLUSHALL empty every key-value space that has a database number, as in Redis. By
+    /// default, it empties only the selected space.
+    "redis.flush_all_databases" = "false", Kind::Flag;
     /// PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`.
     "tls.certificate" = "", Kind::File;
     /// PEM file with the private key of the certificate.

@@ -1,64 +1,17 @@
-//! The `CLIENT` command, and the registry of a core's connections, which `CLIENT LIST` and `INFO` read.
+//! The `CLIENT` command. It sees and affects only the connections of the client's own account to the same node, so it
+//! needs no grant.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_kv::arguments::{Args, CommandError, SYNTAX, integer, lower, refuse};
-use pyralog_kv::commands::CommandResult;
+use pyralog_kv::arguments::{Args, CommandError, Options, SYNTAX, integer, lower, refuse};
+use pyralog_kv::commands::{self, CommandResult};
 use pyralog_wire::limits::CLIENT_TEXT_BYTES_MAX;
 use pyralog_wire::resp::Reply;
 
-use super::{Core, RedisConnection};
-
-/// The Redis connections of one core.
-#[derive(Debug, Default)]
-pub struct ClientRegistry {
-    open: RefCell<BTreeMap<u64, Rc<RefCell<ClientInfo>>>>,
-    accepted: Cell<u64>,
-    input_bytes: Cell<u64>,
-    output_bytes: Cell<u64>,
-}
-
-/// A copy of a [`ClientRegistry`] that can be sent to another core.
-#[derive(Clone, Debug)]
-pub struct ClientReport {
-    pub(super) open: u64,
-    pub(super) accepted: u64,
-    pub(super) input_bytes: u64,
-    pub(super) output_bytes: u64,
-    clients: Vec<ClientInfo>,
-}
-
-/// The state of a connection as of its last batch of commands. Times are measured from the start of the server.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ClientInfo {
-    id: u64,
-    /// The client's address and the server's address.
-    addresses: Option<[SocketAddr; 2]>,
-    /// The account, which is empty on a server without accounts. It is `None` until the client has logged in.
-    account: Option<String>,
-    pub(super) name: String,
-    library_name: String,
-    library_version: String,
-    database: Option<u16>,
-    connected: Duration,
-    active: Duration,
-    pub(super) command: &'static str,
-    subscriptions: [usize; 3],
-    queued: Option<usize>,
-    is_blocked: bool,
-    is_resp3: bool,
-}
-
-/// A connection's entry in the registry. Dropping it removes the entry.
-pub(super) struct Registration {
-    registry: Rc<ClientRegistry>,
-    pub(super) info: Rc<RefCell<ClientInfo>>,
-}
+use super::registry::{ClientAction, ClientInfo, ClientQuery, Pause};
+use super::{RedisConnection, may_modify};
 
 /// The setting of `CLIENT REPLY`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -70,93 +23,30 @@ pub(super) enum ReplyMode {
     Skip(u8),
 }
 
-impl ClientRegistry {
-    /// Returns the core's counters. If `account` is given, the report also lists that account's connections.
-    #[must_use]
-    pub fn report(&self, account: Option<&str>) -> ClientReport {
-        let open = self.open.borrow();
-        let all = account.iter().flat_map(|_| open.values()).map(|info| info.borrow());
-        ClientReport {
-            open: open.len() as u64,
-            accepted: self.accepted.get(),
-            input_bytes: self.input_bytes.get(),
-            output_bytes: self.output_bytes.get(),
-            clients: all
-                .filter(|it| it.account.as_deref() == account)
-                .map(|it| it.clone())
-                .collect(),
-        }
-    }
-}
-
-impl Registration {
-    pub(super) fn new(core: &dyn Core, id: u64) -> Self {
-        let (registry, now, addresses) = (core.registry(), core.uptime(), Some(core.addresses()));
-        let info = ClientInfo {
-            id,
-            addresses,
-            connected: now,
-            active: now,
-            command: "NULL",
-            ..ClientInfo::default()
-        };
-        let info = Rc::new(RefCell::new(info));
-        registry.open.borrow_mut().insert(id, Rc::clone(&info));
-        registry.accepted.update(|count| count + 1);
-        Self { registry, info }
-    }
-
-    pub(super) fn count_traffic(&self, input_bytes: usize, output_bytes: usize) {
-        self.registry.input_bytes.update(|sum| sum + input_bytes as u64);
-        self.registry.output_bytes.update(|sum| sum + output_bytes as u64);
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.registry.open.borrow_mut().remove(&self.info.borrow().id);
-    }
-}
-
-impl ClientInfo {
-    fn is_subscriber(&self) -> bool {
-        self.subscriptions != [0; 3]
-    }
-
-    /// Appends the line of `CLIENT LIST`. Client libraries require the fields for Redis's buffers, which are 0 here.
-    fn write(&self, text: &mut String, now: Duration) {
-        let Self { id, name, library_name, library_version, command, .. } = self;
-        let [addr, laddr] =
-            self.addresses.map(|both| both.map(|it| it.to_string())).unwrap_or_default();
-        let [age, idle] =
-            [self.connected, self.active].map(|time| now.saturating_sub(time).as_secs());
-        let flags =
-            [(self.is_subscriber(), 'P'), (self.queued.is_some(), 'x'), (self.is_blocked, 'b')];
-        let flags: String =
-            flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
-        let flags = if flags.is_empty() { "N" } else { &flags };
-        let (db, [channels, patterns, shards]) =
-            (self.database.map_or(-1, i32::from), self.subscriptions);
-        let multi = self.queued.map_or(-1, usize::cast_signed);
-        let user = self.account.as_deref().filter(|it| !it.is_empty()).unwrap_or("default");
-        let resp = 2 + u8::from(self.is_resp3);
-        writeln!(
-            text,
-            "id={id} addr={addr} laddr={laddr} fd=-1 name={name} age={age} idle={idle} flags={flags} db={db} sub={channels} \
-             psub={patterns} ssub={shards} multi={multi} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 \
-             omem=0 tot-mem=0 events=r cmd={command} user={user} redir=-1 resp={resp} lib-name={library_name} \
-             lib-ver={library_version}"
-        )
-        .expect("writing to a String cannot fail");
-    }
-}
-
 /// Validates a text that appears in `CLIENT LIST`.
 pub(super) fn client_text(word: &[u8]) -> Result<String, CommandError> {
     if word.len() > CLIENT_TEXT_BYTES_MAX || !word.iter().all(u8::is_ascii_graphic) {
         return refuse("Client names cannot contain spaces, newlines or special characters.");
     }
     Ok(String::from_utf8_lossy(word).into_owned())
+}
+
+/// Parses a client type. Returns the values that [`ClientInfo::is_subscriber`] has for that type.
+fn client_type(word: &[u8]) -> Result<&'static [bool], CommandError> {
+    match &*lower(word) {
+        b"normal" => Ok(&[false]),
+        b"pubsub" => Ok(&[true]),
+        b"master" | b"replica" | b"slave" => Ok(&[]),
+        _ => refuse("Unknown client type"),
+    }
+}
+
+fn on_or_off(word: &[u8]) -> Result<bool, CommandError> {
+    ["off", "on"]
+        .iter()
+        .position(|it| it.as_bytes() == &*lower(word))
+        .map(|it| it == 1)
+        .ok_or(SYNTAX)
 }
 
 impl RedisConnection {
@@ -171,6 +61,7 @@ impl RedisConnection {
         info.subscriptions = self.subscriber.counts();
         info.queued = self.transaction.as_ref().map(|transaction| transaction.len);
         (info.is_blocked, info.is_resp3) = (self.blocked.is_some(), self.out.is_resp3);
+        (info.redirect, info.is_closing) = (self.tracker.redirect(), self.is_closed);
     }
 
     /// Records that the client has sent commands.
@@ -197,7 +88,29 @@ impl RedisConnection {
                 }
                 self.out.ok();
             }
-            (b"no-evict" | b"no-touch", [_]) => self.out.ok(),
+            (b"no-evict", [mode]) => {
+                info.borrow_mut().is_protected = on_or_off(mode)?;
+                self.out.ok();
+            }
+            (b"no-touch", [mode]) => on_or_off(mode).map(|_| self.out.ok())?,
+            (b"kill", filter @ [_, ..]) => return self.kill(filter).await,
+            (b"pause", [time, mode @ ..]) => return self.pause(time, Options(mode)).await,
+            (b"unpause", []) => {
+                self.act_on_clients(ClientAction::Pause(None)).await?;
+                self.out.ok();
+            }
+            (b"tracking", [mode, options @ ..]) if on_or_off(mode)? => {
+                return self.start_tracking(Options(options)).await;
+            }
+            (b"tracking", [_, ..]) => {
+                self.stop_tracking().await;
+                self.out.ok();
+            }
+            (b"caching", [choice]) => return self.choose_caching(choice),
+            (b"getredir", []) => {
+                self.out.integer(self.tracker.redirect().map_or(-1, u64::cast_signed));
+            }
+            (b"trackinginfo", []) => self.tracker.describe(&mut self.out),
             (b"info", []) => {
                 let mut text = String::new();
                 self.record_activity();
@@ -213,7 +126,85 @@ impl RedisConnection {
         Ok(())
     }
 
-    /// Executes `CLIENT LIST`. It shows only the client's own account, so that no grant is needed.
+    /// Applies an action to the connections of the client's account, on all cores. Returns the affected connections.
+    pub(super) fn act_on_clients(
+        &self,
+        action: ClientAction,
+    ) -> impl Future<Output = Result<Vec<ClientInfo>, CommandError>> + use<> {
+        self.update_registration();
+        let reports = self.core.rights().map(|rights| {
+            self.core.query_clients(ClientQuery::Act(rights.account.clone(), action))
+        });
+        async { Ok(reports?.await?.into_iter().flat_map(|report| report.clients).collect()) }
+    }
+
+    async fn kill(&mut self, filter: Args<'_>) -> CommandResult {
+        let (mut clients, now) =
+            (self.act_on_clients(ClientAction::List).await?, self.core.uptime());
+        let has_address = |client: &ClientInfo, side: usize, text: &[u8]| {
+            client.addresses.is_some_and(|both| both[side].to_string().as_bytes() == text)
+        };
+        let (is_old_form, mut skips_own) = (filter.len() == 1, filter.len() > 1);
+        let old_form = [b"addr", filter[0]];
+        let mut options = Options(if is_old_form { &old_form } else { filter });
+        while let Some(name) = options.name() {
+            let value = options.value()?;
+            match &*name {
+                b"id" => integer(value).map(|id| clients.retain(|it| it.id.cast_signed() == id))?,
+                b"type" => client_type(value)
+                    .map(|kinds| clients.retain(|it| kinds.contains(&it.is_subscriber())))?,
+                b"addr" => clients.retain(|it| has_address(it, 0, value)),
+                b"laddr" => clients.retain(|it| has_address(it, 1, value)),
+                b"user" => clients.retain(|it| it.user().as_bytes() == value),
+                b"maxage" => {
+                    let age = Duration::from_secs(integer(value)?.max(0).unsigned_abs());
+                    clients.retain(|it| now.saturating_sub(it.connected) >= age);
+                }
+                b"skipme" if matches!(&*lower(value), b"yes" | b"no") => {
+                    skips_own = value.len() == 3;
+                }
+                _ => return Err(SYNTAX),
+            }
+        }
+        let mut ids: BTreeSet<_> = clients.iter().map(|it| it.id).collect();
+        // The own connection closes only after the reply.
+        self.is_closed = ids.remove(&self.id) && !skips_own;
+        let count =
+            self.act_on_clients(ClientAction::Kill(ids)).await?.len() + usize::from(self.is_closed);
+        match (is_old_form, count) {
+            (true, 0) => return refuse("No such client"),
+            (true, _) => self.out.ok(),
+            (false, _) => self.out.integer(count),
+        }
+        Ok(())
+    }
+
+    async fn pause(&mut self, time: &[u8], mut mode: Options<'_>) -> CommandResult {
+        let time =
+            Duration::from_millis(integer(time)?.try_into().or(refuse("timeout is negative"))?);
+        let allows_reads = match (mode.name().as_deref(), mode.0) {
+            (None | Some(b"all"), []) => false,
+            (Some(b"write"), []) => true,
+            _ => return refuse("CLIENT PAUSE mode must be WRITE or ALL"),
+        };
+        let until = self.core.uptime().saturating_add(time);
+        self.act_on_clients(ClientAction::Pause(Some(Pause { until, allows_reads }))).await?;
+        self.out.ok();
+        Ok(())
+    }
+
+    /// Returns whether `CLIENT PAUSE` delays a command. Logging in and `CLIENT` are never delayed, so that a pause can be
+    /// ended.
+    pub(super) fn is_paused(&self, words: Args<'_>) -> bool {
+        let Some(pause) = self.registration.pause(&*self.core) else { return false };
+        commands::named(words[0]).is_some_and(|command| match command.name {
+            "client" | "auth" | "hello" | "quit" => false,
+            _ if !pause.allows_reads => true,
+            "exec" => self.transaction.as_ref().is_some_and(|it| it.may_modify),
+            _ => may_modify(command) && self.transaction.is_none(),
+        })
+    }
+
     async fn list_clients(&mut self, filter: Args<'_>) -> CommandResult {
         let (mut ids, mut subscribers) = (BTreeSet::new(), &[false, true][..]);
         match (filter.first().map(|word| lower(word)).as_deref(), filter) {
@@ -221,21 +212,11 @@ impl RedisConnection {
             (Some(b"id"), [_, wanted @ ..]) if !wanted.is_empty() => {
                 ids = wanted.iter().map(|id| integer(id)).collect::<Result<_, _>>()?;
             }
-            (Some(b"type"), [_, kind]) => {
-                subscribers = match &*lower(kind) {
-                    b"normal" => &[false],
-                    b"pubsub" => &[true],
-                    b"master" | b"replica" | b"slave" => &[],
-                    _ => return refuse("Unknown client type"),
-                };
-            }
+            (Some(b"type"), [_, kind]) => subscribers = client_type(kind)?,
             _ => return Err(SYNTAX),
         }
         self.record_activity();
-        self.update_registration();
-        let account = self.core.rights()?.account.clone();
-        let reports = self.core.client_reports(Some(account)).await?;
-        let mut clients: Vec<_> = reports.iter().flat_map(|report| &report.clients).collect();
+        let mut clients = self.act_on_clients(ClientAction::List).await?;
         clients.retain(|it| {
             subscribers.contains(&it.is_subscriber())
                 && (ids.is_empty() || ids.contains(&it.id.cast_signed()))

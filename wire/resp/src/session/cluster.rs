@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use pyralog_kv::arguments::{Args, CommandError, lower};
+use pyralog_kv::arguments::{Args, CommandError, lower, refuse};
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::reply::ReplyWriter;
 use pyralog_wire::resp::{SLOTS, slot};
@@ -146,6 +146,10 @@ impl RedisConnection {
         let (topology, out) = (|| self.core.topology(space), &mut self.out);
         match (&*lower(words[1]), &words[2..]) {
             (b"keyslot", [key]) => out.integer(slot(key)),
+            // Clients compare this text to decide whether to use cluster mode.
+            _ if !self.core.is_cluster_enabled() => {
+                return refuse("This instance has cluster support disabled");
+            }
             (b"info", []) => topology().write_info(out),
             (b"slots", []) => topology().write_slots(out),
             (b"nodes", []) => topology().write_nodes(out),

@@ -1,34 +1,117 @@
 //! `INFO`, which reports on the node's connections and on the selected key-value space.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use pyralog_kv::arguments::{Args, lower};
-use pyralog_kv::commands::{CommandResult, server};
-use pyralog_wire::message::{SpaceConfig, SpaceStats};
+use pyralog_kv::arguments::{Args, integer, lower};
+use pyralog_kv::commands::{CommandResult, config, server};
+use pyralog_wire::message::{SpaceConfig, SpaceInfo, SpaceStats};
 use pyralog_wire::resp::Reply;
+use pyralog_wire::rights::Permission;
 
 use super::RedisConnection;
-use super::clients::ClientReport;
 use super::introspection::REDIS_VERSION;
+use super::registry::{ClientQuery, ClientReport};
+use super::requests::Authority;
 
 /// The title of a section, and its fields as `name:value`, separated by spaces.
 type Section = (&'static str, String);
+
+/// The statistics of a key-value space's commands: the numbers of each field, summed over the partitions.
+#[derive(Default)]
+struct Activity(BTreeMap<String, [u64; 4]>);
+
+impl Activity {
+    fn add(&mut self, reply: Reply) {
+        let Reply::List(rows) = reply else { return };
+        for row in rows {
+            let Reply::List(row) = row else { continue };
+            let [Reply::Bytes(name), numbers @ ..] = &row[..] else { continue };
+            let sums = self.0.entry(String::from_utf8_lossy(name).into_owned()).or_default();
+            for (sum, number) in sums.iter_mut().zip(numbers) {
+                *sum += if let Reply::Integer(number) = number { number.unsigned_abs() } else { 0 };
+            }
+        }
+    }
+
+    /// Returns the fields of the section `title`, each after a space.
+    fn fields(&self, title: &str) -> String {
+        let field = |(name, [count, time, rejected, failed]): (&String, &[u64; 4])| {
+            let (section, value) = match name.split('_').next()? {
+                "cmdstat" => {
+                    let mean = 100 * time / count.max(&1);
+                    let mean = format!("{}.{:02}", mean / 100, mean % 100);
+                    let errors = format!("rejected_calls={rejected},failed_calls={failed}");
+                    (
+                        "Commandstats",
+                        format!("calls={count},usec={time},usec_per_call={mean},{errors}"),
+                    )
+                }
+                "errorstat" => ("Errorstats", format!("count={count}")),
+                "used" | "number" => ("Memory", count.to_string()),
+                _ => ("Stats", count.to_string()),
+            };
+            (section == title).then(|| format!(" {name}:{value}"))
+        };
+        self.0.iter().filter_map(field).collect()
+    }
+}
+
+fn total(replies: &[Reply]) -> SpaceStats {
+    let mut stats = SpaceStats::default();
+    for reply in replies {
+        stats.add(reply);
+    }
+    stats
+}
+
+fn keyspace_field(database: u16, SpaceStats { keys, expiring_keys, .. }: SpaceStats) -> String {
+    if keys == 0 {
+        String::new()
+    } else {
+        format!(" db{database}:keys={keys},expires={expiring_keys},avg_ttl=0")
+    }
+}
 
 impl RedisConnection {
     /// Executes `INFO`. `wanted` lists the sections, or is empty for all of them.
     pub(super) async fn info(&mut self, wanted: Args<'_>) -> CommandResult {
         let replies = self.query_all_partitions(&[b"stats"]).await?;
-        let reports = self.core.client_reports(None).await?;
-        let space = self.core.space(&self.selected).filter(|_| !replies.is_empty());
-        let sections =
-            self.sections(space.map(|it| it.config).unwrap_or_default(), &replies, &reports);
+        let reports = self.core.query_clients(ClientQuery::Count).await?;
         let has = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-        let wants_all = wanted.is_empty()
-            || wanted
-                .iter()
-                .any(|word| matches!(&*lower(word), b"all" | b"default" | b"everything"));
+        let wants_all = wanted.iter().any(|word| matches!(&*lower(word), b"all" | b"everything"));
+        let wants = |title: &str| {
+            wants_all
+                || has(title)
+                || (wanted.is_empty() || has("default")) && title != "Commandstats"
+        };
+        let (space, mut activity) =
+            (self.space.clone().map(|(space, _)| space), Activity::default());
+        let mut config = space.as_ref().map(|it| it.config).unwrap_or_default();
+        let mut policy = config::policy(config.evict).to_owned();
+        if space.is_some() && self.core.is_upgraded() {
+            self.query_all_partitions(&[b"activity"])
+                .await?
+                .into_iter()
+                .for_each(|it| activity.add(it));
+            if let Reply::List(all) = self.ask(0, &[b"config", b"get", b"maxmemory*"]).await?
+                && let [_, Reply::Bytes(limit), _, Reply::Bytes(name)] = &all[..]
+            {
+                config.memory_bytes = integer(limit)?.unsigned_abs();
+                policy = String::from_utf8_lossy(name).into_owned();
+            }
+        }
         let mut text = String::new();
-        for (title, fields) in sections.iter().filter(|(title, _)| wants_all || has(title)) {
+        for (title, mut fields) in self.sections((config, &policy), &replies, &reports) {
+            if !wants(title) {
+                continue;
+            }
+            fields += &activity.fields(title);
+            if title == "Keyspace"
+                && let Some(space) = &space
+            {
+                fields += &self.other_databases(space).await;
+            }
             let gap = if text.is_empty() { "" } else { "\r\n" };
             write!(text, "{gap}# {title}\r\n").expect("writing to a String cannot fail");
             text.extend(fields.split_whitespace().flat_map(|field| [field, "\r\n"]));
@@ -37,21 +120,35 @@ impl RedisConnection {
         Ok(())
     }
 
+    /// Returns the keyspace fields of the other databases that the client may read. An unavailable one is omitted.
+    async fn other_databases(&self, own: &SpaceInfo) -> String {
+        let mut fields = String::new();
+        let is_listed = |it: &&SpaceInfo| {
+            own.config.database.is_some() && it.log != own.log && self.may(Permission::Read, it)
+        };
+        for space in self.core.databases().iter().filter(is_listed) {
+            let mut replies = Vec::new();
+            for partition in 0..space.partitions {
+                let target = self.target(space, partition, Authority::Server);
+                replies.extend(target.ask(&*self.core, &[b"stats"]).await);
+            }
+            if replies.len() == space.partitions as usize {
+                fields += &keyspace_field(space.config.database.unwrap_or(0), total(&replies));
+            }
+        }
+        fields
+    }
+
     /// Builds all sections from the partitions' replies to `STATS` and the cores' reports.
     fn sections(
         &self,
-        config: SpaceConfig,
+        (config, policy): (SpaceConfig, &str),
         replies: &[Reply],
         reports: &[ClientReport],
-    ) -> [Section; 8] {
-        let mut stats = SpaceStats::default();
-        for reply in replies {
-            stats.add(reply);
-        }
+    ) -> [Section; 10] {
+        let stats = total(replies);
         let [peak, channels, patterns] = server::extra_stats(replies);
-        let SpaceStats {
-            keys, expiring_keys, memory_bytes: used, blocked_clients, commands, ..
-        } = stats;
+        let SpaceStats { memory_bytes: used, blocked_clients, commands, .. } = stats;
         let SpaceStats { hits, misses, expired_keys, evicted_keys, longest_step_us, .. } = stats;
         let sum = |field: fn(&ClientReport) -> u64| reports.iter().map(field).sum::<u64>();
         let (open, accepted) = (sum(|it| it.open), sum(|it| it.accepted));
@@ -59,8 +156,7 @@ impl RedisConnection {
         let (version, mode, port) =
             (env!("CARGO_PKG_VERSION"), self.mode(), self.core.addresses()[1].port());
         let (uptime, most) = (self.core.uptime().as_secs(), self.core.connections_max());
-        let (peak, limit, policy) =
-            (peak.max(used), config.memory_bytes, server::policy(config.evict));
+        let (peak, limit, tracking) = (peak.max(used), config.memory_bytes, sum(|it| it.tracking));
         let [used_human, peak_human, limit_human] = [used, peak, limit].map(human_bytes);
         let (days, database) = (uptime / 86_400, config.database.unwrap_or(0));
         let server = format!(
@@ -76,17 +172,14 @@ impl RedisConnection {
             "total_connections_received:{accepted} total_commands_processed:{commands} total_net_input_bytes:{input} \
              total_net_output_bytes:{output} expired_keys:{expired_keys} evicted_keys:{evicted_keys} \
              keyspace_hits:{hits} keyspace_misses:{misses} pubsub_channels:{channels} pubsub_patterns:{patterns} \
-             longest_step_us:{longest_step_us}"
+             migrate_cached_sockets:0 longest_step_us:{longest_step_us}"
         );
-        let keyspace = format!("db{database}:keys={keys},expires={expiring_keys},avg_ttl=0");
+        let clients = format!(
+            "connected_clients:{open} maxclients:{most} blocked_clients:{blocked_clients} tracking_clients:{tracking}"
+        );
         [
             ("Server", server),
-            (
-                "Clients",
-                format!(
-                    "connected_clients:{open} maxclients:{most} blocked_clients:{blocked_clients}"
-                ),
-            ),
+            ("Clients", clients),
             ("Memory", memory),
             // Clients wait for `loading:0` before they send commands, but commands are accepted during a reload.
             (
@@ -95,8 +188,10 @@ impl RedisConnection {
             ),
             ("Stats", counters),
             ("Replication", "role:master connected_slaves:0 master_repl_offset:0".to_owned()),
-            ("Cluster", format!("cluster_enabled:{}", u8::from(self.core.is_cluster()))),
-            ("Keyspace", if keys > 0 { keyspace } else { String::new() }),
+            ("Commandstats", String::new()),
+            ("Errorstats", String::new()),
+            ("Cluster", format!("cluster_enabled:{}", u8::from(self.core.is_cluster_enabled()))),
+            ("Keyspace", keyspace_field(database, stats)),
         ]
     }
 }

@@ -41,10 +41,14 @@ impl RedisConnection {
                 if integer(timeout)? < 0 {
                     return refuse("timeout is negative");
                 }
-                let quorum =
-                    self.space.as_ref().map_or(1, |(space, _)| self.core.write_quorum(space));
-                self.out.integer(quorum.saturating_sub(1));
+                self.out.integer(self.write_quorum().saturating_sub(1));
             }
+            ("slowlog", ..) => return self.slow_log(words).await,
+            // These are the replies of a Redis without modules or functions, and with its latency monitor off.
+            ("latency", b"latest", [])
+            | ("latency", b"history", [_])
+            | ("module" | "function", b"list", _) => self.out.list(0),
+            ("latency", b"reset", _) => self.out.integer(0),
             ("acl", b"whoami", []) => {
                 let rights = self.core.rights()?;
                 self.out.bulk(if rights.account.is_empty() { "default" } else { &rights.account });
@@ -60,7 +64,10 @@ impl RedisConnection {
                 listed().for_each(|command| describe(&mut self.out, command));
             }
             ("command", b"count", []) => self.out.integer(listed().count()),
-            ("command", b"docs", _) => self.out.map(0),
+            ("command", b"list", []) => {
+                self.out.bulks(listed().map(|it| it.name).collect::<Vec<_>>().into_iter());
+            }
+            ("command", b"docs", _) | ("latency", b"histogram", _) => self.out.map(0),
             ("command", b"info", names) => {
                 self.out.list(names.len());
                 for name in names {
@@ -75,6 +82,35 @@ impl RedisConnection {
                 self.out.bulks(keys.into_iter());
             }
             ("cluster", ..) => return self.cluster(words),
+            _ => return Err(CommandError::subcommand(words)),
+        }
+        Ok(())
+    }
+
+    /// Executes `SLOWLOG`, which combines the slow logs of the partitions.
+    async fn slow_log(&mut self, words: Args<'_>) -> CommandResult {
+        let (mut entries, mut len) = (Vec::new(), 0);
+        for reply in self.query_all_partitions(words).await? {
+            match reply {
+                Reply::Integer(count) => len += count,
+                Reply::List(all) => entries.extend(all),
+                _ => {}
+            }
+        }
+        match &*lower(words[1]) {
+            b"len" => self.out.integer(len),
+            b"reset" => self.out.ok(),
+            b"get" => {
+                entries.sort_by_key(|entry| match entry {
+                    Reply::List(fields) if let [_, Reply::Integer(second), ..] = fields[..] => {
+                        -second
+                    }
+                    _ => 0,
+                });
+                let count = words.get(2).map_or(Ok(10), |word| integer(word))?;
+                entries.truncate(count.try_into().unwrap_or(usize::MAX));
+                self.out.reply(&Reply::List(entries));
+            }
             _ => return Err(CommandError::subcommand(words)),
         }
         Ok(())

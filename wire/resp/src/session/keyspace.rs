@@ -46,7 +46,7 @@ impl RedisConnection {
 
     /// Executes `KEYS` as a scan in steps, so that it does not block a core.
     pub(super) async fn keys(&mut self, pattern: &[u8]) -> CommandResult {
-        let (mut found, mut count, step) = (ReplyWriter::default(), 0, STEP_KEYS_MAX.to_string());
+        let (mut found, mut count, step) = (ReplyWriter::large(), 0, STEP_KEYS_MAX.to_string());
         for partition in self.covered_partitions() {
             let mut cursor = first_cursor(partition);
             loop {

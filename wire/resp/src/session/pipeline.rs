@@ -5,32 +5,37 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_formats::ids::{LogId, PartitionId};
 use pyralog_kv::arguments::CommandError;
 use pyralog_kv::commands::Merge;
+use pyralog_kv::limits::COMMAND_BYTES_MAX;
 use pyralog_kv::reply::{ReplyWriter, split_off};
+use pyralog_kv::request::RequestHeader;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{integer, read_line};
 
-use super::{Core, OUTPUT_BYTES, send};
+use super::requests::{Authority, Target};
+use super::{Core, OUTPUT_BYTES};
 
 /// The maximum capacity of the buffers that are kept for reuse in the next round.
 const REUSED_BYTES_MAX: usize = 16 << 10;
+
+type PartitionKey = (LogId, PartitionId);
 
 /// The source of the next replies, in command order.
 enum ReplySource {
     Local(Vec<u8>),
     /// The given number of replies from one partition.
-    Partition(u32, usize),
+    Partition(PartitionKey, usize),
     /// One reply from each of the given partitions, merged into a single reply.
-    Merged(Merge, Vec<u32>),
+    Merged(Merge, Vec<PartitionKey>),
 }
 
 /// The queued commands and received replies of one partition.
 struct PartitionQueue {
-    request: AskSpace,
-    /// The encoded commands that have not been executed yet. `unsent` is their number.
-    commands: Rc<Vec<u8>>,
-    unsent: usize,
+    target: Target,
+    /// The commands that have not been executed yet. An empty segment remains only if it is the last one.
+    segments: VecDeque<Segment>,
     /// The received replies. The field `ready` counts those that have not been passed on yet, and `taken` is the byte
     /// offset of the first of them.
     replies: Vec<u8>,
@@ -38,36 +43,82 @@ struct PartitionQueue {
     ready: usize,
 }
 
+/// Consecutive commands that can be sent in one request.
+#[derive(Default)]
+struct Segment {
+    header: Option<RequestHeader>,
+    /// The encoded header and commands. `unsent` is the number of commands.
+    payload: Rc<Vec<u8>>,
+    unsent: usize,
+}
+
 #[derive(Default)]
 pub(super) struct PipelineBatch {
     turns: VecDeque<ReplySource>,
-    groups: BTreeMap<u32, PartitionQueue>,
+    groups: BTreeMap<PartitionKey, PartitionQueue>,
     len: usize,
     /// Whether replies are dropped, as `CLIENT REPLY` requests.
     pub(super) is_muted: bool,
+    /// The header for the commands that are added next.
+    pub(super) header: Option<RequestHeader>,
 }
 
 impl PartitionQueue {
     /// Sends the remaining commands for execution, unless received replies are still waiting to be passed on.
     async fn fill(&mut self, core: &Rc<dyn Core>) {
-        if self.ready > 0 || self.unsent == 0 {
+        let Some(first) = self.segments.front_mut().filter(|it| self.ready == 0 && it.unsent > 0)
+        else {
             return;
-        }
-        (self.ready, self.replies) = match send(core, self.request, Rc::clone(&self.commands)).await
+        };
+        (self.ready, self.replies) = match self
+            .target
+            .send(&**core, Rc::clone(&first.payload))
+            .await
         {
             Ok((answered, replies)) => {
-                let commands = Rc::make_mut(&mut self.commands);
-                commands.drain(..commands.len().min(answered.bytes as usize));
-                (self.unsent.min(answered.commands as usize), replies)
+                let payload = Rc::make_mut(&mut first.payload);
+                let start = first.header.map_or(0, |_| RequestHeader::BYTES);
+                payload.drain(start..payload.len().min(start + answered.bytes as usize));
+                let executed = first.unsent.min(answered.commands as usize);
+                first.unsent -= executed;
+                if first.unsent == 0 && self.segments.len() > 1 {
+                    self.segments.pop_front();
+                }
+                (executed, replies)
             }
             Err(CommandError(text, _)) => {
                 let mut error = ReplyWriter::default();
                 error.error(&text);
-                self.commands = Rc::default();
-                (self.unsent, error.bytes.repeat(self.unsent))
+                // If the partition is unavailable, the later commands fail too, so that they do not wait one by one.
+                let failed =
+                    if first.payload.len() > COMMAND_BYTES_MAX { 1 } else { self.segments.len() };
+                let count = self.segments.drain(..failed).map(|it| it.unsent).sum();
+                (count, error.bytes.repeat(count))
             }
         };
-        (self.unsent, self.taken) = (self.unsent - self.ready, 0);
+        self.taken = 0;
+    }
+
+    fn push(&mut self, header: Option<RequestHeader>, command: &[u8]) {
+        let has_room = |it: &Segment| {
+            it.header == header && it.payload.len() + command.len() <= COMMAND_BYTES_MAX
+        };
+        if !self.segments.back().is_some_and(|last| last.unsent == 0 || has_room(last)) {
+            self.segments.push_back(Segment::default());
+        }
+        let last = self.segments.back_mut().expect("there is a segment");
+        let payload = Rc::make_mut(&mut last.payload);
+        if last.unsent == 0 {
+            payload.clear();
+            last.header = header.inspect(|header| header.write(payload));
+        }
+        payload.extend_from_slice(command);
+        last.unsent += 1;
+    }
+
+    fn bytes(&self) -> usize {
+        self.replies.capacity()
+            + self.segments.iter().map(|it| it.payload.capacity()).sum::<usize>()
     }
 
     /// Takes up to `most` replies. Returns their bytes and their number.
@@ -91,6 +142,11 @@ impl PipelineBatch {
         self.len
     }
 
+    /// Returns the memory used by the queued commands and the received replies.
+    pub(super) fn bytes(&self) -> usize {
+        self.groups.values().map(PartitionQueue::bytes).sum()
+    }
+
     /// Queues a reply that is produced locally, without a request to a partition.
     pub(super) fn push_local_reply(
         &mut self,
@@ -103,27 +159,30 @@ impl PipelineBatch {
         self.turns.push_back(ReplySource::Local(out.bytes));
     }
 
-    fn add(&mut self, request: AskSpace, command: &[u8]) -> u32 {
-        let group = self.groups.entry(request.partition.get()).or_insert_with(|| {
-            let (commands, replies) = Default::default();
-            PartitionQueue { request, commands, unsent: 0, replies, taken: 0, ready: 0 }
+    fn add(&mut self, target: Target, command: &[u8]) -> PartitionKey {
+        let key = (target.asked.log, target.asked.partition);
+        let group = self.groups.entry(key).or_insert_with(|| {
+            let (segments, replies) = Default::default();
+            PartitionQueue { target, segments, replies, taken: 0, ready: 0 }
         });
-        group.request = request;
-        Rc::make_mut(&mut group.commands).extend_from_slice(command);
-        group.unsent += 1;
+        // The queued commands of a partition must not run with the rights of a later command.
+        if group.segments.iter().all(|it| it.unsent == 0) || target.authority == Authority::Client {
+            group.target = target;
+        }
+        group.push(self.header, command);
         self.len += 1;
-        request.partition.get()
+        key
     }
 
     pub(super) fn push_command(&mut self, asked: AskSpace, command: &[u8]) {
-        let partition = self.add(asked, command);
+        let partition = self.add(asked.into(), command);
         match self.turns.back_mut() {
             Some(ReplySource::Partition(last, count)) if *last == partition => *count += 1,
             _ => self.turns.push_back(ReplySource::Partition(partition, 1)),
         }
     }
 
-    pub(super) fn push_split_command(&mut self, merge: Merge, parts: Vec<(AskSpace, Rc<Vec<u8>>)>) {
+    pub(super) fn push_split_command(&mut self, merge: Merge, parts: Vec<(Target, Rc<Vec<u8>>)>) {
         let partitions =
             parts.into_iter().map(|(asked, command)| self.add(asked, &command)).collect();
         self.turns.push_back(ReplySource::Merged(merge, partitions));
@@ -162,10 +221,7 @@ impl PipelineBatch {
         if self.turns.is_empty() {
             // Most connections use the same partition repeatedly, so keep that partition's buffers for reuse if they
             // are small.
-            let is_small = |it: &PartitionQueue| {
-                it.commands.capacity() + it.replies.capacity() <= REUSED_BYTES_MAX
-            };
-            if self.groups.len() > 1 || !self.groups.values().all(is_small) {
+            if self.groups.len() > 1 || self.bytes() > REUSED_BYTES_MAX {
                 self.groups.clear();
             }
             self.len = 0;
@@ -177,9 +233,9 @@ impl PipelineBatch {
         &mut self,
         core: &Rc<dyn Core>,
         out: &mut ReplyWriter,
-        (merge, partitions): (Merge, &[u32]),
+        (merge, partitions): (Merge, &[PartitionKey]),
     ) {
-        let (mut merged, mut sum, mut error) = (ReplyWriter::default(), 0, None);
+        let (mut merged, mut sum, mut error) = (ReplyWriter::large(), 0, None);
         let mut has_success = false;
         for partition in partitions {
             let group = self.groups.get_mut(partition).expect("the partition has queued commands");
@@ -188,8 +244,11 @@ impl PipelineBatch {
             let mut rest = reply;
             has_success |= !reply.starts_with(b"-");
             match (read_line(&mut rest), merge) {
+                (Some((b'-', _)), Merge::Receivers) if *partition != partitions[0] => {}
                 (Some((b'-', text)), _) => error = Some(String::from_utf8_lossy(text).into_owned()),
-                (Some((_, line)), Merge::Sum) => sum += integer(line).unwrap_or(0),
+                (Some((_, line)), Merge::Sum | Merge::Receivers) => {
+                    sum += integer(line).unwrap_or(0);
+                }
                 (_, Merge::Join) => merged.raw(rest),
                 (Some((b'_', _) | (b'$', b"-1")), _) if !merged.bytes.is_empty() => {}
                 _ => merged.bytes = reply.to_vec(),
@@ -203,7 +262,7 @@ impl PipelineBatch {
             }
             (Some(error), _) => out.error(&error),
             _ if merged.is_too_long() => out.error("ERR the reply is too long: request fewer keys"),
-            (None, Merge::Sum) => out.integer(sum),
+            (None, Merge::Sum | Merge::Receivers) => out.integer(sum),
             (None, Merge::Join) => {
                 out.list(partitions.len());
                 out.bytes.extend(merged.bytes);

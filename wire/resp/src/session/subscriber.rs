@@ -7,8 +7,10 @@ use futures_util::future::LocalBoxFuture;
 use pyralog_kv::arguments::{Args, refuse};
 use pyralog_kv::channels::{self, KINDS};
 use pyralog_kv::commands::CommandResult;
+use pyralog_kv::reply::split_off;
 use pyralog_wire::message::AskSpace;
-use pyralog_wire::resp::Reply;
+use pyralog_wire::resp::{Reply, integer, read_line};
+use pyralog_wire::rights::Permission;
 
 use super::{RedisConnection, Replies, command, send};
 use crate::limits::SUBSCRIPTION_BYTES_MAX;
@@ -52,14 +54,32 @@ impl RedisConnection {
     /// Forwards messages to the client. A subscriber that may have missed messages is disconnected.
     fn forward_messages(&mut self, replies: Replies) {
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
-            Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
+            Some(Reply::Bytes(mail)) => self.forward_permitted(&mail),
             _ => self.is_closed = true,
+        }
+    }
+
+    /// Forwards the messages of the own key-value space, and those of the other spaces that the client may read.
+    fn forward_permitted(&mut self, mut mail: &[u8]) {
+        while let Some(frame) = split_off(&mut mail) {
+            let Some((b':', source)) = read_line(&mut &frame[..]) else {
+                self.out.bytes.extend_from_slice(frame);
+                continue;
+            };
+            let (source, databases) =
+                (integer(source).map(i64::unsigned_abs), self.core.databases());
+            let space = databases.iter().find(|it| Some(it.log.get()) == source);
+            if !space.is_some_and(|space| self.may(Permission::Read, space)) {
+                split_off(&mut mail);
+            }
         }
     }
 
     /// Returns `Ready` once messages have been forwarded. Always returns `Pending` if there is no subscription.
     pub(super) fn poll_messages(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(hub) = self.subscriber.hub else { return Poll::Pending };
+        let Some(hub) = self.subscriber.hub.filter(|_| !self.is_closed) else {
+            return Poll::Pending;
+        };
         let ask = || Box::pin(send(&self.core, hub, command(&["listen"]))) as _;
         let replies =
             ready!(self.subscriber.listening.get_or_insert_with(ask).as_mut().poll(context));

@@ -2,10 +2,13 @@
 
 use pyralog_kv::arguments::{Args, CommandError, refuse};
 use pyralog_kv::commands::{CROSS_SLOT_ERROR, Command, CommandResult};
-use pyralog_kv::limits::COMMAND_BYTES_MAX;
+use pyralog_kv::limits::{COMMAND_BYTES_MAX, TRANSFER_BYTES_MAX};
 use pyralog_wire::resp::{Reply, partition_of};
 
 use super::{RedisConnection, command};
+
+/// The part of a request that is reserved for the watched keys.
+const WATCHED_BYTES_MAX: usize = COMMAND_BYTES_MAX / 32;
 
 /// The commands queued between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -14,6 +17,13 @@ pub(super) struct Transaction {
     pub(super) len: usize,
     partition: Option<u32>,
     pub(super) has_failed: bool,
+    pub(super) may_modify: bool,
+}
+
+impl Transaction {
+    pub(super) fn bytes(&self) -> usize {
+        self.commands.len()
+    }
 }
 
 impl RedisConnection {
@@ -33,12 +43,12 @@ impl RedisConnection {
         {
             return Err(CROSS_SLOT_ERROR);
         }
-        if transaction.commands.len() + bytes.len() > COMMAND_BYTES_MAX / 2 {
-            return refuse(format_args!(
-                "a transaction must not exceed {} bytes",
-                COMMAND_BYTES_MAX / 2
-            ));
+        let most = if self.core.is_upgraded() { TRANSFER_BYTES_MAX } else { COMMAND_BYTES_MAX }
+            - 2 * WATCHED_BYTES_MAX;
+        if transaction.commands.len() + bytes.len() > most {
+            return refuse(format_args!("a transaction must not exceed {most} bytes"));
         }
+        transaction.may_modify |= super::may_modify(command);
         transaction.commands.extend_from_slice(bytes);
         transaction.len += 1;
         self.round.push_local_reply(self.out.is_resp3, |out| out.status("QUEUED"));
@@ -70,9 +80,7 @@ impl RedisConnection {
 
     pub(super) async fn watch(&mut self, keys: Args<'_>) -> CommandResult {
         for key in keys {
-            if self.watched.iter().map(|word| word.len() + 64).sum::<usize>()
-                > COMMAND_BYTES_MAX / 32
-            {
+            if self.watched.iter().map(|word| word.len() + 64).sum::<usize>() > WATCHED_BYTES_MAX {
                 return refuse("too many keys are watched");
             }
             if let Reply::Integer(version) =

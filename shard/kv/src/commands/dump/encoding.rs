@@ -17,6 +17,8 @@ pub(super) type Decoded<T> = Result<T, CommandError>;
 pub(super) struct RdbReader<'p> {
     pub(super) rest: &'p [u8],
     decoded_bytes: usize,
+    /// Whether all nodes support paged values.
+    pub(super) is_upgraded: bool,
 }
 
 /// Encodes a payload.
@@ -60,8 +62,8 @@ fn trailer_bytes(len: usize) -> usize {
 }
 
 impl<'p> RdbReader<'p> {
-    pub(super) fn new(rest: &'p [u8]) -> Self {
-        Self { rest, decoded_bytes: 0 }
+    pub(super) fn new(rest: &'p [u8], is_upgraded: bool) -> Self {
+        Self { rest, decoded_bytes: 0, is_upgraded }
     }
 
     pub(super) fn decoded_bytes(&self) -> usize {

@@ -97,7 +97,7 @@ impl RestoredStream {
             // If the fields were truncated, this item is missing too.
             items.next().filter(|_| !fields.is_empty()).ok_or(MALFORMED)?;
             if flags & IS_DELETED == 0 {
-                check_value(pack(&fields).len())?;
+                check_value(pack(&fields).len(), reader.is_upgraded)?;
                 self.entries.insert(id, fields);
             }
         }

@@ -7,10 +7,9 @@ use crate::arguments::{
     Args, CommandError, Options, SYNTAX, at_least, exceed, integer, lower, printable_argument,
     refuse,
 };
-use crate::commands::{CommandResult, POP_BYTES_MAX, fitting};
+use crate::commands::{CommandResult, fitting, reply_room};
 use crate::limits::KEY_BYTES_MAX;
 use crate::owner::CommandContext;
-use crate::reply::ReplyWriter;
 use crate::table::stream::{Group, Id, Pending, Stream};
 use crate::table::{Streams, Table};
 
@@ -201,7 +200,7 @@ pub(super) fn read(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandRes
             word => Some(id(word)?),
         });
     }
-    let mut found = StreamReadReply(ReplyWriter::new(call.out.is_resp3), 0);
+    let mut found = StreamReadReply(call.out.empty_like(), 0);
     for (key, history) in reading.keys.iter().zip(histories) {
         register_consumer(call, key, member, false)?;
         let (stream, group) = find(call.table, key, member.0, "")?;
@@ -219,7 +218,7 @@ pub(super) fn read(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandRes
         // The reply must have room for the delivered entries in addition to the entries that it already contains.
         let parts = chosen.iter().map(|(_, packed)| packed.unwrap_or_default());
         let chosen =
-            &chosen[..fitting(POP_BYTES_MAX, [&found.0.bytes[..]].into_iter().chain(parts))
+            &chosen[..fitting(reply_room(call.out), [&found.0.bytes[..]].into_iter().chain(parts))
                 .saturating_sub(1)];
         if history.is_some() || !chosen.is_empty() {
             found.add(key, chosen.iter().copied());
