@@ -1,6 +1,7 @@
 """redis-py, redis-cli and redis-benchmark, as their users use them."""
 
 import json
+import signal
 import subprocess
 import sys
 import time
@@ -9,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 import redis
-from served import Served, pyralog, three_nodes
+from served import Connection, Served, pyralog, three_nodes
 
 
 def command_line(served: Served, program: str, *arguments: str, given: str = "") -> str:
@@ -139,6 +140,60 @@ def moved_slots(program: str) -> None:
         assert sorted(scanned) == sorted(keys)
 
 
+def tracking_failover(program: str) -> None:
+    """A leader that hangs sends no invalidations, so the cache of a client on another node must be flushed."""
+    with three_nodes(program) as nodes:
+        first = next(iter(nodes.values()))[0]
+        eventually(lambda: first.run("cluster", "status", "--json").replace(" ", "").count('"voter":true') == 3)
+        first.run("kv", "create", "s", "--durability", "synced", "--partitions", "1", "--database", "0")
+        plain: Any = redis.Redis(port=first.port)
+        eventually(lambda: len(plain.execute_command("cluster", "slots")[0]) == 5 and plain.wait(1, 1000) == 1)
+        leader, follower, _ = (node[1] for node in plain.execute_command("cluster", "slots")[0][2:])
+        large = bytes(range(256)) * 70_000
+        remote: Any = redis.Redis(port=follower)
+        eventually(lambda: remote.set("large", large) and remote.get("large") == large)
+        reader = Connection(follower)
+        reader.line("hello 3")
+        assert [reader.line("client tracking on"), reader.line("mget a b")] == ["+OK", ["*", "_", "_"]]
+        assert plain.set("a", 1) and reader.read() == [">", b"invalidate", ["*", b"a"]]
+        nodes[leader][1].send_signal(signal.SIGSTOP)
+        assert [reader.read(), reader.read()] == [[">", b"invalidate", "_"], None]
+        eventually(lambda: remote.get("large") == large)
+
+
+def control(served: Served) -> None:
+    """The commands with which operators and monitoring tools inspect and control other clients."""
+    admin, other = Connection(served.port), Connection(served.port)
+    client: Any = redis.Redis(port=served.port)
+    number = str(other.line("client id"))[1:]
+    assert admin.line("client pause 3600000 write") == "+OK" and other.line("get paused") == "$-1"
+    other.send(["set", "paused", "1"])
+    assert [admin.line("get paused"), admin.line("client unpause"), other.read()] == ["$-1", "+OK", "+OK"]
+    other.send(["blpop", "nothing", "0"])
+    assert [admin.line(f"client kill id {number}"), other.read()] == [":1", None]
+    assert client.config_set("slowlog-log-slower-than", 0) and client.incr("slow")
+    assert client.slowlog_get(1)[0]["command"] == b"INCRBY slow 1" and client.slowlog_reset()
+    assert client.info("commandstats")["cmdstat_incrby"]["calls"] == 1
+    assert admin.line("cluster slots") == "-ERR" and client.info()["cluster_enabled"] == 0
+    with client.pipeline(transaction=False) as many:
+        for _ in range(45):
+            many.set("large", b"x" * 10**6).get("large")
+        assert len(many.execute()) == 90
+    assert Connection(served.port).ask(["set", "large", bytes(129 << 20)]) == "-ERR"
+
+
+def databases(served: Served, is_wide: bool) -> None:
+    """Channels and keyspace events cross databases, also into one that does not exist yet."""
+    listener, client = Connection(served.port), Connection(served.port)
+    assert [listener.line("set kept 1"), listener.line("config set notify-keyspace-events E$")] == ["+OK"] * 2
+    listener.line("psubscribe *")
+    assert [client.line("select 9"), client.line("publish news x"), client.line("set k v")] == ["+OK", ":1", "+OK"]
+    assert listener.read() == ["*", b"pmessage", b"*", b"news", b"x"]
+    assert listener.read() == ["*", b"pmessage", b"*", b"__keyevent@9__:set", b"k"]
+    assert [client.line("flushall"), client.line("select 0")] == ["+OK"] * 2
+    assert client.line("exists kept") == (":0" if is_wide else ":1")
+
+
 def accounts(served: Served) -> None:
     password = json.loads(served.run("user", "add", "ann", "--json"))["password"]
     token, authority = served.run("token", "add", "web").strip(), f"{served.data}/data/tls/ca.pem"
@@ -152,15 +207,34 @@ def accounts(served: Served) -> None:
     login = ["--tls", "--cacert", authority, "--user", "ann", "--pass", password, "--no-auth-warning"]
     assert command_line(served, "redis-cli", *login, "get", "a") == "token\n"
     assert "NOAUTH" in command_line(served, "redis-cli", "get", "a")
+    # This account may read databases 0 and 2, but not database 9.
+    granted = json.loads(served.run("user", "add", "bob", "read:log:default", "read:log:default-2", "--json"))
+    tls: dict[str, Any] = {"ssl": True, "ssl_ca_certs": authority, "socket_timeout": 120}
+    bob: Any = redis.Redis("localhost", served.port, username="bob", password=granted["password"], **tls)
+    assert bob.client_kill_filter(user="ann") == 0
+    with bob.pubsub() as listener:
+        listener.subscribe("news")
+        messages = listener.listen()
+        next(messages)
+        for database in (9, 2):
+            ann = redis.Redis("localhost", served.port, database, username="ann", password=password, **tls)
+            ann.publish("news", database)
+        assert next(messages)["data"] == b"2"
 
 
 with pyralog(sys.argv[1], has_tls=True) as one:
     library(one, 2)
     library(one, 3)
     tools(one)
+    control(one)
+    databases(one, is_wide=False)
     accounts(one)
 with pyralog(sys.argv[1], "--set", "redis.core_ports=true") as one:
     cluster(one)
+with pyralog(sys.argv[1], "--set", "redis.cluster_enabled=true", "--set", "redis.flush_all_databases=true") as one:
+    assert redis.RedisCluster(host="127.0.0.1", port=one.port).set("key", "value")
+    databases(one, is_wide=True)
+tracking_failover(sys.argv[1])
 failover(sys.argv[1])
 moved_slots(sys.argv[1])
 print("redis-py, redis-cli and redis-benchmark work")

@@ -2,39 +2,27 @@
 
 import os
 import random
-import socket
 import sys
+import tempfile
 from collections.abc import Sequence
-from io import BufferedReader
 from pathlib import Path
 
-from served import pyralog, redis_server
+from served import Connection, process, pyralog, redis_server
 
 COMMANDS = Path(__file__).parents[3] / "shard/kv/tests/commands.txt"
 TYPES = [line.split("|") for line in COMMANDS.read_text().splitlines()]
-UNORDERED = {"hgetall", "hkeys", "hvals", "smembers", "sinter", "sdiff"}
+UNORDERED = {"smembers", "sinter", "sdiff"}
+if "REDIS_SERVER" in os.environ:
+    UNORDERED |= {"hgetall", "hkeys", "hvals"}  # Redis 8 sorts the fields of a hash by their expiry times.
+# Redis 7.0 lacks the commands that take FIELDS. `REDIS_SERVER` may name Redis 8, which has them.
+OLD_TYPES = [[pattern for pattern in line if " fields " not in pattern] for line in TYPES]
 
 
-class Connection:
-    def __init__(self, stream: socket.socket) -> None:
-        self.stream = stream
-        self.replies: BufferedReader = stream.makefile("rb")
-
-    def ask(self, words: Sequence[str | bytes]) -> object:
-        parts = [word.encode() if isinstance(word, str) else word for word in words]
-        self.stream.sendall(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(it), it) for it in parts))
-        reply = self.read()
-        return sorted(reply, key=str) if words[0] in UNORDERED and isinstance(reply, list) else reply
-
-    def read(self) -> object:
-        """Of an error, only its code."""
-        line = self.replies.readline().decode().strip()
-        kind, rest = line[0], line[1:]
-        if kind == "$" and rest != "-1":
-            return self.replies.read(int(rest) + 2)[:-2]
-        if kind in "*~%" and rest != "-1":
-            return [kind, *(self.read() for _ in range(int(rest) * (2 if kind == "%" else 1)))]
-        return line.split()[0] if kind == "-" else line
+def ask(connection: Connection, words: Sequence[str | bytes]) -> object:
+    reply = connection.ask(words)
+    if words[0] == "hgetall" and isinstance(reply, list) and len(str(reply)) > 300:
+        return sorted(reply, key=str)  # Only a small hash has an order.
+    return sorted(reply, key=str) if words[0] in UNORDERED and isinstance(reply, list) else reply
 
 
 class Pair:
@@ -46,7 +34,7 @@ class Pair:
     def same(self, *parts: object) -> object:
         """Checks that the replies are equal, and returns them. A string may hold several words."""
         words = [word for part in parts for word in ([part] if isinstance(part, bytes) else str(part).split())]
-        replies = self.ours.ask(words), self.theirs.ask(words)
+        replies = ask(self.ours, words), ask(self.theirs, words)
         assert replies[0] == replies[1], (str(words)[:300], str(replies[0])[:600], str(replies[1])[:600])
         return replies[0]
 
@@ -63,6 +51,7 @@ def bitmaps(pair: Pair, chance: random.Random) -> None:
         pair.same("bitfield a overflow", overflow, action, field, number, "get", field)
         pair.same("bitop", chance.choice(["and", "or", "xor"]), "b b a")
         pair.same("mget a b")
+        pair.same("lcs a b len")
 
 
 def sketches(pair: Pair, chance: random.Random) -> None:
@@ -157,6 +146,7 @@ def word(pattern: str, chance: random.Random, step: int) -> str:
         "G": list("gh"),
         "I": [str(number) for number in range(-4, 5)],
         "N": list("01234"),
+        "O": [str(number * 39_989) for number in range(8)],
         "F": [str(number / 2) for number in range(-9, 9)],
         "T": [str(10**9 * (step % 97 + 1) + 10**4 * step)],
         "S": [f"{max(step - back, 0)}-1" for back in range(30)],
@@ -164,29 +154,101 @@ def word(pattern: str, chance: random.Random, step: int) -> str:
     return chance.choice(choices.get(pattern, [pattern]))
 
 
+def commands(pair: Pair, chance: random.Random, steps: range) -> None:
+    types = OLD_TYPES if pair.theirs.line("httl a fields 1 f") == "-ERR" else TYPES
+    for step in steps:
+        kind = chance.randrange(2) if chance.randrange(8) == 0 else step // 150 % len(types)
+        words = [word(pattern, chance, step) for pattern in chance.choice(types[kind]).split()]
+        if step % 150 == 0:
+            words = ["del", "a", "b", "c"]
+        replies = ask(pair.ours, words), ask(pair.theirs, words)
+        # Since Redis 7.2 a consumer that has read nothing exists too.
+        assert replies[0] == replies[1] or "createconsumer" in words, (step, " ".join(words), str(replies)[:600])
+
+
+def large_values(pair: Pair, chance: random.Random) -> None:
+    """The commands, the transaction and the replies each exceed one request between cores."""
+    value = chance.randbytes(17_000_000)
+    for command in ("multi", "set page", "lpush queue", "exec"):
+        pair.same(command, *[value] * (" " in command))
+    pair.same("setbit seen 40000000 1")
+    for _ in range(40):
+        key, at = chance.choice(["page", "seen"]), chance.randrange(17_000_000)
+        pair.same(chance.choice([f"setbit {key} {at} 1", f"setrange {key} {at} text", f"append {key} tail"]))
+
+
+def invalidations(pairs: tuple[Pair, Pair], chance: random.Random) -> None:
+    """A tracking client gets the same invalidations from both servers. A change of the key `end` closes each round."""
+    reader, writer = pairs
+    reader.same("client tracking off")
+    writer.same("flushall")  # Otherwise Redis remembers the keys that the client has tracked earlier.
+    options = chance.choice(["", "optin", "optout", "bcast prefix a prefix end"])
+    reader.same("client tracking on", options, chance.choice(["", "noloop"]))
+    for _ in range(10):
+        for _ in range(8):
+            key, caching = chance.choice(["a", "ab", "c"]), "yes" if options == "optin" else "no"
+            if chance.randrange(2):
+                reader.same("client caching", caching)
+            reader.same(chance.choice([f"get {key}", "mget a c", f"strlen {key}"]))
+            chance.choice(pairs).same(chance.choice([f"incr {key}", f"del {key}", "mset a 1 c 2", f"setbit {key} 2 1"]))
+        reader.same("client caching yes")
+        reader.same("exists end")
+        writer.same("incr end")
+        keys = []
+        for connection in (reader.ours, reader.theirs):
+            while b"end" not in (found := [key for push in connection.pushes for key in flatten(push)]):
+                connection.line("ping")
+            keys.append(set(found))
+            connection.pushes.clear()
+        assert keys[0] == keys[1], (options, keys)
+
+
+def flatten(reply: object) -> list[object]:
+    return [leaf for part in reply for leaf in flatten(part)] if isinstance(reply, list) else [reply]
+
+
+def restarts(program: str, theirs: Connection) -> None:
+    """Our server is killed between the steps, and Redis is not."""
+    chance = random.Random(0)
+    theirs.line("hello 2")
+    theirs.line("flushall")
+    with tempfile.TemporaryDirectory() as home:
+        for start in range(0, 1400, 225):
+            with process(program, home, "--data-dir", f"{home}/data") as (served, _):
+                pair = Pair(Connection(served.port), theirs)
+                for key in "abcd":
+                    for query in ("get K", "hgetall K", "smembers K", "lrange K 0 -1", "zrange K 0 -1", "xrange K - +"):
+                        pair.same(query.replace("K", key))
+                commands(pair, chance, range(start, start + 225))
+                if start == 900:
+                    large_values(pair, chance)
+                if start == 1125:
+                    pair.same("mget page seen")
+                    pair.same("brpop queue 0")
+                    pair.same("del page seen")
+
+
 def main(program: str) -> None:
-    with pyralog(program) as served, redis_server() as path, socket.socket(socket.AF_UNIX) as stream:
+    with pyralog(program) as served, redis_server() as path:
         served.run("kv", "create", "memory", "--partitions", "1", "--database", "0")
-        stream.connect(path)
-        ours, theirs = Connection(socket.create_connection(("127.0.0.1", served.port))), Connection(stream)
-        theirs.ask(["config", "set", "sanitize-dump-payload", "yes"])
+        pair, reader = (Pair(Connection(served.port), Connection(path)) for _ in range(2))
+        pair.theirs.line("config set sanitize-dump-payload yes")
         for seed in range(int(os.environ.get("PYRALOG_SEEDS", "4"))):
             chance = random.Random(seed)
-            for connection in (ours, theirs):
-                connection.ask(["hello", str(2 + seed % 2)])
-                connection.ask(["flushall"])
-            for step in range(2100):
-                kind = chance.randrange(2) if chance.randrange(8) == 0 else step // 150 % len(TYPES)
-                words = [word(pattern, chance, step) for pattern in chance.choice(TYPES[kind]).split()]
-                if step % 150 == 0:
-                    words = ["del", "a", "b", "c"]
-                replies = ours.ask(words), theirs.ask(words)
-                # Since Redis 7.2 a consumer that has read nothing exists too.
-                assert replies[0] == replies[1] or "createconsumer" in words, (seed, step, " ".join(words), replies)
-            pair = Pair(ours, theirs)
+            for connection in (pair.ours, pair.theirs):
+                connection.line(f"hello {2 + seed % 2}")
+                connection.line("flushall")
+            commands(pair, chance, range(2100))
             for scenario in (bitmaps, sketches, places, sorting, packing, payloads):
                 pair.same("flushall")
                 scenario(pair, chance)
+            pair.same("flushall")
+            for connection in (reader.ours, reader.theirs):
+                connection.line("hello 3")
+            for _ in range(4):
+                invalidations((reader, pair), chance)
+            reader.same("client tracking off")
+        restarts(program, pair.theirs)
     print("redis-server replies the same")
 
 

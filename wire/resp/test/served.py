@@ -1,9 +1,11 @@
 """Servers for the length of a test: ours, and redis-server."""
 
 import json
+import os
+import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
@@ -19,6 +21,44 @@ class Served:
         """What a command of the program prints, with the server's data directory as its home."""
         command = [self.program, *arguments, "--server", self.address]
         return subprocess.run(command, env={"HOME": self.data}, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+class Connection:
+    """A client that returns replies with their types."""
+
+    def __init__(self, address: int | str) -> None:
+        """Connects to a port on loopback, or to the path of a socket."""
+        self.stream = socket.socket(socket.AF_INET if isinstance(address, int) else socket.AF_UNIX)
+        self.stream.settimeout(120)
+        self.stream.connect(("127.0.0.1", address) if isinstance(address, int) else address)
+        self.replies = self.stream.makefile("rb")
+        self.pushes: list[object] = []
+
+    def send(self, words: Sequence[str | bytes]) -> None:
+        parts = [word.encode() if isinstance(word, str) else word for word in words]
+        self.stream.sendall(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(it), it) for it in parts))
+
+    def ask(self, words: Sequence[str | bytes]) -> object:
+        """Returns the reply. The push messages that precede it are added to `pushes`."""
+        self.send(words)
+        while isinstance(reply := self.read(), list) and reply[0] == ">":
+            self.pushes.append(reply[1:])
+        return reply
+
+    def line(self, text: str) -> object:
+        return self.ask(text.split())
+
+    def read(self) -> object:
+        """Returns only the code of an error, and `None` once the connection is closed."""
+        line = self.replies.readline().decode().strip()
+        if not line:
+            return None
+        kind, rest = line[0], line[1:]
+        if kind in "$=" and rest != "-1":
+            return self.replies.read(int(rest) + 2)[:-2]
+        if kind in "*~%>" and rest != "-1":
+            return [kind, *(self.read() for _ in range(int(rest) * (2 if kind == "%" else 1)))]
+        return line.split()[0] if kind == "-" else line
 
 
 @contextmanager
@@ -62,9 +102,10 @@ def three_nodes(program: str, *flags: str) -> Iterator[dict[int, tuple[Served, s
 
 @contextmanager
 def redis_server() -> Iterator[str]:
-    """Gives the path of its socket."""
+    """Gives the path of its socket. `REDIS_SERVER` selects another program than Debian's."""
     with tempfile.TemporaryDirectory() as home:
-        command = ["redis-server", "--port", "0", "--unixsocket", f"{home}/socket", "--save", "", "--dir", home]
+        program = os.environ.get("REDIS_SERVER", "redis-server")
+        command = [program, "--port", "0", "--unixsocket", f"{home}/socket", "--save", "", "--dir", home]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
             try:
                 assert server.stdout and any("ready to accept" in line.lower() for line in server.stdout)
