@@ -15,6 +15,7 @@ pub mod reply;
 pub mod request;
 mod scripts;
 mod table;
+pub mod transfers;
 
 pub use commands::dump::file::{RdbError, RdbFile, RdbItem};
 pub use commands::dump::import::{DumpedKey, DumpedValue};

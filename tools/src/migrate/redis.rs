@@ -148,10 +148,10 @@ struct DatabaseImport {
     space: Space,
     /// The space's count of evicted keys at the start.
     evicted_before: u64,
-    /// The commands that wait to be sent, and their size.
-    queued: Vec<Vec<Vec<u8>>>,
+    /// The commands that wait to be sent, each with whether it is the only one for its key, and their size.
+    queued: Vec<(Vec<Vec<u8>>, bool)>,
     queued_bytes: usize,
-    /// The keys for which a command has failed. They may be incomplete, and are deleted after their last command.
+    /// The keys for which one of several commands has failed. They may be incomplete, and are deleted after their last command.
     rejected: BTreeMap<Vec<u8>, String>,
     keys: u64,
     failed_keys: u64,
@@ -193,9 +193,10 @@ impl DatabaseImport {
         match key.value.and_then(|value| value.into_commands(&key.name, key.expiry)) {
             Err(problem) => self.record_problem(&key.name, &problem.0),
             Ok(commands) => {
+                let is_only = commands.len() == 1;
                 for command in commands {
                     self.queued_bytes += command.iter().map(Vec::len).sum::<usize>();
-                    self.queued.push(command);
+                    self.queued.push((command, is_only));
                     if self.queued_bytes >= IMPORT_STEP_BYTES {
                         self.send()?;
                     }
@@ -209,13 +210,16 @@ impl DatabaseImport {
         let queued = std::mem::take(&mut self.queued);
         self.queued_bytes = 0;
         let words: Vec<Vec<&[u8]>> =
-            queued.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+            queued.iter().map(|(words, _)| words.iter().map(Vec::as_slice).collect()).collect();
         let commands: Vec<_> = words.iter().map(Vec::as_slice).collect();
-        for (words, reply) in commands.iter().zip(self.space.run(&commands).map_err(failed)?) {
+        for ((words, is_only), reply) in
+            queued.iter().zip(self.space.run(&commands).map_err(failed)?)
+        {
             match reply {
                 Reply::Error(text) if text.starts_with("OOM") => return Err(self.too_small()),
+                Reply::Error(text) if *is_only => self.record_problem(&words[1], &text),
                 Reply::Error(text) => {
-                    self.rejected.entry(words[1].to_vec()).or_insert(text);
+                    self.rejected.entry(words[1].clone()).or_insert(text);
                 }
                 _ => {}
             }
