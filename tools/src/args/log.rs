@@ -38,6 +38,7 @@ Examples:
   pyralog log create users --compact on
   pyralog log create ledger --integrity signed
   pyralog log create cache --memory --max-bytes 512MiB --ttl 1h")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent flag")]
 pub(crate) struct CreateArgs {
     /// Name of the log: letters, digits, '.', '_' and '-'
     pub(crate) name: String,

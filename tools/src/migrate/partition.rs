@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pyralog_client::blocking::{Client, StoredReader};
-use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Stored};
+use pyralog_client::{ClientError, ErrorCode, LogProperty, Offset, PartitionId, StartFrom, Stored};
 use pyralog_kafka::source::{Fetched, SourceError, SourceRecord};
 use pyralog_log::batch::{BatchError, Decoder, Flags, Items, MirrorBatchBuilder, Record};
 use pyralog_text::exit::{Failure, Status};
@@ -75,6 +75,7 @@ pub(super) struct PartitionMigrator {
     /// Number of records skipped because Pyralog cannot store them.
     pub(super) skipped: u64,
     skips_unsupported: bool,
+    allows_large_records: bool,
     start: Offset,
     /// Whether the log's existing records are known to match the topic.
     is_known: bool,
@@ -103,6 +104,8 @@ impl PartitionMigrator {
             return Err(MigrationError::Destination(diverged_log_error(&topic)));
         }
         let reader = client.stored(&topic, number, found.high)?;
+        let allows_large_records =
+            LogProperty::allow_large_records(&client.log_properties(&topic)?);
         let mut place = Self {
             topic,
             partition,
@@ -112,6 +115,7 @@ impl PartitionMigrator {
             bytes: 0,
             skipped: 0,
             skips_unsupported,
+            allows_large_records,
             start,
             is_known: found.high == found.low || found.high <= start,
             client: client.clone(),
@@ -131,7 +135,7 @@ impl PartitionMigrator {
     /// Returns a chunk without records that advances the log's end offset to at least `end`.
     fn chunk(&self, end: Offset) -> Chunk {
         let mut chunk = Chunk {
-            placer: MirrorBatchBuilder::new(self.end),
+            placer: MirrorBatchBuilder::new(self.end).with_large_records(self.allows_large_records),
             batches: Vec::new(),
             hashes: Hashes::new(),
         };
@@ -185,6 +189,10 @@ impl PartitionMigrator {
         chunk: &mut Chunk,
         (offset, codec, record): SourceRecord<'_>,
     ) -> Result<(), MigrationError> {
+        // A large value and the waiting batches may not fit in one request.
+        if record.as_ref().is_ok_and(|it| it.value.is_some_and(|it| it.len() > CHUNK_BYTES)) {
+            self.flush(chunk)?;
+        }
         let taken = record.map_err(|unfit| unfit.to_string()).and_then(|record| {
             let pushed = chunk.placer.push(offset, &record, codec, &mut chunk.batches);
             pushed.map(|()| hash(&record)).map_err(|error| error.to_string())
@@ -197,15 +205,21 @@ impl PartitionMigrator {
             Err(problem) => {
                 let text =
                     format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
-                let failure = Failure::failed(text).hint("use --skip-unfit to skip such records");
+                let mut hint = "use --skip-unfit to skip such records".to_owned();
+                if !self.allows_large_records {
+                    let alter = format!("pyralog log alter {} --large-records on", self.topic);
+                    hint = format!("if the record is too large, run `{alter}`; or {hint}");
+                }
+                let failure = Failure::failed(text).hint(hint);
                 return Err(MigrationError::Destination(failure));
             }
         }
-        if chunk.batches.len() >= CHUNK_BYTES {
-            chunk.placer.finish(Offset::ZERO, &mut chunk.batches);
-            self.write(chunk)?;
-        }
-        Ok(())
+        if chunk.batches.len() >= CHUNK_BYTES { self.flush(chunk) } else { Ok(()) }
+    }
+
+    fn flush(&mut self, chunk: &mut Chunk) -> Result<(), MigrationError> {
+        chunk.placer.finish(Offset::ZERO, &mut chunk.batches);
+        self.write(chunk)
     }
 
     /// Appends a chunk, and verifies it by reading it back.

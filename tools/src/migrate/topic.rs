@@ -1,9 +1,9 @@
 //! Prepares the destination log of a topic, and reports the result of its migration.
 
 use pyralog_client::blocking::Client;
-use pyralog_client::{ClientError, LogOptions};
+use pyralog_client::{ClientError, LogDescription, LogOptions, LogProperty};
 use pyralog_formats::quantity::{count_human, counted};
-use pyralog_kafka::source::{Setting, import_topic_configs};
+use pyralog_kafka::source::{ImportedConfigs, Setting, import_topic_configs};
 use pyralog_text::exit::Failure;
 use pyralog_wire::name;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub(super) struct TopicMigration {
     pub(super) skipped: u64,
     /// Number of offsets that cannot be read yet because of an open transaction.
     pub(super) waiting: u64,
-    /// The topic's settings that have no equivalent for a log.
+    /// The topic's configs that were not copied.
     unmapped_settings: Vec<String>,
     /// The reason why the topic was not copied completely, if any.
     pub(super) problem: Option<Failure>,
@@ -55,16 +55,7 @@ impl TopicMigration {
         name::check_changeable(topic).map_err(|error| Failure::failed(error.to_string()))?;
         let wanted = u32::try_from(self.partitions).unwrap_or(u32::MAX);
         let log = match client.describe_log(topic) {
-            Err(ClientError::UnknownLog { .. }) => {
-                let (changeable, left) = import_topic_configs(settings);
-                self.unmapped_settings =
-                    left.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
-                let partitions = Some(wanted);
-                client.create_log_with(
-                    topic,
-                    LogOptions { partitions, changeable, ..LogOptions::default() },
-                )
-            }
+            Err(ClientError::UnknownLog { .. }) => self.create_log(client, topic, wanted, settings),
             Ok(log) if log.config.partitions < wanted => client.add_partitions(topic, wanted),
             found => found,
         };
@@ -77,6 +68,31 @@ impl TopicMigration {
             return Err(Failure::failed(text));
         }
         Ok(())
+    }
+
+    fn create_log(
+        &mut self,
+        client: &Client,
+        topic: &str,
+        partitions: u32,
+        settings: &[Setting],
+    ) -> Result<LogDescription, ClientError> {
+        let ImportedConfigs { settings, properties, rejected } = import_topic_configs(settings);
+        let options = LogOptions {
+            partitions: Some(partitions),
+            changeable: settings,
+            ..LogOptions::default()
+        };
+        let log = client.create_log_with(topic, options)?;
+        self.unmapped_settings =
+            rejected.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
+        for LogProperty { name, value } in properties {
+            // A server or a cluster member of release 0.2 cannot store properties.
+            if client.set_log_property(topic, &name, Some(&value)).is_err() {
+                self.unmapped_settings.push(format!("{name}={value}"));
+            }
+        }
+        Ok(log)
     }
 
     pub(super) fn row(&self, name: &str) -> Vec<String> {
@@ -108,7 +124,7 @@ impl TopicMigration {
         let mut notes = Vec::new();
         if !self.unmapped_settings.is_empty() {
             notes.push(format!(
-                "{name}: Pyralog has no equivalent setting for {}",
+                "{name}: these configs were not copied: {}",
                 self.unmapped_settings.join(", ")
             ));
         }

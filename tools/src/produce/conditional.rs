@@ -65,7 +65,7 @@ impl ConditionalAppend {
         let headers = record.headers.iter();
         self.bytes += RECORD_BYTES_MIN + len(record.key) + len(record.value);
         self.bytes += headers.clone().map(|(name, value)| name.len() + len(*value)).sum::<usize>();
-        if self.bytes > BATCH_BYTES_MAX {
+        if self.bytes > BATCH_BYTES_MAX && !self.records.is_empty() {
             let limit = bytes_human(BATCH_BYTES_MAX as u64);
             return Err(Failure::failed(format!("--if-end accepts at most {limit} of records")));
         }

@@ -113,12 +113,24 @@ impl Client {
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     /// The server rejects the request while any node runs a release before 0.3.
     pub async fn allow_large_records(&self, log: &str, allows: bool) -> Result<(), ClientError> {
+        let value = LARGE_BATCH_BYTES_MAX.to_string();
+        self.set_log_property(log, LogProperty::MESSAGE_BYTES, allows.then_some(&value)).await
+    }
+
+    /// Sets a property of a log, or removes it if `value` is `None`. The server does not validate the value.
+    ///
+    /// # Errors
+    /// Fails like [`Self::allow_large_records`].
+    pub async fn set_log_property(
+        &self,
+        log: &str,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), ClientError> {
         let mut properties = self.log_properties(log).await?;
         let previous = Some(properties.clone());
-        let name = LogProperty::MESSAGE_BYTES.to_owned();
         properties.retain(|it| it.name != name);
-        let value = LARGE_BATCH_BYTES_MAX.to_string();
-        properties.extend(allows.then_some(LogProperty { name, value }));
+        properties.extend(value.map(|it| LogProperty { name: name.into(), value: it.into() }));
         let (name, options) = (log.to_owned(), LogOptions::default());
         let request = ConfigureLog { name, options, properties, previous };
         name_unknown_log(log, self.call(request, RetrySafety::NotIdempotent).await).map(drop)

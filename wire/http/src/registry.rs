@@ -84,18 +84,19 @@ async fn handle(
     Extension(guest): Extension<Arc<RecordsContext>>,
     request: Request,
 ) -> Result<Response, ErrorResponse> {
-    let _slot = guest.admit().await?;
-    let asked = read_request(request).await?;
-    let (permission, subject) = asked.required_permission();
-    guest.require(permission, Scope::Schema, subject).await?;
-    let document = if permission == Permission::Read {
-        execute_request(&store, &asked).await?.0
-    } else {
-        // A separate task keeps running if the client disconnects, so no change escapes the audit log.
-        let changed = tokio::spawn(execute_and_audit(store, Arc::clone(&guest), asked)).await;
-        changed.map_err(|_ended| ErrorReply::from(ErrorCode::ShuttingDown))??
-    };
-    Ok(match document {
+    // A separate task keeps running if the client disconnects, so no change escapes the audit log.
+    let executing = tokio::spawn(async move {
+        let _slot = guest.admit().await?;
+        let asked = read_request(request).await?;
+        let (permission, subject) = asked.required_permission();
+        guest.require(permission, Scope::Schema, subject).await?;
+        if permission == Permission::Read {
+            Ok(execute_request(&store, &asked).await?.0)
+        } else {
+            execute_and_audit(&store, &guest, &asked).await
+        }
+    });
+    Ok(match executing.await.map_err(|_ended| ErrorReply::from(ErrorCode::ShuttingDown))?? {
         // A string is the text of a schema, and is sent without JSON quoting.
         Value::String(text) => answer(StatusCode::OK, "application/json", text),
         document => answer(StatusCode::OK, "application/json", json_line(&document)),
@@ -105,11 +106,11 @@ async fn handle(
 /// Executes a request that may change the registry. Registering a known schema changes nothing, and is not audited,
 /// because every producer does so when it starts.
 async fn execute_and_audit(
-    store: Arc<Store>,
-    guest: Arc<RecordsContext>,
-    asked: RegistryRequest,
+    store: &Store,
+    guest: &RecordsContext,
+    asked: &RegistryRequest,
 ) -> Result<Value, ErrorResponse> {
-    let outcome = execute_request(&store, &asked).await;
+    let outcome = execute_request(store, asked).await;
     let (what, error) = match outcome {
         Ok((document, false)) => return Ok(document),
         Ok((ref document, true)) => (document.to_string(), None),

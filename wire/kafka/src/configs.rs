@@ -24,7 +24,7 @@ use crate::messages::admin::{
 };
 use crate::records::TimestampType;
 use definitions::{APPEND_TIME, CLEANUP_POLICY, DEFINITIONS, MIN_IN_SYNC, TIMESTAMP_TYPE};
-pub use topic::import_topic_configs;
+pub use topic::{ImportedConfigs, import_topic_configs};
 pub(crate) use topic::{Operation, TopicConfigs};
 
 // Resource types.

@@ -54,7 +54,7 @@ pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
 type ProducerPartition = (i64, LogId, PartitionId);
 
 /// The failed batches that the producers on a connection must retry. For each producer and partition, the map holds the
-/// producer epoch and the first sequence number of the last failed batch.
+/// last failed batch.
 ///
 /// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later batch would
 /// mislead the producer. If the later batch gets `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka concludes that the failed
@@ -62,14 +62,27 @@ type ProducerPartition = (i64, LogId, PartitionId);
 /// concludes that the failed batch is stored. That is false if the failed batch reused a sequence number. The broker
 /// therefore reports every later batch as timed out, until the producer retries the failed batch.
 #[derive(Debug, Default)]
-pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
+pub(crate) struct Pipelines(BTreeMap<ProducerPartition, FailedBatch>);
+
+#[derive(Clone, Copy, Debug)]
+struct FailedBatch {
+    epoch: i16,
+    first_sequence: i32,
+    /// Whether no batch of an unidentified producer has failed since.
+    is_last: bool,
+}
 
 impl Pipelines {
     /// Returns whether a batch is a retry that follows no failed batch. Clients retry in order, so all earlier batches of
     /// the producer are then resolved.
     fn is_first_retry(&self, key: ProducerPartition, producer: Producer) -> bool {
-        let failed = self.0.get(&key).filter(|(epoch, _)| *epoch == producer.epoch);
-        failed.is_some_and(|(_, failed)| !follows(producer.first_sequence, *failed))
+        let failed = self.0.get(&key).filter(|it| it.epoch == producer.epoch && it.is_last);
+        failed.is_some_and(|it| !follows(producer.first_sequence, it.first_sequence))
+    }
+
+    /// Records that a batch for this partition of some topic has failed before its producer was identified.
+    fn report_unidentified(&mut self, partition: PartitionId) {
+        self.0.iter_mut().filter(|(key, _)| key.2 == partition).for_each(|it| it.1.is_last = false);
     }
 
     /// Returns the outcome to report for a batch. Must be called in the order of the responses.
@@ -79,11 +92,13 @@ impl Pipelines {
         producer: Producer,
         outcome: Result<Appended, ProduceError>,
     ) -> Result<Appended, ProduceError> {
-        let is_behind_failure = self.0.remove(&key).is_some_and(|(epoch, failed)| {
-            epoch == producer.epoch && follows(producer.first_sequence, failed)
+        let is_behind_failure = self.0.remove(&key).is_some_and(|failed| {
+            failed.epoch == producer.epoch
+                && follows(producer.first_sequence, failed.first_sequence)
         });
         if is_behind_failure || outcome.as_ref().is_err_and(|(code, _)| error::is_retried(*code)) {
-            self.0.insert(key, (producer.epoch, producer.first_sequence));
+            let Producer { epoch, first_sequence, .. } = producer;
+            self.0.insert(key, FailedBatch { epoch, first_sequence, is_last: true });
         }
         match outcome {
             Ok(_) | Err((error::OUT_OF_ORDER_SEQUENCE | error::UNKNOWN_PRODUCER, _))
@@ -143,7 +158,14 @@ pub(crate) async fn produce(
             partitions.push(async move {
                 let appended = match begun {
                     Ok(begun) => begun.finish(&broker).await,
-                    Err(refused) => Err(refused),
+                    Err(refused) => {
+                        if let (true, Ok(partition)) =
+                            (error::is_retried(refused.0), partition(index))
+                        {
+                            broker.pipelines.borrow_mut().report_unidentified(partition);
+                        }
+                        Err(refused)
+                    }
                 };
                 let mut answer = partition_response(index, appended, rules.append_time_ms);
                 answer.error_code =
@@ -279,19 +301,24 @@ impl PendingProduce {
         let can_redirect = terms.expects_response && !may_be_kafkajs;
         let is_leader =
             if can_redirect { broker.check_leader(append.log, append.partition) } else { Ok(()) };
-        let answer = match is_leader {
-            Err(code) => Err(code),
-            Ok(()) => {
-                let batches = batch.keep(session).map_err(bad)?;
-                if batches.len() > PAYLOAD_BYTES_MAX as usize {
-                    let text = format!(
-                        "the records need more than {PAYLOAD_BYTES_MAX} bytes: send smaller batches"
-                    );
-                    return Err(bad(BadRecords::TooLarge(text)));
-                }
-                Ok(broker.ask(append.into(), batches).await)
-            }
-        };
+        if let Err(code) = is_leader {
+            return Ok(Self {
+                append,
+                producer,
+                is_transactional,
+                session,
+                checksums,
+                answer: Err(code),
+            });
+        }
+        let batches = batch.keep(session).map_err(bad)?;
+        if batches.len() > PAYLOAD_BYTES_MAX as usize {
+            let text = format!(
+                "the records need more than {PAYLOAD_BYTES_MAX} bytes: send smaller batches"
+            );
+            return Err(bad(BadRecords::TooLarge(text)));
+        }
+        let answer = Ok(broker.ask(append.into(), batches).await);
         Ok(Self { append, producer, is_transactional, session, checksums, answer })
     }
 

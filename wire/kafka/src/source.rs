@@ -5,7 +5,7 @@
 mod login;
 mod records;
 
-pub use crate::configs::import_topic_configs;
+pub use crate::configs::{ImportedConfigs, import_topic_configs};
 pub use records::SourceRecord;
 
 use std::collections::BTreeMap;

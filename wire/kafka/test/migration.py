@@ -20,9 +20,14 @@ MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
 
 
 def fill(address: str) -> None:
-    """Writes records with each codec, an aborted and a committed transaction, and a committed offset."""
+    """Writes large records, records with each codec, an aborted and a committed transaction, and a committed offset."""
     admin = AdminClient({"bootstrap.servers": address})
-    admin.create_topics([NewTopic("orders", 2, config={"retention.ms": "86400000"})])["orders"].result(60)
+    config = {"retention.ms": "86400000", "max.message.bytes": "20000000"}
+    admin.create_topics([NewTopic("orders", 2, config=config)])["orders"].result(60)
+    large = Producer({"bootstrap.servers": address, "message.max.bytes": 20_000_000})
+    for size, headers in [(3 << 20, 0), (15 << 20, 0), (1, 100)]:
+        large.produce("orders", b"x" * size, partition=0, headers=[("h", b"v")] * headers)
+    assert large.flush(60) == 0
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"]:
         producer = Producer({"bootstrap.servers": address, "compression.type": codec, "transactional.id": "shop"})
         producer.init_transactions(60)
@@ -43,9 +48,9 @@ def contents(address: str) -> list[Any]:
     consumer = Consumer({"bootstrap.servers": address, "group.id": "billing", "enable.auto.commit": False})
     committed = [it.offset for it in consumer.committed(PARTITIONS, 60)]
     consumer.assign(PARTITIONS)
-    found = consumer.consume(1000, 60)
+    found = consumer.consume(1003, 60)
     consumer.close()
-    assert len(found) == 1000
+    assert len(found) == 1003
     records = [(it.partition(), it.offset(), it.timestamp(), it.key(), it.value(), it.headers()) for it in found]
     return [committed, sorted(records, key=lambda it: it[:2])]
 

@@ -35,6 +35,7 @@ pub struct MirrorBatchBuilder {
     /// The offset of the first record in the open batch.
     base: Offset,
     batch: Vec<u8>,
+    flags: Flags,
 }
 
 impl MirrorBatchBuilder {
@@ -42,7 +43,13 @@ impl MirrorBatchBuilder {
     #[must_use]
     pub fn new(end: Offset) -> Self {
         let builder = RowsBuilder::new(BuilderConfig::default());
-        Self { builder, end, base: end, batch: Vec::new() }
+        Self { builder, end, base: end, batch: Vec::new(), flags: Flags::default() }
+    }
+
+    /// Sets whether the builder accepts [large records](Flags::LARGE).
+    #[must_use]
+    pub fn with_large_records(self, allows: bool) -> Self {
+        Self { flags: if allows { Flags::LARGE } else { Flags::default() }, ..self }
     }
 
     /// Adds a record at `offset`, which must be greater than all earlier offsets. Full batches are appended to `out`.
@@ -73,7 +80,8 @@ impl MirrorBatchBuilder {
             }
         }
         self.close(out);
-        self.builder.thin(BuilderConfig { codec, ..BuilderConfig::default() }, 0);
+        self.builder
+            .thin(BuilderConfig { codec, flags: self.flags, ..BuilderConfig::default() }, 0);
         self.builder.push(record)?;
         self.base = offset;
         self.record_offset_delta(offset);

@@ -274,7 +274,7 @@ impl RestoredValue {
             Self::SortedSet(all) if !all.is_empty() && !all.iter().any(|it| it.1.is_nan()) => {
                 all.iter().try_for_each(|(member, _)| name(member))
             }
-            Self::Stream(_) => Ok(()),
+            Self::Stream(stream) => stream.check(is_upgraded),
             _ => Err(MALFORMED),
         }
     }

@@ -5,7 +5,7 @@ use pyralog_wire::message::LogProperty;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, Response};
 
 use crate::partitions::OwnedPartition;
-use crate::service::CoreReply;
+use crate::service::{CoreReply, Payload};
 use crate::shard::Shard;
 
 /// Checks that a log accepts large records. A log can have properties only if all nodes support large records.
@@ -33,8 +33,23 @@ pub(crate) fn are_in(reply: &CoreReply) -> bool {
     ) && batches.any(|batch| batch.header().flags.contains(Flags::LARGE))
 }
 
-pub(crate) fn client_too_old() -> ErrorReply {
-    let text = "the log has large records (over 4 MiB or with more than 64 headers), which this client \
-                cannot read: upgrade the client to Pyralog 0.3 or later";
-    ErrorReply::new(ErrorCode::InvalidRequest, text)
+/// Ends a response before its first large record, for a client that cannot decode such records.
+///
+/// # Errors
+/// Fails if no earlier record remains, or if the response cannot be shortened.
+pub(crate) fn cut_before_first(mut reply: CoreReply) -> Result<CoreReply, ErrorReply> {
+    let mut kept = Vec::new();
+    for batch in reply.payload.pieces().flat_map(|it| Items::new(it).batches().flatten()) {
+        if !batch.header().flags.contains(Flags::LARGE) {
+            kept.push(batch.bytes().to_vec().into());
+        } else if let (Response::Fetch(fetched), [_, ..]) = (&mut reply.response, &kept[..]) {
+            fetched.next_offset = batch.header().covered_from();
+            break;
+        } else {
+            let text = "the log has large records (over 4 MiB or with more than 64 headers), which this \
+                        client cannot read: upgrade the client to Pyralog 0.3 or later";
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
+        }
+    }
+    Ok(CoreReply { payload: Payload::Bytes(kept), ..reply })
 }

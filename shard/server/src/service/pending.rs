@@ -368,10 +368,13 @@ impl PendingRequest {
             _ => outcome,
         };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
-        match outcome {
+        let outcome = match outcome {
             Ok(reply) if !self.caller.reads_large_records() && large_records::are_in(&reply) => {
-                self.respond_once(Err(large_records::client_too_old()));
+                large_records::cut_before_first(reply)
             }
+            outcome => outcome,
+        };
+        match outcome {
             Ok(reply) if conversion::has_kafka_batches(&reply) && !reads_all() => {
                 let converting = async move {
                     let reply =

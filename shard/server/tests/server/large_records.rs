@@ -3,8 +3,8 @@
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, ConsumerConfig, Record, Stop, TransactionConfig};
 use pyralog_log::batch::{BuilderConfig, Flags, Record as Row, RowsBuilder};
-use pyralog_wire::ErrorCode;
 use pyralog_wire::message::FetchFrom;
+use pyralog_wire::{ErrorCode, Response};
 
 use crate::support::*;
 
@@ -29,6 +29,9 @@ fn large_records_need_the_option_and_a_current_client() {
     old.append(log, 0, &batches).unwrap();
     client.allow_large_records("a", false).unwrap();
     assert_refused(old.append(log, 0, &batches), ErrorCode::BatchTooLarge);
+    let response = old.ask(fetch(log, 0, FetchFrom::Earliest), &[]).unwrap();
+    let ends_before_it = matches!(response, Response::Fetch(it) if it.next_offset == 2.into());
+    assert!(ends_before_it, "an old client reads up to the large record: {response:?}");
     let error = old.ask(fetch(log, 0, FetchFrom::Offset(2.into())), &[]).unwrap_err();
     assert!(error.message.contains("upgrade the client"), "{error}");
 }

@@ -36,6 +36,11 @@ impl ServerVerifier {
     }
 }
 
+/// Returns whether a certificate contains the object identifier of the extension that limits the names a CA may certify.
+fn has_name_constraints(certificate: &[u8]) -> bool {
+    certificate.windows(5).any(|bytes| bytes == [0x06, 0x03, 0x55, 0x1D, 0x1E])
+}
+
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
@@ -59,7 +64,7 @@ impl ServerCertVerifier for ServerVerifier {
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented,
                 ..
-            })) if presented.is_empty() => {}
+            })) if presented.is_empty() && !has_name_constraints(certificate) => {}
             outcome => outcome?,
         }
         Ok(ServerCertVerified::assertion())

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use pyralog_formats::durability::Durability;
+use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_wire::message::LogProperty;
 use pyralog_wire::{LogChanges, LogConfig, LogOptions, LogStorage};
 
@@ -220,26 +221,42 @@ fn difference<'a>(list: &'a str, other: &str) -> Vec<&'a str> {
     words(list).filter(|word| !other.contains(word)).collect()
 }
 
-/// Converts the configs of a topic in another Kafka cluster into log settings, and also returns the configs that have
-/// no such setting. A value that the topic inherits from its brokers' defaults is ignored, unless it concerns retention
-/// or the cleanup policy.
+/// The configs of a topic in another Kafka cluster, converted for a new log.
+#[derive(Debug)]
+pub struct ImportedConfigs<'s> {
+    /// The settings of the log.
+    pub settings: LogChanges,
+    /// The configs that the settings cannot express.
+    pub properties: Vec<LogProperty>,
+    /// The configs that are invalid here.
+    pub rejected: Vec<&'s source::Setting>,
+}
+
+/// Converts the configs of a topic in another Kafka cluster. A value that the topic inherits from its brokers' defaults
+/// is ignored, unless it concerns retention or the cleanup policy, or allows large records.
 #[must_use]
-pub fn import_topic_configs(settings: &[source::Setting]) -> (LogChanges, Vec<&source::Setting>) {
-    let stays = |name: &str| matches!(name, CLEANUP_POLICY | "retention.ms" | "retention.bytes");
+pub fn import_topic_configs(settings: &[source::Setting]) -> ImportedConfigs<'_> {
+    let is_inherited = |it: &source::Setting| match &*it.name {
+        CLEANUP_POLICY | "retention.ms" | "retention.bytes" => true,
+        MESSAGE_BYTES => it.value.parse().ok() > Some(VALUE_BYTES_MAX),
+        _ => false,
+    };
     // Tiering configs are not carried over, because the object store is specific to a server.
     let is_tiered = |name: &str| name.starts_with("remote.") || name.starts_with("local.");
     let new = TopicConfigs::of(LogConfig::default(), &[], LogConfig::default());
-    let (mut imported, mut left) = (new.clone(), Vec::new());
-    for setting in settings.iter().filter(|it| it.is_of_topic || stays(&it.name)) {
+    let (mut imported, mut rejected) = (new.clone(), Vec::new());
+    for setting in settings.iter().filter(|it| it.is_of_topic || is_inherited(it)) {
         let (mut alone, name) = (new.clone(), &*setting.name);
-        if is_tiered(name)
-            || alone.apply(&[(name, Operation::Set(&setting.value))]).is_err()
-            || alone.needs_property(name)
-        {
-            left.push(setting);
+        let is_too_high =
+            name == MESSAGE_BYTES && setting.value.parse().ok() > Some(MESSAGE_BYTES_MAX);
+        let value = if is_too_high { &MESSAGE_BYTES_MAX.to_string() } else { &setting.value };
+        if is_tiered(name) || alone.apply(&[(name, Operation::Set(value))]).is_err() {
+            rejected.push(setting);
         } else {
             imported.explicit.append(&mut alone.explicit);
         }
     }
-    (imported.creation_settings(), left)
+    let mut properties = imported.properties();
+    properties.retain(|it| imported.needs_property(&it.name));
+    ImportedConfigs { settings: imported.creation_settings(), properties, rejected }
 }

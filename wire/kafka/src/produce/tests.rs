@@ -103,6 +103,19 @@ fn batches_behind_a_failed_one_time_out_until_the_producer_retries() {
 }
 
 #[test]
+fn a_session_does_not_resume_after_an_unidentified_batch_has_failed() {
+    let (key, mut pipelines) = ((7, LogId::new(1), PartitionId::ZERO), Pipelines::default());
+    let second = Producer { id: 7, epoch: 0, first_sequence: 2 };
+    let timed_out = || Err((error::REQUEST_TIMED_OUT, String::new()));
+    pipelines.report(key, second, timed_out()).unwrap_err();
+    assert!(pipelines.is_first_retry(key, second));
+    pipelines.report_unidentified(key.2);
+    assert!(!pipelines.is_first_retry(key, second), "that batch may have been the first");
+    pipelines.report(key, second, timed_out()).unwrap_err();
+    assert!(pipelines.is_first_retry(key, second));
+}
+
+#[test]
 fn a_gap_that_is_closed_by_the_time_of_the_response_is_retried() {
     assert_eq!(codes([(1, None), (2, Some(gap(2))), (2, None)]).0, [0, 7, 0]);
 }

@@ -33,14 +33,11 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let Account { grants, roles, .. } = bob();
     let fetch =
         FetchEncrypted { log: LOG, partition: PARTITION, from: Offset::new(9), bytes_max: 1 << 20 };
+    let batch = FetchBatch { log: LOG, partition: PARTITION, offset: Offset::new(9) };
     let create =
         CreateEncryptedLog { name: name(), options: LogOptions::default(), master: master() };
     vec![
-        (
-            "fetch-batch",
-            FetchBatch { log: LOG, partition: PARTITION, offset: Offset::new(9) }.into(),
-            0,
-        ),
+        ("fetch-batch", batch.into(), 0),
         (
             "append-if",
             AppendIf {

@@ -107,11 +107,11 @@ impl DumpedValue {
             RestoredValue::List(all) => add("rpush", &mut all.into_iter().map(|it| vec![it])),
             RestoredValue::Set(all) => add("sadd", &mut all.into_iter().map(|it| vec![it])),
             RestoredValue::Hash(all) => {
-                let expire = |(field, _, at): &(Vec<u8>, _, u64)| {
+                let set_expiry = |(field, _, at): &(Vec<u8>, _, u64)| {
                     let command = words("hpexpireat", key, [&at.to_string(), "fields", "1"]);
                     [command, vec![field.clone()]].concat()
                 };
-                let expiries: Vec<_> = all.iter().filter(|it| it.2 > 0).map(expire).collect();
+                let expiries: Vec<_> = all.iter().filter(|it| it.2 > 0).map(set_expiry).collect();
                 add("hset", &mut all.into_iter().map(|it| vec![it.0, it.1]));
                 commands.extend(expiries);
             }

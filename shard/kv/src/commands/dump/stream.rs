@@ -48,6 +48,11 @@ fn read_time(reader: &mut RdbReader<'_>) -> Decoded<u64> {
 }
 
 impl RestoredStream {
+    /// Checks that the entries are within the size limit.
+    pub(super) fn check(&self, is_upgraded: bool) -> Decoded<()> {
+        self.entries.values().try_for_each(|fields| check_value(pack(fields).len(), is_upgraded))
+    }
+
     /// Reads a stream of the RDB type `kind`.
     pub(super) fn read(reader: &mut RdbReader<'_>, kind: u8) -> Decoded<Self> {
         let mut stream = Self::default();
@@ -97,7 +102,6 @@ impl RestoredStream {
             // If the fields were truncated, this item is missing too.
             items.next().filter(|_| !fields.is_empty()).ok_or(MALFORMED)?;
             if flags & IS_DELETED == 0 {
-                check_value(pack(&fields).len(), reader.is_upgraded)?;
                 self.entries.insert(id, fields);
             }
         }

@@ -181,9 +181,9 @@ async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Comm
 
 fn alter_command(shard: &Shard, name: &str, changes: &LogChanges) -> Result<Command, ErrorReply> {
     let entry = entry_of(shard, name)?;
-    let changed = entry.config.changed(changes);
+    let altered = entry.config.changed(changes);
     let config =
-        changed.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
+        altered.map_err(|error| ErrorReply::new(ErrorCode::InvalidConfig, error.to_string()))?;
     require_memory(shard, &config, Some(&entry.config))?;
     if !entry.config.is_tiered {
         require_store(shard, &config)?;
