@@ -7,9 +7,9 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 
 use crate::records::Record;
 
-/// What a scan is about. Ranges are half-open.
+/// The ranges that a scan reads. They are half-open.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub(crate) struct ScanBounds {
     pub(crate) partitions: Range<i64>,
     pub(crate) offsets: Range<i64>,
     /// In microseconds since 1970.
@@ -25,13 +25,13 @@ const NO_FIELDS: [&str; 6] = ["_partition", "_offset", "_time", "_key", "_header
 
 const ALL: Range<i64> = i64::MIN..i64::MAX;
 
-impl Default for Bounds {
+impl Default for ScanBounds {
     fn default() -> Self {
         Self { partitions: ALL, offsets: ALL, times: ALL, words: Vec::new(), key: None }
     }
 }
 
-impl Bounds {
+impl ScanBounds {
     /// Narrows them by a condition. `false` if it says something else too, so that it has to be checked elsewhere.
     pub(crate) fn narrow(&mut self, condition: &Expr) -> bool {
         let Some((name, range)) = range_of(condition) else { return false };
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn ranges_of_the_log_are_taken_and_nothing_else() {
-        let mut bounds = Bounds::default();
+        let mut bounds = ScanBounds::default();
         let offset = || col("_offset");
         for taken in [
             offset().gt_eq(lit(10_i64)),
@@ -156,7 +156,10 @@ mod tests {
         ] {
             assert!(bounds.narrow(&taken), "{taken}");
         }
-        assert_eq!(bounds, Bounds { partitions: 3..4, offsets: 10..19, ..Bounds::default() });
+        assert_eq!(
+            bounds,
+            ScanBounds { partitions: 3..4, offsets: 10..19, ..ScanBounds::default() }
+        );
         let before = bounds.clone();
         for left in [
             offset().not_eq(lit(10_i64)),
@@ -172,7 +175,7 @@ mod tests {
 
     #[test]
     fn words_are_those_of_fields() {
-        let mut bounds = Bounds::default();
+        let mut bounds = ScanBounds::default();
         let inner = get_field(col("commit"), "kind");
         bounds.note(&inner.eq(lit("create")), true);
         bounds.note(&lit("x").eq(col("a")), true);

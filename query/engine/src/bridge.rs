@@ -28,16 +28,16 @@ pub(crate) async fn give_way() {
 
 /// Something that the queries of a program share.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Common<T>(watch::Sender<T>);
+pub struct SharedCell<T>(watch::Sender<T>);
 
-impl<T> Common<T> {
+impl<T> SharedCell<T> {
     /// Looks at it. It does not change meanwhile.
-    pub(crate) fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
+    pub fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
         look(&self.0.borrow())
     }
 
     /// Changes it.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut T)) {
+    pub fn change(&self, change: impl FnOnce(&mut T)) {
         self.0.send_modify(change);
     }
 }
@@ -129,7 +129,7 @@ impl Bridge {
 ///
 /// # Errors
 /// What the query fails with, or why it was ended.
-pub(crate) async fn bounded(
+pub async fn bounded(
     longest: Option<Duration>,
     stopped: impl Future<Output = Failure>,
     query: impl Future<Output = Result<(), Failure>>,
@@ -161,10 +161,10 @@ pub(crate) async fn pause() {
 }
 
 /// Connects to a server. One that does not listen yet is waited for, so that a script can start it in the line before.
-pub(crate) async fn connect(
-    settings: &Settings,
-    security: &Security,
-) -> Result<Client, ClientError> {
+///
+/// # Errors
+/// Fails if no server accepts the connection or the login.
+pub async fn connect(settings: &Settings, security: &Security) -> Result<Client, ClientError> {
     let config = ClientConfig {
         name: concat!("pyralog-query/", env!("CARGO_PKG_VERSION")).to_owned(),
         connect_timeout: settings.timeout,

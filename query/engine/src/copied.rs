@@ -22,19 +22,19 @@ use datafusion::parquet::arrow::arrow_reader::{
     ParquetRecordBatchReaderBuilder,
 };
 
-use crate::bounds::Bounds;
-use crate::bridge::Common;
+use crate::bounds::ScanBounds;
+use crate::bridge::SharedCell;
 use crate::condition::{Condition, groups};
 use crate::copies::SHAPE;
 use crate::json::Kind;
 use crate::limits::{CHUNK_RECORDS, FOOTERS_MAX};
-use crate::log::Piece;
+use crate::log::PartitionRange;
 use crate::scan::Output;
-use crate::shape::{Shape, Source};
+use crate::shape::{RecordSchema, Source};
 
 /// The footers of copies that were read, by their paths. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Footers(Common<BTreeMap<PathBuf, Arc<Footer>>>);
+pub(crate) struct Footers(SharedCell<BTreeMap<PathBuf, Arc<Footer>>>);
 
 #[derive(Debug)]
 struct Footer {
@@ -42,7 +42,7 @@ struct Footer {
     file: (u64, SystemTime),
     metadata: ArrowReaderMetadata,
     /// What its records are like.
-    shape: Shape,
+    shape: RecordSchema,
 }
 
 impl Footers {
@@ -72,7 +72,7 @@ impl Footers {
 #[derive(Clone, Debug)]
 pub(crate) struct Copy {
     pub(crate) path: PathBuf,
-    pub(crate) piece: Piece,
+    pub(crate) piece: PartitionRange,
     pub(crate) footers: Footers,
 }
 
@@ -81,8 +81,8 @@ pub(crate) struct Copy {
 pub(crate) struct Wanted<'a> {
     pub(crate) output: &'a Output,
     /// What the table takes its records to be like.
-    pub(crate) shape: &'a Shape,
-    pub(crate) bounds: &'a Bounds,
+    pub(crate) shape: &'a RecordSchema,
+    pub(crate) bounds: &'a ScanBounds,
     pub(crate) conditions: &'a [Condition],
 }
 
@@ -94,8 +94,8 @@ pub(crate) struct Copied {
     reader: ParquetRecordBatchReader,
     columns: Vec<Taken>,
     schema: SchemaRef,
-    piece: Piece,
-    bounds: Bounds,
+    piece: PartitionRange,
+    bounds: ScanBounds,
     /// Whether some of its rows may lie outside the piece or the bounds.
     is_partial: bool,
 }
@@ -109,7 +109,7 @@ pub(crate) enum Taken {
 }
 
 /// The place of a column in a copy of this shape; `None` if the copy does not have it as it is wanted.
-pub(crate) fn place(source: &Source, shape: &Shape) -> Option<Taken> {
+pub(crate) fn place(source: &Source, shape: &RecordSchema) -> Option<Taken> {
     let system = |name: &str| Some(Taken::Column(vec![name.to_owned()]));
     match source {
         Source::Partition => Some(Taken::Partition),
@@ -170,7 +170,7 @@ impl Copied {
         let columns = columns.collect::<Option<Vec<_>>>()?;
         let offsets = &piece.offsets;
         let is_partial = offsets.end.since(offsets.start) < CHUNK_RECORDS
-            || bounds.times != Bounds::default().times;
+            || bounds.times != ScanBounds::default().times;
         let mut wanted: Vec<&[String]> = Vec::new();
         let system = ["_offset".to_owned(), "_time".to_owned()];
         if is_partial {

@@ -20,22 +20,24 @@ use datafusion::common::{DataFusionError, TableReference};
 use datafusion::parquet::arrow::ArrowWriter;
 use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::metadata::KeyValue;
-use datafusion::parquet::file::properties::{EnabledStatistics, WriterProperties};
+use datafusion::parquet::file::properties::{
+    EnabledStatistics, WriterProperties, WriterPropertiesBuilder,
+};
 use datafusion::parquet::schema::types::ColumnPath;
 use pyralog_client::{Client, LogDescription};
 
 use crate::bridge::on_threads;
 use crate::copied::Footers;
+use crate::failure::refused;
 use crate::failure::{Failure, explain};
-use crate::found::{Found, Tables};
+use crate::found::{ResolvedTable, Tables};
 use crate::insert::answer_count;
 use crate::limits::{CHUNK_RECORDS, COPIES_BYTES_MAX, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
-use crate::log::{Log, Piece, identity};
-use crate::materialized::refused;
-use crate::output::parquet;
+use crate::log::{Log, PartitionRange, identity};
 use crate::session::{Session, Sink, parse};
 use crate::settings::Settings;
-use crate::shape::Shape;
+use crate::shape::RecordSchema;
+use datafusion::parquet::basic::{Compression, ZstdLevel};
 
 /// The metadata of a copy that has the shape of its records.
 pub(crate) const SHAPE: &str = "pyralog.shape";
@@ -76,17 +78,17 @@ impl Copies {
     }
 
     /// Cuts a piece into what has a copy and what has none.
-    pub(crate) fn cut(&self, piece: &Piece) -> Vec<(Piece, Option<PathBuf>)> {
+    pub(crate) fn cut(&self, piece: &PartitionRange) -> Vec<(PartitionRange, Option<PathBuf>)> {
         let (partition, end) = (piece.partition.get(), piece.offsets.end.get());
         let (mut parts, mut start) =
-            (Vec::<(Piece, Option<PathBuf>)>::new(), piece.offsets.start.get());
+            (Vec::<(PartitionRange, Option<PathBuf>)>::new(), piece.offsets.start.get());
         while start < end {
             let chunk = (partition, start / CHUNK_RECORDS);
             let next = end.min((chunk.1 + 1) * CHUNK_RECORDS);
             let copy = self.chunks.contains(&chunk).then(|| self.path(chunk));
             match parts.last_mut() {
                 Some((last, None)) if copy.is_none() => last.offsets.end = next.into(),
-                _ => parts.push((Piece::new(partition, start..next), copy)),
+                _ => parts.push((PartitionRange::new(partition, start..next), copy)),
             }
             start = next;
         }
@@ -211,7 +213,10 @@ async fn clean(client: &Client, folder: &Path) -> Result<(), Failure> {
 
 impl Session {
     /// Removes the copies of what logs have lost.
-    pub(crate) async fn clean_copies(&mut self) -> Result<(), Failure> {
+    ///
+    /// # Errors
+    /// Fails if the server or the cache directory is unavailable.
+    pub async fn clean_copies(&mut self) -> Result<(), Failure> {
         let Some(folder) = folder(self.settings()).filter(|folder| folder.exists()) else {
             return Ok(());
         };
@@ -223,7 +228,7 @@ impl Session {
 
     /// Makes the copies that a log does not have yet.
     pub(crate) async fn copy(&mut self, name: &str, sink: &mut impl Sink) -> Result<(), Failure> {
-        let Some(Found::Log(log, _)) = self.find_log(name, None).await? else {
+        let Some(ResolvedTable::Log(log, _)) = self.find_log(name, None).await? else {
             if self.refresh(name).await? {
                 return Ok(());
             }
@@ -242,9 +247,9 @@ impl Session {
         clean(&log.client, &folder).await?;
         let missing = copies.missing(&log.snapshot);
         let threads = self.settings().threads.min(missing.len());
-        let (settings, recall) = (self.settings().clone(), self.recall().clone());
+        let (settings, cache) = (self.settings().clone(), self.cache().clone());
         let counts = on_threads(threads, move |number| {
-            let session = Session::over(log.client.clone(), settings.clone(), &recall);
+            let session = Session::with_client(log.client.clone(), settings.clone(), &cache);
             let chunks = missing.clone().into_iter().skip(number).step_by(threads);
             let (name, copies, folder) = (log.name.clone(), copies.clone(), folder.clone());
             let lock = Arc::clone(&lock);
@@ -278,7 +283,7 @@ impl Session {
         let mut tables = self.find_tables(&statement).await?;
         self.run_on(&statement, &mut tables, &mut |_| Ok(true), &mut making).await?;
         match tables.values().next() {
-            Some(Found::Log(_, shape)) if shape.is_said_by_fields() => making.finish(shape),
+            Some(ResolvedTable::Log(_, shape)) if shape.is_said_by_fields() => making.finish(shape),
             _ => Err(Failure::usage(format!(
                 "only logs of JSON objects have copies, and `{name}` has other records"
             ))),
@@ -288,7 +293,8 @@ impl Session {
     /// Has copies made of what a query has read from logs, if it was much.
     pub(crate) fn make_copies(&self, tables: &Tables, read: usize) {
         for found in tables.values().filter(|_| read as u64 >= CHUNK_RECORDS) {
-            if let Found::Log(Log { name, copies: Some(copies), snapshot, .. }, shape) = found
+            if let ResolvedTable::Log(Log { name, copies: Some(copies), snapshot, .. }, shape) =
+                found
                 && self.settings().cache.is_some()
                 && shape.is_said_by_fields()
                 && !copies.missing(snapshot).is_empty()
@@ -310,6 +316,12 @@ fn failed(error: ParquetError) -> Failure {
     explain(&error.into())
 }
 
+/// Returns the settings for writing Parquet files.
+#[must_use]
+pub fn parquet_properties() -> WriterPropertiesBuilder {
+    WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()))
+}
+
 /// How copies are written: with filters that know most of the texts that a group of rows does not have.
 fn properties(schema: &SchemaRef) -> WriterProperties {
     fn texts(fields: &Fields, path: &[String], found: &mut Vec<ColumnPath>) {
@@ -325,7 +337,7 @@ fn properties(schema: &SchemaRef) -> WriterProperties {
     let mut found = Vec::new();
     texts(schema.fields(), &[], &mut found);
     // Nothing reads the statistics of pages.
-    let properties = parquet().set_statistics_enabled(EnabledStatistics::Chunk);
+    let properties = parquet_properties().set_statistics_enabled(EnabledStatistics::Chunk);
     let properties = properties.set_dictionary_page_size_limit(COPY_DICTIONARY_BYTES);
     let properties = found.into_iter().fold(properties, |properties, path| {
         properties.set_column_bloom_filter_max_ndv(path, CHUNK_RECORDS)
@@ -349,16 +361,11 @@ impl Sink for Making {
         }
         Ok(())
     }
-
-    fn restart(&mut self) -> bool {
-        self.writer = None;
-        true
-    }
 }
 
 impl Making {
     /// Completes the copy of records that have this shape.
-    pub(crate) fn finish(self, shape: &Shape) -> Result<(), Failure> {
+    pub(crate) fn finish(self, shape: &RecordSchema) -> Result<(), Failure> {
         let Some(mut writer) = self.writer else { return Ok(()) };
         let text = serde_json::to_string(shape)
             .map_err(|error| failed(ParquetError::General(error.to_string())))?;
@@ -382,7 +389,7 @@ mod tests {
             footers: Footers::default(),
         };
         let cut = |offsets| -> Vec<(u64, u64, bool)> {
-            let parts = copies.cut(&Piece::new(0, offsets)).into_iter();
+            let parts = copies.cut(&PartitionRange::new(0, offsets)).into_iter();
             parts
                 .map(|(part, copy)| {
                     (part.offsets.start.get(), part.offsets.end.get(), copy.is_some())

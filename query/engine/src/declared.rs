@@ -7,11 +7,12 @@ use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption, Ident};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::failure::Failure;
+use crate::failure::refused;
 use crate::json::Kind;
 use crate::materialized::definitions::{self, Definition};
-use crate::materialized::{quoted, refused};
+use crate::materialized::quoted;
 use crate::session::Session;
-use crate::shape::Shape;
+use crate::shape::RecordSchema;
 use crate::statement::dotted;
 
 /// What such a table is stored as, for the parser.
@@ -85,7 +86,7 @@ pub(crate) fn fields(table: &CreateExternalTable) -> Vec<String> {
 }
 
 /// Adds the fields that no record had so far.
-pub(crate) fn expect(shape: &mut Shape, fields: &[String]) {
+pub(crate) fn expect(shape: &mut RecordSchema, fields: &[String]) {
     for field in fields {
         let mut known = shape.fields.named.iter();
         if !known.any(|(name, _)| name.eq_ignore_ascii_case(field)) {

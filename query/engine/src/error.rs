@@ -5,13 +5,13 @@ use std::fmt;
 
 use datafusion::error::DataFusionError;
 
-use crate::shape::Shape;
+use crate::shape::RecordSchema;
 
 /// Records do not fit the columns of their table. The query can run again with the shape widened by this one.
 #[derive(Clone, Debug)]
 pub(crate) struct Misfit {
     pub(crate) table: String,
-    pub(crate) shape: Shape,
+    pub(crate) shape: RecordSchema,
 }
 
 impl fmt::Display for Misfit {
@@ -35,7 +35,7 @@ impl fmt::Display for Gone {
 impl Error for Gone {}
 
 /// `error` as a plan passes it on.
-pub(crate) fn external(error: impl Error + Send + Sync + 'static) -> DataFusionError {
+pub fn external(error: impl Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
+use datafusion::arrow::error::ArrowError;
 use datafusion::common::{Column, DataFusionError, Diagnostic, SchemaError};
+use datafusion::parquet::errors::ParquetError;
 use datafusion::sql::sqlparser::parser::ParserError;
 use pyralog_client::{ClientError, ErrorCode, ErrorReply};
 pub use pyralog_text::exit::Status;
@@ -12,15 +14,19 @@ use crate::error::{Misfit, cause};
 
 /// A place in the SQL: line and column from 1, and how many characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) line: usize,
-    pub(crate) column: usize,
-    pub(crate) length: usize,
+pub struct SourceSpan {
+    /// The line, counted from 1.
+    pub line: usize,
+    /// The column, counted from 1.
+    pub column: usize,
+    /// The number of characters.
+    pub length: usize,
 }
 
-impl Place {
+impl SourceSpan {
     /// For programs.
-    pub(crate) fn json(self) -> Value {
+    #[must_use]
+    pub fn json(self) -> Value {
         json!({ "line": self.line, "column": self.column, "length": self.length })
     }
 }
@@ -30,7 +36,7 @@ impl Place {
 pub struct Failure {
     status: Status,
     message: String,
-    place: Option<Place>,
+    place: Option<SourceSpan>,
     hint: Option<String>,
     /// Why the log server has refused, if it has.
     code: Option<ErrorCode>,
@@ -57,7 +63,7 @@ impl Failure {
     }
 
     /// The same with a place.
-    pub(crate) fn at(self, place: Option<Place>) -> Self {
+    pub(crate) fn at(self, place: Option<SourceSpan>) -> Self {
         Self { place, ..self }
     }
 
@@ -67,12 +73,14 @@ impl Failure {
     }
 
     /// Where the SQL is wrong, if it is known.
-    pub(crate) fn place(&self) -> Option<Place> {
+    #[must_use]
+    pub fn place(&self) -> Option<SourceSpan> {
         self.place
     }
 
     /// Why the log server has refused, if it has.
-    pub(crate) fn code(&self) -> Option<ErrorCode> {
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
         self.code
     }
 
@@ -83,7 +91,8 @@ impl Failure {
     }
 
     /// Whether the caller may not do this: for lack of a login, a permission or TLS.
-    pub(crate) fn is_refusal(&self) -> bool {
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
         self.needs_login() || matches!(self.code, Some(ErrorCode::Denied | ErrorCode::TlsRequired))
     }
 
@@ -108,7 +117,7 @@ impl Failure {
     /// The line of `sql` that is wrong, and marks below the place.
     #[must_use]
     pub fn marked(&self, sql: &str) -> Option<String> {
-        let Place { line, column, length } = self.place?;
+        let SourceSpan { line, column, length } = self.place?;
         let text = sql.lines().nth(line - 1)?;
         let before: String = text.chars().take(column - 1).collect();
         let indent: String = before.chars().map(|c| if c == '\t' { c } else { ' ' }).collect();
@@ -125,8 +134,29 @@ impl From<ErrorReply> for Failure {
     }
 }
 
-/// The failure that an error of a plan is.
-pub(crate) fn explain(error: &DataFusionError) -> Failure {
+/// Converts an error of the log server's client.
+#[must_use]
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub fn refused(error: ClientError) -> Failure {
+    explain_client(&error)
+}
+
+impl From<ArrowError> for Failure {
+    fn from(error: ArrowError) -> Self {
+        Self::new(Status::Failure, format!("the result cannot be written in this format: {error}"))
+            .hint("--format json and --format csv support every type")
+    }
+}
+
+impl From<ParquetError> for Failure {
+    fn from(error: ParquetError) -> Self {
+        ArrowError::from(error).into()
+    }
+}
+
+/// Converts an error of `DataFusion`.
+#[must_use]
+pub fn explain(error: &DataFusionError) -> Failure {
     if let Some(error) = cause::<ClientError>(error) {
         return explain_client(error);
     }
@@ -226,7 +256,7 @@ fn explain_parser(error: &ParserError) -> Failure {
         Some((Ok(line), Ok(column))) if line > 0 && column > 0 => {
             let found =
                 message.rsplit_once("found: ").map_or(1, |(_, found)| found.chars().count());
-            Some(Place { line, column, length: found })
+            Some(SourceSpan { line, column, length: found })
         }
         _ => None,
     };
@@ -264,12 +294,12 @@ fn diagnostic(error: &DataFusionError) -> Option<&Diagnostic> {
     }
 }
 
-fn place_of(diagnostic: &Diagnostic) -> Option<Place> {
+fn place_of(diagnostic: &Diagnostic) -> Option<SourceSpan> {
     let span = diagnostic.span?;
     let number = |number: u64| usize::try_from(number).ok().filter(|number| *number > 0);
     let (line, column) = (number(span.start.line)?, number(span.start.column)?);
     let end = if span.end.line == span.start.line { number(span.end.column)? } else { usize::MAX };
-    Some(Place { line, column, length: end.saturating_sub(column).max(1) })
+    Some(SourceSpan { line, column, length: end.saturating_sub(column).max(1) })
 }
 
 #[cfg(test)]
@@ -278,7 +308,7 @@ mod tests {
 
     #[test]
     fn the_place_is_marked() {
-        let place = Some(Place { line: 2, column: 2, length: 4 });
+        let place = Some(SourceSpan { line: 2, column: 2, length: 4 });
         let failure = Failure { place, ..Failure::usage("x") };
         assert_eq!(
             failure.marked("SELECT\n\tstat FROM a").as_deref(),

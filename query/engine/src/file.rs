@@ -16,11 +16,11 @@ use datafusion::common::{DataFusionError, Result};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 
-use crate::bounds::Bounds;
+use crate::bounds::ScanBounds;
 use crate::limits::SAMPLE_RECORDS;
-use crate::records::{Batch, Supply};
-use crate::shape::Shape;
-use crate::table::Origin;
+use crate::records::{Batch, ScanTask};
+use crate::shape::RecordSchema;
+use crate::table::RecordSource;
 use text::TextFile;
 
 /// Files that are one table.
@@ -78,8 +78,8 @@ impl Files {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub(crate) async fn look(&self) -> Result<Shape> {
-        let (mut shape, mut seen) = (Shape::default(), 0);
+    pub(crate) async fn look(&self) -> Result<RecordSchema> {
+        let (mut shape, mut seen) = (RecordSchema::default(), 0);
         for path in &self.paths {
             let mut records = Named { paths: vec![path.clone()] }.start();
             while seen < SAMPLE_RECORDS
@@ -97,7 +97,7 @@ impl Files {
 }
 
 #[async_trait]
-impl Origin for Files {
+impl RecordSource for Files {
     fn name(&self) -> &str {
         &self.name
     }
@@ -106,11 +106,11 @@ impl Origin for Files {
         false
     }
 
-    async fn supplies(&self, _: &Bounds, streams: usize) -> Result<Vec<Arc<dyn Supply>>> {
+    async fn tasks(&self, _: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
         let share = self.paths.len().div_ceil(streams.max(1)).max(1);
-        let supply =
-            |paths: &[PathBuf]| -> Arc<dyn Supply> { Arc::new(Named { paths: paths.to_vec() }) };
-        Ok(self.paths.chunks(share).map(supply).collect())
+        let task =
+            |paths: &[PathBuf]| -> Arc<dyn ScanTask> { Arc::new(Named { paths: paths.to_vec() }) };
+        Ok(self.paths.chunks(share).map(task).collect())
     }
 }
 
@@ -129,7 +129,7 @@ impl fmt::Display for Named {
     }
 }
 
-impl Supply for Named {
+impl ScanTask for Named {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
         let paths: Vec<PathBuf> = self.paths.iter().rev().cloned().collect();
         let state = (paths, None::<(PathBuf, TextFile)>);

@@ -13,18 +13,18 @@ use pyralog_client::ClientError;
 
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::found::Found;
+use crate::found::ResolvedTable;
 use crate::log::Log;
 use crate::session::{Session, Sink};
 
 /// The rows of a round, which are shown when it is over.
 #[derive(Default)]
-pub(crate) struct Round {
+pub(crate) struct CollectedRows {
     schema: Option<SchemaRef>,
     rows: Vec<RecordBatch>,
 }
 
-impl Sink for Round {
+impl Sink for CollectedRows {
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         self.schema = Some(SchemaRef::clone(schema));
         Ok(())
@@ -33,11 +33,6 @@ impl Sink for Round {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         self.rows.push(rows.clone());
         Ok(())
-    }
-
-    fn restart(&mut self) -> bool {
-        *self = Self::default();
-        true
     }
 }
 
@@ -83,12 +78,12 @@ impl Session {
     ) -> Result<(), Failure> {
         let statement = &self.with_views(statement)?;
         let mut tables = self.find_tables(statement).await?;
-        if tables.values().any(|found| matches!(found, Found::View(_))) {
+        if tables.values().any(|found| matches!(found, ResolvedTable::View(_))) {
             let failure = Failure::usage("a materialized view cannot be followed");
             return Err(failure.hint("follow its log, or ask the view again"));
         }
         let mut tail = tables.values().filter_map(|found| match found {
-            Found::Log(log, _) => Some(log.clone()),
+            ResolvedTable::Log(log, _) => Some(log.clone()),
             _ => None,
         });
         let (Some(mut log), None) = (tail.next(), tail.next()) else {
@@ -103,14 +98,14 @@ impl Session {
                 log = now.map_err(|error| explain(&external(error)))?;
             }
             for found in tables.values_mut() {
-                if let Found::Log(seen, _) = found {
+                if let ResolvedTable::Log(seen, _) = found {
                     seen.snapshot.clone_from(&log.snapshot);
                     for (range, before) in seen.snapshot.iter_mut().zip(&ends) {
                         range.start = before.end.min(range.end);
                     }
                 }
             }
-            let mut round = Round::default();
+            let mut round = CollectedRows::default();
             self.run_on(statement, &mut tables, &mut check, &mut round).await?;
             let Some(schema) = round.schema else { return Ok(()) };
             // A record with new fields may have changed the columns.

@@ -10,24 +10,24 @@ use datafusion::logical_expr::LogicalPlan;
 use crate::file::Files;
 use crate::log::Log;
 use crate::materialized::View;
-use crate::shape::Shape;
-use crate::table::{Origin, RecordTable};
+use crate::shape::RecordSchema;
+use crate::table::{RecordSource, RecordTable};
 
 /// A table that a statement names and that no statement has made.
-pub(crate) enum Found {
+pub(crate) enum ResolvedTable {
     /// A log, and what its records are like.
-    Log(Log, Shape),
+    Log(Log, RecordSchema),
     /// Files of text, and what their records are like.
-    Files(Files, Shape),
+    Files(Files, RecordSchema),
     /// A file that is read by `DataFusion` itself.
     Binary(Arc<dyn TableProvider>),
     /// A materialized view, whose logs are among the tables.
     View(View),
 }
 
-impl Found {
+impl ResolvedTable {
     /// Where the records come from, and what they are like.
-    pub(crate) fn records(&mut self) -> Option<(&dyn Origin, &mut Shape)> {
+    pub(crate) fn records(&mut self) -> Option<(&dyn RecordSource, &mut RecordSchema)> {
         match self {
             Self::Log(log, shape) => Some((log, shape)),
             Self::Files(files, shape) => Some((files, shape)),
@@ -37,7 +37,7 @@ impl Found {
 
     /// It as a table; a view has to be planned for that.
     pub(crate) fn table(&self, is_whole: bool) -> Result<Arc<dyn TableProvider>, &View> {
-        let (origin, shape): (Arc<dyn Origin>, _) = match self {
+        let (origin, shape): (Arc<dyn RecordSource>, _) = match self {
             Self::Log(log, shape) => (Arc::new(log.clone()), shape),
             Self::Files(files, shape) => (Arc::new(files.clone()), shape),
             Self::Binary(table) => return Ok(Arc::clone(table)),
@@ -48,7 +48,7 @@ impl Found {
 }
 
 /// The tables of a statement that are there for it alone.
-pub(crate) type Tables = BTreeMap<TableReference, Found>;
+pub(crate) type Tables = BTreeMap<TableReference, ResolvedTable>;
 
 /// Whether a plan only picks from the rows of one table. Then one stream reads it, so that the rows come in the order of the log, and
 /// a limit gives the same ones each time.

@@ -12,11 +12,11 @@ use datafusion::arrow::error::ArrowError;
 
 use crate::json::{Expected, Reader};
 use crate::records::Record;
-use crate::shape::{Shape, Source, TableColumn};
+use crate::shape::{RecordSchema, Source, TableColumn};
 
 /// Batches in the making.
 #[derive(Debug)]
-pub(crate) struct Gather {
+pub(crate) struct BatchBuilder {
     schema: SchemaRef,
     slots: Vec<Slot>,
     /// The fields of values, each once.
@@ -60,12 +60,12 @@ fn entry_names() -> MapFieldNames {
     MapFieldNames { entry: "entries".into(), key: "key".into(), value: "value".into() }
 }
 
-impl Gather {
+impl BatchBuilder {
     /// For these columns of a table whose records have this shape; `schema` has their names.
     pub(crate) fn new(
         schema: SchemaRef,
         columns: &[TableColumn],
-        shape: &Shape,
+        shape: &RecordSchema,
         expected: Expected,
     ) -> Self {
         let mut fields = Vec::new();

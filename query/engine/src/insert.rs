@@ -110,11 +110,6 @@ impl Sink for Spool {
         writer.finish().map_err(failed)?;
         writer.get_mut().finish().map_err(|error| explain(&error))
     }
-
-    fn restart(&mut self) -> bool {
-        (self.file, self.writer, self.rows) = (None, None, 0);
-        true
-    }
 }
 
 impl Spool {

@@ -5,7 +5,7 @@
 //! statement is about, and of each record the fields that it needs.
 //!
 //! ```text
-//! Session: names --> RecordTable (snapshot, shape) --> plan --> Scan --> Gather --> batches of columns --> Sink
+//! Session: names --> RecordTable (snapshot, shape) --> plan --> Scan --> BatchBuilder --> batches of columns --> Sink
 //!    ^                                                         |
 //!    +------------- Misfit: the shape widens, and it runs again
 //! ```
@@ -14,19 +14,18 @@
 #![forbid(unsafe_code)]
 
 pub mod limits;
-pub mod output;
 pub mod prql;
 
-mod arguments;
 mod bounds;
-mod bridge;
+pub mod bridge;
+pub mod cache;
 mod coercion;
 mod condition;
 mod copied;
 mod copies;
 mod declared;
-mod error;
-mod failure;
+pub mod error;
+pub mod failure;
 mod file;
 mod follow;
 mod found;
@@ -37,21 +36,15 @@ mod log;
 mod look;
 mod materialized;
 mod moment;
-mod recall;
 mod records;
 mod scan;
-mod server;
-mod session;
-mod settings;
+pub mod session;
+pub mod settings;
 mod shape;
 mod spill;
-mod statement;
+pub mod statement;
 mod stores;
 mod table;
 mod views;
 
-pub use bridge::Bridge;
-pub use failure::{Failure, Status};
-pub use server::{Listening, ServerSettings, serve};
-pub use session::{Session, Sink, parse};
-pub use settings::Settings;
+pub use copies::parquet_properties;

@@ -13,15 +13,15 @@ use pyralog_client::{
     Offset, PartitionId, StartFrom, Stop, Timestamp,
 };
 
-use crate::bounds::Bounds;
+use crate::bounds::ScanBounds;
 use crate::copied::{Copy, Footers};
 use crate::copies::Copies;
 use crate::error::external;
 use crate::failure::{Failure, explain};
 use crate::limits::{CHUNK_RECORDS, REQUESTS_MAX, STREAM_RECORDS_MIN};
 use crate::moment::{self, Moment};
-use crate::records::{Batch, Part, Supply};
-use crate::table::Origin;
+use crate::records::{Batch, Part, ScanTask};
+use crate::table::RecordSource;
 
 /// A log and what a query sees of it.
 #[derive(Clone, Debug)]
@@ -47,12 +47,12 @@ pub(crate) fn identity(cluster: u64, log: LogId) -> String {
 
 /// A range of offsets of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct PartitionRange {
     pub(crate) partition: PartitionId,
     pub(crate) offsets: Range<Offset>,
 }
 
-impl Piece {
+impl PartitionRange {
     pub(crate) fn new(partition: u32, offsets: Range<u64>) -> Self {
         let offsets = Offset::new(offsets.start)..Offset::new(offsets.end);
         Self { partition: partition.into(), offsets }
@@ -151,7 +151,7 @@ impl Log {
     }
 
     /// What is read of each partition.
-    async fn pieces(&self, bounds: &Bounds) -> Result<Vec<Piece>, ClientError> {
+    async fn pieces(&self, bounds: &ScanBounds) -> Result<Vec<PartitionRange>, ClientError> {
         let least = u64::try_from(bounds.offsets.start).unwrap_or(0);
         let most = u64::try_from(bounds.offsets.end).unwrap_or(0);
         let mut wanted: Vec<(u32, Range<u64>)> = (0..).zip(self.snapshot.iter().cloned()).collect();
@@ -163,7 +163,7 @@ impl Log {
                 let found = self.client.find_offset(&self.name, partition, time).await?;
                 start = start.max(found.offset.get());
             }
-            Ok::<_, ClientError>(Piece::new(partition, start..end.max(start)))
+            Ok::<_, ClientError>(PartitionRange::new(partition, start..end.max(start)))
         });
         let pieces: Vec<_> = stream::iter(partitions).buffered(REQUESTS_MAX).try_collect().await?;
         Ok(pieces.into_iter().filter(|piece| piece.len() > 0).collect())
@@ -171,7 +171,7 @@ impl Log {
 }
 
 #[async_trait]
-impl Origin for Log {
+impl RecordSource for Log {
     fn name(&self) -> &str {
         &self.name
     }
@@ -180,23 +180,24 @@ impl Origin for Log {
         true
     }
 
-    async fn supplies(&self, bounds: &Bounds, streams: usize) -> Result<Vec<Arc<dyn Supply>>> {
+    async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
         let pieces = self.pieces(bounds).await.map_err(external)?;
-        let ranges = Ranges {
+        let ranges = LogScanTask {
             client: self.client.clone(),
             log: self.name.clone(),
             identity: self.is_lasting.then(|| self.identity.clone()),
             pieces: Vec::new(),
             copies: self.copies.clone().unwrap_or_default(),
         };
-        let supply = |pieces| -> Arc<dyn Supply> { Arc::new(Ranges { pieces, ..ranges.clone() }) };
-        Ok(shared_out(pieces, streams).into_iter().map(supply).collect())
+        let task =
+            |pieces| -> Arc<dyn ScanTask> { Arc::new(LogScanTask { pieces, ..ranges.clone() }) };
+        Ok(shared_out(pieces, streams).into_iter().map(task).collect())
     }
 }
 
 /// The pieces in at most `count` streams of about the same number of records.
-pub(crate) fn shared_out(pieces: Vec<Piece>, count: usize) -> Vec<Vec<Piece>> {
-    let total: u64 = pieces.iter().map(Piece::len).sum();
+pub(crate) fn shared_out(pieces: Vec<PartitionRange>, count: usize) -> Vec<Vec<PartitionRange>> {
+    let total: u64 = pieces.iter().map(PartitionRange::len).sum();
     let mut share = total.div_ceil(count as u64).max(STREAM_RECORDS_MIN);
     if share > CHUNK_RECORDS {
         share = share.next_multiple_of(CHUNK_RECORDS); // So that each copy is read by one stream.
@@ -207,7 +208,7 @@ pub(crate) fn shared_out(pieces: Vec<Piece>, count: usize) -> Vec<Vec<Piece>> {
             let cut = piece.offsets.start.checked_add(room).expect("it lies within the piece");
             let offsets = std::mem::replace(&mut piece.offsets.start, cut)..cut;
             let stream = streams.last_mut().expect("there is one");
-            stream.push(Piece { partition: piece.partition, offsets });
+            stream.push(PartitionRange { partition: piece.partition, offsets });
             streams.push(Vec::new());
             room = share;
         }
@@ -226,18 +227,18 @@ pub(crate) fn shared_out(pieces: Vec<Piece>, count: usize) -> Vec<Vec<Piece>> {
 
 /// Ranges of offsets that are read one after the other.
 #[derive(Clone, Debug)]
-pub(crate) struct Ranges {
+pub(crate) struct LogScanTask {
     client: Client,
     log: String,
     /// The identity of a log of which an offset stands for the same record for good.
     pub(crate) identity: Option<String>,
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) pieces: Vec<PartitionRange>,
     copies: Copies,
 }
 
-impl fmt::Display for Ranges {
+impl fmt::Display for LogScanTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Piece { partition, offsets }) in self.pieces.iter().enumerate() {
+        for (index, PartitionRange { partition, offsets }) in self.pieces.iter().enumerate() {
             f.write_str(if index == 0 { "" } else { ", " })?;
             write!(f, "{partition}: {}..{}", offsets.start, offsets.end)?;
         }
@@ -250,7 +251,7 @@ impl fmt::Display for Ranges {
     }
 }
 
-impl Supply for Ranges {
+impl ScanTask for LogScanTask {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
         let (client, log) = (self.client.clone(), self.log.clone());
         let pieces = self.pieces.iter().rev().cloned().collect();
@@ -262,7 +263,7 @@ impl Supply for Ranges {
         Box::pin(batches)
     }
 
-    fn ranges(&self) -> Option<&Ranges> {
+    fn ranges(&self) -> Option<&LogScanTask> {
         Some(self)
     }
 
@@ -285,7 +286,7 @@ struct Reading {
     client: Client,
     log: String,
     /// What is left, in reverse.
-    pieces: Vec<Piece>,
+    pieces: Vec<PartitionRange>,
     /// Where the last of them comes from, once it was begun.
     source: Option<Source>,
 }
@@ -345,7 +346,7 @@ impl Reading {
 pub(crate) async fn read(
     client: &Client,
     log: &str,
-    piece: &Piece,
+    piece: &PartitionRange,
     bytes_max: Option<u32>,
 ) -> Result<Consumer, ClientError> {
     let defaults = ConsumerConfig::default();
@@ -364,10 +365,11 @@ mod tests {
     use super::*;
 
     fn lengths(pieces: &[Range<u64>], count: usize) -> Vec<Vec<u64>> {
-        let pieces =
-            (0..).zip(pieces).map(|(partition, range)| Piece::new(partition, range.clone()));
+        let pieces = (0..)
+            .zip(pieces)
+            .map(|(partition, range)| PartitionRange::new(partition, range.clone()));
         let streams = shared_out(pieces.collect(), count);
-        streams.iter().map(|stream| stream.iter().map(Piece::len).collect()).collect()
+        streams.iter().map(|stream| stream.iter().map(PartitionRange::len).collect()).collect()
     }
 
     #[test]

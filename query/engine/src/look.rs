@@ -4,23 +4,23 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use memchr::memmem;
 use pyralog_client::ClientError;
 
-use crate::bounds::Bounds;
+use crate::bounds::ScanBounds;
+use crate::cache::{Looks, QueryCache};
 use crate::limits::{
     REQUESTS_MAX, SAMPLE_FETCH_BYTES, SAMPLE_PARTITIONS, SAMPLE_RECORDS, SEARCH_BYTES_MAX,
     SEARCH_STREAMS,
 };
-use crate::log::{Log, Piece, read};
-use crate::recall::{Looks, Recall};
+use crate::log::{Log, PartitionRange, read};
 use crate::records::Batch;
-use crate::shape::Shape;
-use crate::table::Origin;
+use crate::shape::RecordSchema;
+use crate::table::RecordSource;
 
 /// What some of the oldest and some of the newest records are like.
 ///
 /// # Errors
 /// What any call can meet. Damaged records are left out: the query that meets them says so.
-pub(crate) async fn look(log: &Log, recall: &Recall) -> Result<Shape, ClientError> {
-    let known = if log.is_lasting { recall.looks(&log.identity) } else { Looks::new() };
+pub(crate) async fn look(log: &Log, cache: &QueryCache) -> Result<RecordSchema, ClientError> {
+    let known = if log.is_lasting { cache.looks(&log.identity) } else { Looks::new() };
     let seen = places(&log.snapshot).into_iter().map(async |place| {
         let shape = match known.iter().find(|(known, _)| *known == place) {
             Some((_, shape)) => shape.clone(),
@@ -30,12 +30,12 @@ pub(crate) async fn look(log: &Log, recall: &Recall) -> Result<Shape, ClientErro
     });
     let seen: Looks = stream::iter(seen).buffered(REQUESTS_MAX).try_collect().await?;
     // In the order of the places, so that the columns are always in the same one.
-    let mut all = Shape::default();
+    let mut all = RecordSchema::default();
     for (_, shape) in &seen {
         all.widen(shape.clone());
     }
     if log.is_lasting && seen != known {
-        recall.keep_looks(&log.identity, seen);
+        cache.keep_looks(&log.identity, seen);
     }
     Ok(all)
 }
@@ -45,11 +45,14 @@ pub(crate) async fn look(log: &Log, recall: &Recall) -> Result<Shape, ClientErro
 ///
 /// # Errors
 /// If the records cannot be read.
-pub(crate) async fn look_for(origin: &dyn Origin, name: &str) -> datafusion::common::Result<Shape> {
-    let (mut shape, mut bytes, mut found) = (Shape::default(), 0, false);
+pub(crate) async fn look_for(
+    origin: &dyn RecordSource,
+    name: &str,
+) -> datafusion::common::Result<RecordSchema> {
+    let (mut shape, mut bytes, mut found) = (RecordSchema::default(), 0, false);
     let finder = memmem::Finder::new(name);
-    let supplies = origin.supplies(&Bounds::default(), SEARCH_STREAMS).await?;
-    let mut records = stream::select_all(supplies.iter().map(|supply| supply.start()));
+    let tasks = origin.tasks(&ScanBounds::default(), SEARCH_STREAMS).await?;
+    let mut records = stream::select_all(tasks.iter().map(|task| task.start()));
     while let Some(batch) = records.next().await.transpose()? {
         batch.each(|record| {
             if record.value.is_some_and(|value| finder.find(value).is_some()) {
@@ -67,7 +70,7 @@ pub(crate) async fn look_for(origin: &dyn Origin, name: &str) -> datafusion::com
 }
 
 /// The records that are looked at: both ends of evenly chosen partitions.
-fn places(snapshot: &[std::ops::Range<u64>]) -> Vec<Piece> {
+fn places(snapshot: &[std::ops::Range<u64>]) -> Vec<PartitionRange> {
     let filled: Vec<_> = (0_u32..).zip(snapshot).filter(|(_, range)| !range.is_empty()).collect();
     let step = filled.len().div_ceil(SAMPLE_PARTITIONS).max(1);
     let chosen: Vec<_> = filled.into_iter().step_by(step).collect();
@@ -75,13 +78,13 @@ fn places(snapshot: &[std::ops::Range<u64>]) -> Vec<Piece> {
     let ends = chosen.into_iter().flat_map(|(partition, range)| {
         let oldest = range.start..range.end.min(range.start + share);
         let newest = oldest.end.max(range.end.saturating_sub(share))..range.end;
-        [oldest, newest].map(|range| Piece::new(partition, range))
+        [oldest, newest].map(|range| PartitionRange::new(partition, range))
     });
     ends.filter(|piece| !piece.offsets.is_empty()).collect()
 }
 
-async fn look_at(log: &Log, place: &Piece) -> Result<Shape, ClientError> {
-    let mut shape = Shape::default();
+async fn look_at(log: &Log, place: &PartitionRange) -> Result<RecordSchema, ClientError> {
+    let mut shape = RecordSchema::default();
     let mut consumer = read(&log.client, &log.name, place, Some(SAMPLE_FETCH_BYTES)).await?;
     match consumer.next().await {
         Ok(Some(batch)) => {
@@ -105,7 +108,7 @@ mod tests {
     fn both_ends_of_some_partitions_are_looked_at_and_nothing_twice() {
         let shown = |snapshot: &[std::ops::Range<u64>]| -> Vec<(u32, u64, u64)> {
             let places = places(snapshot).into_iter();
-            let shown = places.map(|Piece { partition, offsets }| {
+            let shown = places.map(|PartitionRange { partition, offsets }| {
                 (partition.get(), offsets.start.get(), offsets.end.get())
             });
             shown.collect()

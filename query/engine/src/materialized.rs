@@ -34,10 +34,9 @@ use pyralog_client::{Client, ClientError, ErrorCode, is_internal};
 
 use crate::copies::clean_deleted;
 use crate::declared::{declared, expect};
-use crate::error::external;
-use crate::failure::{Failure, explain};
-use crate::follow::Round;
-use crate::found::{Found, Tables};
+use crate::failure::{Failure, refused};
+use crate::follow::CollectedRows;
+use crate::found::{ResolvedTable, Tables};
 use crate::log::Log;
 use crate::moment;
 use crate::session::{Session, Stopped, parse};
@@ -64,10 +63,6 @@ pub(crate) struct View {
     goal: Goal,
     /// Where its states are, if any are kept.
     folder: Option<PathBuf>,
-}
-
-pub(crate) fn refused(error: ClientError) -> Failure {
-    explain(&external(error))
 }
 
 /// A name with all its parts in quotes.
@@ -106,6 +101,14 @@ impl Session {
         Ok(logs.chain(views).chain(self.view_names()).collect())
     }
 
+    /// Returns the names of the materialized views and declared tables that the account may see.
+    ///
+    /// # Errors
+    /// Fails if the server is unavailable.
+    pub async fn stored_table_names(&mut self) -> Result<Vec<String>, Failure> {
+        Ok(self.definitions().await?.into_values().map(|definition| definition.name).collect())
+    }
+
     /// The view of this name, in any case and perhaps at a moment, and the logs that it reads.
     pub(crate) async fn find_view(
         &mut self,
@@ -135,13 +138,14 @@ impl Session {
                 .hint(format!("DROP TABLE {name}")));
             }
             let (log, moment) = moment::split(&name);
-            if let Some(Found::Log(mut log, mut shape)) = self.find_log(log, moment).await? {
+            if let Some(ResolvedTable::Log(mut log, mut shape)) = self.find_log(log, moment).await?
+            {
                 log.look_for_compaction().await.map_err(refused)?;
                 if let Some(fields) = &definition.fields {
                     expect(&mut shape, fields);
                     self.expect(&log, &shape);
                 }
-                tables.insert(reference, Found::Log(log, shape));
+                tables.insert(reference, ResolvedTable::Log(log, shape));
             }
         }
         Ok(tables)
@@ -193,9 +197,10 @@ impl Session {
     /// Plans a view for its definition or its states.
     async fn plan_view(&mut self, view: View, mut tables: Tables) -> Result<(), Failure> {
         let name = quoted(&view.definition.name);
-        tables.insert(TableReference::parse_str(&name), Found::View(view));
+        tables.insert(TableReference::parse_str(&name), ResolvedTable::View(view));
         for statement in parse(&format!("SELECT * FROM {name} LIMIT 0"))? {
-            self.run_on(&statement, &mut tables, &mut |_| Ok(true), &mut Round::default()).await?;
+            self.run_on(&statement, &mut tables, &mut |_| Ok(true), &mut CollectedRows::default())
+                .await?;
         }
         Ok(())
     }
@@ -215,7 +220,10 @@ impl Session {
     }
 
     /// Refreshes all views, and removes the states of views and logs that are no more.
-    pub(crate) async fn refresh_all(&mut self) -> Result<(), Failure> {
+    ///
+    /// # Errors
+    /// Fails if the server is unavailable.
+    pub async fn refresh_all(&mut self) -> Result<(), Failure> {
         let Some(folder) = folder(self.settings()) else { return Ok(()) };
         let definitions = self.definitions().await?;
         let prefix = prefix(self.client().await.map_err(refused)?);
@@ -313,7 +321,7 @@ impl Session {
         }
         let tables = self.view_tables(&definition).await?;
         for found in tables.values() {
-            if let Found::Log(Log { name, is_lasting: false, .. }, _) = found {
+            if let ResolvedTable::Log(Log { name, is_lasting: false, .. }, _) = found {
                 let text = format!(
                     "records of `{name}` may change or go, or are encrypted, so nothing of this view can be kept"
                 );

@@ -2,7 +2,7 @@
 
 use prqlc::{DisplayOptions, Options};
 
-use crate::failure::{Failure, Place};
+use crate::failure::{Failure, SourceSpan};
 
 /// The SQL that a PRQL query stands for.
 ///
@@ -20,7 +20,7 @@ pub fn compile(query: &str) -> Result<String, Failure> {
     let place = error.location.map(|location| {
         let ((line, column), (last, end)) = (location.start, location.end);
         let length = if last == line { end.saturating_sub(column).max(1) } else { usize::MAX };
-        Place { line: line + 1, column: column + 1, length }
+        SourceSpan { line: line + 1, column: column + 1, length }
     });
     let failure = Failure::usage(error.reason.lines().next().unwrap_or("this is no PRQL"));
     let failure = failure.at(place);

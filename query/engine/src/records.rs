@@ -7,7 +7,7 @@ use futures_util::stream::BoxStream;
 use pyralog_client::{FetchedBatch, Offset};
 
 use crate::copied::Copy;
-use crate::log::Ranges;
+use crate::log::LogScanTask;
 
 /// One record.
 #[derive(Clone, Copy, Debug, Default)]
@@ -95,12 +95,12 @@ impl Batch {
 }
 
 /// One stream of records. Its text says what it reads.
-pub(crate) trait Supply: Debug + Display + Send + Sync {
+pub(crate) trait ScanTask: Debug + Display + Send + Sync {
     /// Starts to read.
     fn start(&self) -> BoxStream<'static, Result<Batch>>;
 
     /// What it reads, if that is a log.
-    fn ranges(&self) -> Option<&Ranges> {
+    fn ranges(&self) -> Option<&LogScanTask> {
         None
     }
 
@@ -115,5 +115,5 @@ pub(crate) trait Supply: Debug + Display + Send + Sync {
 pub(crate) struct Part {
     pub(crate) copy: Option<Copy>,
     /// The records themselves.
-    pub(crate) records: Box<dyn Supply>,
+    pub(crate) records: Box<dyn ScanTask>,
 }

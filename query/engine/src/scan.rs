@@ -27,17 +27,17 @@ use futures_util::stream::{self, BoxStream};
 use memchr::memchr;
 use memchr::memmem::Finder;
 
-use crate::bounds::Bounds;
+use crate::bounds::ScanBounds;
 use crate::bridge::give_way;
 use crate::condition::Condition;
 use crate::copied::{Copied, Wanted};
 use crate::error::{Misfit, external};
-use crate::gather::Gather;
+use crate::gather::BatchBuilder;
 use crate::json::{Expected, Kind};
 use crate::limits::{BATCH_BYTES_MAX, LOOK_RECORDS_MIN};
-use crate::log::Ranges;
-use crate::records::{Batch, Part, Supply};
-use crate::shape::{Shape, Source, TableColumn};
+use crate::log::LogScanTask;
+use crate::records::{Batch, Part, ScanTask};
+use crate::shape::{RecordSchema, Source, TableColumn};
 
 /// What a scan gives.
 #[derive(Clone, Debug)]
@@ -53,14 +53,14 @@ pub(crate) struct Output {
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     name: String,
-    shape: Arc<Shape>,
+    shape: Arc<RecordSchema>,
     output: Output,
-    bounds: Bounds,
+    bounds: ScanBounds,
     /// What is demanded of rows by those who take them; it saves reading some copies.
     conditions: Arc<[Condition]>,
     /// Rows that each stream gives at most.
     fetch: Option<usize>,
-    supplies: Vec<Arc<dyn Supply>>,
+    tasks: Vec<Arc<dyn ScanTask>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -68,26 +68,26 @@ pub(crate) struct Scan {
 impl Scan {
     /// A scan of the table of this name, whose records have this shape.
     pub(crate) fn new(
-        (name, shape): (String, Arc<Shape>),
+        (name, shape): (String, Arc<RecordSchema>),
         output: Output,
-        (bounds, conditions, fetch): (Bounds, Arc<[Condition]>, Option<usize>),
-        supplies: Vec<Arc<dyn Supply>>,
+        (bounds, conditions, fetch): (ScanBounds, Arc<[Condition]>, Option<usize>),
+        tasks: Vec<Arc<dyn ScanTask>>,
     ) -> Self {
-        let properties = properties(&output.schema, supplies.len());
+        let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { name, shape, output, bounds, conditions, fetch, supplies, properties, metrics }
+        Self { name, shape, output, bounds, conditions, fetch, tasks, properties, metrics }
     }
 
     /// What its only stream reads, if that is a log.
-    pub(crate) fn ranges(&self) -> Option<&Ranges> {
-        let [supply] = &*self.supplies else { return None };
-        supply.ranges()
+    pub(crate) fn ranges(&self) -> Option<&LogScanTask> {
+        let [task] = &*self.tasks else { return None };
+        task.ranges()
     }
 
     /// The same scan of other records of the log.
-    pub(crate) fn of(&self, supply: Arc<dyn Supply>) -> Self {
+    pub(crate) fn of(&self, task: Arc<dyn ScanTask>) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { supplies: vec![supply], metrics, ..self.clone() }
+        Self { tasks: vec![task], metrics, ..self.clone() }
     }
 
     /// The same text for scans that make the same rows of the same records.
@@ -125,12 +125,12 @@ impl DisplayAs for Scan {
             }
         }
         f.write_str("], read=[")?;
-        for (index, supply) in self.supplies.iter().enumerate() {
-            write!(f, "{}{supply}", if index == 0 { "" } else { " | " })?;
+        for (index, task) in self.tasks.iter().enumerate() {
+            write!(f, "{}{task}", if index == 0 { "" } else { " | " })?;
         }
         f.write_str("]")?;
         let times = &self.bounds.times;
-        if *times != Bounds::default().times {
+        if *times != ScanBounds::default().times {
             write!(f, ", times={}..{}", shown(times.start), shown(times.end))?;
         }
         self.fetch.map_or(Ok(()), |fetch| write!(f, ", limit={fetch}"))
@@ -227,7 +227,7 @@ impl ExecutionPlan for Scan {
         let Some(columns) = picked.collect::<Option<Vec<_>>>() else { return Ok(None) };
         let expected = self.output.expected;
         let output = Output { columns, schema: fields, expected };
-        let properties = properties(&output.schema, self.supplies.len());
+        let properties = properties(&output.schema, self.tasks.len());
         Ok(Some(Arc::new(Self { output, properties, ..self.clone() })))
     }
 }
@@ -256,18 +256,18 @@ pub(crate) fn picked_source(
 /// One stream at work.
 struct Reading {
     name: String,
-    bounds: Bounds,
+    bounds: ScanBounds,
     conditions: Arc<[Condition]>,
     /// Find the words of the bounds; what was missing last comes first.
     words: Vec<Finder<'static>>,
     output: Output,
-    shape: Arc<Shape>,
+    shape: Arc<RecordSchema>,
     /// What comes behind the records and the copy, in reverse.
     parts: Vec<Part>,
     records: BoxStream<'static, Result<Batch>>,
     /// A copy that is read now.
     copy: Option<Copied>,
-    gather: Gather,
+    gather: BatchBuilder,
     /// Rows that are still wanted.
     left: usize,
     /// Records that were read.
@@ -313,10 +313,10 @@ impl Reading {
             copied: MetricBuilder::new(&scan.metrics).counter("rows_copied", stream),
             skipped: MetricBuilder::new(&scan.metrics).counter("rows_skipped", stream),
         };
-        let mut parts = scan.supplies[stream].parts();
+        let mut parts = scan.tasks[stream].parts();
         parts.reverse();
         let records =
-            if parts.is_empty() { scan.supplies[stream].start() } else { stream::empty().boxed() };
+            if parts.is_empty() { scan.tasks[stream].start() } else { stream::empty().boxed() };
         Self {
             name: scan.name.clone(),
             bounds: scan.bounds.clone(),
@@ -327,7 +327,7 @@ impl Reading {
             parts,
             records,
             copy: None,
-            gather: Gather::new(Arc::clone(schema), columns, &scan.shape, *expected),
+            gather: BatchBuilder::new(Arc::clone(schema), columns, &scan.shape, *expected),
             left: scan.fetch.unwrap_or(usize::MAX),
             seen: 0,
             metrics,
@@ -404,7 +404,7 @@ impl Reading {
     /// The error that says what records are like, so that the query can run again. Looks on as far as the stream had come, so that
     /// few runs are enough however often records change.
     async fn misfit(&mut self, batch: Batch) -> Result<DataFusionError> {
-        let (mut shape, mut looked) = (Shape::default(), 0);
+        let (mut shape, mut looked) = (RecordSchema::default(), 0);
         let mut next = Some(batch);
         while let Some(batch) = next {
             batch.each(|record| {

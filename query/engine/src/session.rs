@@ -10,7 +10,9 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
-use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference};
+use datafusion::common::{
+    Column, DataFusionError, Result, ScalarValue, SchemaError, TableReference,
+};
 use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
@@ -29,21 +31,20 @@ use futures_util::StreamExt as _;
 use pyralog_client::{Client, ClientError};
 
 use crate::bridge;
+use crate::cache::QueryCache;
 use crate::coercion::CompareMixed;
 use crate::declared::name_external;
 use crate::error::{Gone, Misfit, cause};
 use crate::failure::{Failure, Status, explain};
-use crate::follow::Round;
-use crate::found::{Found, Tables, is_in_order};
+use crate::follow::CollectedRows;
+use crate::found::{ResolvedTable, Tables, is_in_order};
 use crate::insert::Insert;
 use crate::limits::{NAMES_MAX, RUNS_MAX};
 use crate::log::Log;
 use crate::moment::{self, NameAfterLog};
-use crate::recall::Recall;
 use crate::scan::records_read;
-use crate::server::logins::Logins;
 use crate::settings::Settings;
-use crate::shape::Shape;
+use crate::shape::RecordSchema;
 use crate::spill::Encrypting;
 use crate::statement::{
     analyzed, is_whole, leave_out_values, name_refresh, quote_subscript, rename, visit,
@@ -51,9 +52,10 @@ use crate::statement::{
 use crate::stores::Stores;
 use crate::views::Views;
 use missing::missing_field;
+pub use rights::{ServerAccount, rights};
 
 /// The catalog of logs and of tables that statements make.
-pub(crate) const CATALOG: &str = "pyralog";
+pub const CATALOG: &str = "pyralog";
 
 /// Their schema.
 const SCHEMA: &str = "logs";
@@ -87,9 +89,6 @@ pub trait Sink {
     fn flush(&mut self) -> Result<(), Failure> {
         Ok(())
     }
-
-    /// Forgets the answer that was begun. `false` if part of it has been seen already.
-    fn restart(&mut self) -> bool;
 }
 
 /// A session: tables and settings that statements made are there for the next ones.
@@ -98,10 +97,12 @@ pub struct Session {
     settings: Settings,
     client: Option<Client>,
     /// Those of the query server, if the session is one of its users.
-    logins: Option<Arc<Logins>>,
+    server_account: Option<Arc<dyn ServerAccount>>,
+    /// The values of the placeholders `$1`, `$2` and so on.
+    parameters: Vec<ScalarValue>,
     /// What the records of logs are like, as far as it is known.
-    shapes: BTreeMap<String, Shape>,
-    recall: Recall,
+    shapes: BTreeMap<String, RecordSchema>,
+    cache: QueryCache,
     views: Views,
 }
 
@@ -110,11 +111,11 @@ pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> +
 
 /// What is known of a statement before it runs.
 #[derive(Debug)]
-pub(crate) struct Description {
+pub struct Description {
     /// The types of its arguments, by their names (`$1`), as far as the statement tells.
-    pub(crate) arguments: BTreeMap<String, Option<DataType>>,
+    pub arguments: BTreeMap<String, Option<DataType>>,
     /// The columns of its answer.
-    pub(crate) schema: SchemaRef,
+    pub schema: SchemaRef,
 }
 
 /// Why an attempt at a statement ended early.
@@ -182,14 +183,15 @@ impl Session {
             .with_default_features()
             .build();
         let context = SessionContext::new_with_state(state);
-        let recall = Recall::new(settings.cache.clone());
+        let cache = QueryCache::new(settings.cache.clone());
         Ok(Self {
             context,
             settings,
             client: None,
-            logins: None,
+            server_account: None,
+            parameters: Vec::new(),
             shapes: BTreeMap::new(),
-            recall,
+            cache,
             views: Views::default(),
         })
     }
@@ -198,12 +200,12 @@ impl Session {
     ///
     /// # Errors
     /// As [`Session::new`].
-    pub(crate) fn over(
+    pub fn with_client(
         client: Client,
         settings: Settings,
-        recall: &Recall,
+        cache: &QueryCache,
     ) -> Result<Self, Failure> {
-        Ok(Self { client: Some(client), recall: recall.clone(), ..Self::new(settings)? })
+        Ok(Self { client: Some(client), cache: cache.clone(), ..Self::new(settings)? })
     }
 
     /// Runs a statement and gives the answer to `sink`.
@@ -241,18 +243,28 @@ impl Session {
         Ok(())
     }
 
+    /// Sets the values of the placeholders `$1`, `$2` and so on for the following statements.
+    pub fn bind(&mut self, parameters: Vec<ScalarValue>) {
+        self.parameters = parameters;
+    }
+
     /// What statements are planned in, with the tables that they know.
-    pub(crate) fn into_context(self) -> SessionContext {
+    #[must_use]
+    pub fn into_context(self) -> SessionContext {
         self.context
     }
 
     /// The same session in another context.
-    pub(crate) fn inside(self, context: SessionContext) -> Self {
+    #[must_use]
+    pub fn inside(self, context: SessionContext) -> Self {
         Self { context, ..self }
     }
 
     /// What a query takes and gives. It is not run.
-    pub(crate) async fn describe(&mut self, statement: &Statement) -> Result<Description, Failure> {
+    ///
+    /// # Errors
+    /// Fails if the statement cannot be planned.
+    pub async fn describe(&mut self, statement: &Statement) -> Result<Description, Failure> {
         let statement = self.with_views(statement)?;
         let mut tables = self.find_tables(&statement).await?;
         let mut described = None;
@@ -265,8 +277,8 @@ impl Session {
             described = Some(Description { arguments, schema: Arc::clone(plan.schema().inner()) });
             Ok(false)
         };
-        self.run_on(&statement, &mut tables, &mut inspect, &mut Round::default()).await?;
-        Ok(described.expect("a plan that was made was looked at"))
+        self.run_on(&statement, &mut tables, &mut inspect, &mut CollectedRows::default()).await?;
+        described.ok_or_else(|| Failure::usage("the statement has no plan"))
     }
 
     /// The statement with the queries of views in the place of their names.
@@ -283,7 +295,7 @@ impl Session {
         let name = name.split('.').map(|part| Ident::with_quote('"', part).to_string());
         let name = name.collect::<Vec<_>>().join(".");
         for statement in parse(&format!("SELECT * FROM {name} LIMIT 0"))? {
-            self.run(&statement, &mut Round::default()).await?;
+            self.run(&statement, &mut CollectedRows::default()).await?;
         }
         Ok(())
     }
@@ -310,7 +322,7 @@ impl Session {
                 Err(Stopped::Sink(failure)) => return Err(failure),
                 Err(Stopped::Plan(error)) => error,
             };
-            if cause::<Gone>(&error).is_some() && sink.restart() {
+            if cause::<Gone>(&error).is_some() {
                 continue;
             }
             let Some(misfit) = cause::<Misfit>(&error) else {
@@ -330,14 +342,11 @@ impl Session {
                 {
                     shape.clone_from(known);
                 }
-                if let Found::Log(log, shape) = found
+                if let ResolvedTable::Log(log, shape) = found
                     && log.name == misfit.table
                 {
-                    self.recall.put_for(log, shape);
+                    self.cache.put_for(log, shape);
                 }
-            }
-            if !sink.restart() {
-                return Err(explain(&error));
             }
         }
         Err(Failure::new(
@@ -393,13 +402,14 @@ impl Session {
         leave_out_values(&mut statement, |table| {
             let mut found = tables.iter().filter(|(reference, _)| log_name(reference) == table);
             found.any(
-                |(_, found)| matches!(found, Found::Log(_, shape) if shape.is_said_by_fields()),
+                |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.is_said_by_fields()),
             )
         });
         let plan = Box::pin(self.plan(statement)).await?;
         if !inspect(&plan)? {
             return Ok(0);
         }
+        let plan = plan.with_param_values(self.parameters.clone())?;
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
         let mut answer = execute_stream(Arc::clone(&plan), context)?;
@@ -500,13 +510,13 @@ impl Session {
     }
 
     /// Expects the records of a log to be like this.
-    pub(crate) fn expect(&mut self, log: &Log, shape: &Shape) {
+    pub(crate) fn expect(&mut self, log: &Log, shape: &RecordSchema) {
         self.shapes.insert(log.name.clone(), shape.clone());
     }
 
     /// What it has found out, for others.
-    pub(crate) fn recall(&self) -> &Recall {
-        &self.recall
+    pub(crate) fn cache(&self) -> &QueryCache {
+        &self.cache
     }
 
     /// What it may use.
@@ -522,8 +532,8 @@ impl Session {
     /// Keeps what the records of these logs are like for other sessions.
     pub(crate) fn remember(&self, tables: &Tables) {
         for found in tables.values() {
-            if let Found::Log(log, shape) = found {
-                self.recall.put_for(log, shape);
+            if let ResolvedTable::Log(log, shape) = found {
+                self.cache.put_for(log, shape);
             }
         }
     }

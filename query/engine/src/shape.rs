@@ -11,7 +11,7 @@ use crate::records::Record;
 /// What the records of a log have been so far. It only widens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub(crate) struct Shape {
+pub(crate) struct RecordSchema {
     /// The fields of values that are JSON objects.
     pub(crate) fields: Fields,
     /// Whether there were values that are no objects.
@@ -52,7 +52,7 @@ fn is_text(bytes: Option<&[u8]>) -> bool {
     bytes.is_none_or(|bytes| std::str::from_utf8(bytes).is_ok())
 }
 
-impl Shape {
+impl RecordSchema {
     /// Widens the shape, so that the record fits.
     pub(crate) fn see(&mut self, record: &Record<'_>) {
         self.binary_keys |= !is_text(record.key);
@@ -140,8 +140,8 @@ pub(crate) fn headers_entries(is_binary: bool) -> FieldRef {
 mod tests {
     use super::*;
 
-    fn shape(values: &[&str]) -> Shape {
-        let mut shape = Shape::default();
+    fn shape(values: &[&str]) -> RecordSchema {
+        let mut shape = RecordSchema::default();
         for value in values {
             shape.see(&Record { value: Some(value.as_bytes()), ..Record::default() });
         }
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn what_is_no_text_is_binary() {
         let seen = Record { key: Some(b"\xff"), value: Some(b"a"), ..Record::default() };
-        let mut shape = Shape::default();
+        let mut shape = RecordSchema::default();
         shape.see(&seen);
         let columns = shape.log_columns();
         assert_eq!(*columns[3].field.data_type(), DataType::BinaryView);

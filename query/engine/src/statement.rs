@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 /// Lets a visitor change the query of a statement.
-pub(crate) fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
+pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
     let flow = match statement {
         Statement::Statement(statement) => statement.visit(visitor),
         Statement::Explain(explain) => return visit(&mut explain.statement, visitor),

@@ -10,16 +10,16 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 
-use crate::bounds::Bounds;
+use crate::bounds::ScanBounds;
 use crate::condition::Condition;
 use crate::json::Expected;
-use crate::records::Supply;
+use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
-use crate::shape::{Shape, Source, TableColumn};
+use crate::shape::{RecordSchema, Source, TableColumn};
 
 /// Where the records of a table come from.
 #[async_trait]
-pub(crate) trait Origin: Debug + Send + Sync {
+pub(crate) trait RecordSource: Debug + Send + Sync {
     /// Its name for people, which also tells it from others.
     fn name(&self) -> &str;
 
@@ -28,14 +28,14 @@ pub(crate) trait Origin: Debug + Send + Sync {
 
     /// The records within the bounds in `streams` streams, or fewer if there are not so many. A single stream has them in their
     /// order.
-    async fn supplies(&self, bounds: &Bounds, streams: usize) -> Result<Vec<Arc<dyn Supply>>>;
+    async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>>;
 }
 
 /// The table.
 #[derive(Debug)]
 pub(crate) struct RecordTable {
-    origin: Arc<dyn Origin>,
-    shape: Arc<Shape>,
+    origin: Arc<dyn RecordSource>,
+    shape: Arc<RecordSchema>,
     columns: Vec<TableColumn>,
     schema: SchemaRef,
     /// Whether the answer has every column (`SELECT *`), so that records may have nothing that is in none.
@@ -43,7 +43,7 @@ pub(crate) struct RecordTable {
 }
 
 impl RecordTable {
-    pub(crate) fn new(origin: Arc<dyn Origin>, shape: Shape, is_whole: bool) -> Self {
+    pub(crate) fn new(origin: Arc<dyn RecordSource>, shape: RecordSchema, is_whole: bool) -> Self {
         let columns = if origin.is_log() { shape.log_columns() } else { shape.file_columns() };
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
         let schema = Arc::new(Schema::new(fields));
@@ -66,7 +66,7 @@ impl TableProvider for RecordTable {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let answer = |filter: &&Expr| {
-            if self.origin.is_log() && Bounds::default().narrow(filter) {
+            if self.origin.is_log() && ScanBounds::default().narrow(filter) {
                 return TableProviderFilterPushDown::Exact;
             }
             TableProviderFilterPushDown::Inexact
@@ -81,7 +81,7 @@ impl TableProvider for RecordTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (mut bounds, mut conditions) = (Bounds::default(), Vec::new());
+        let (mut bounds, mut conditions) = (ScanBounds::default(), Vec::new());
         let columns = DFSchema::try_from(Arc::clone(&self.schema))?;
         for filter in filters {
             if self.origin.is_log() && bounds.narrow(filter) {
@@ -96,7 +96,7 @@ impl TableProvider for RecordTable {
                     .and_then(|condition| Condition::new(condition, (&self.columns, &self.schema))),
             );
         }
-        let supplies = self.origin.supplies(&bounds, state.config().target_partitions()).await?;
+        let tasks = self.origin.tasks(&bounds, state.config().target_partitions()).await?;
         let all = (0..self.columns.len()).collect();
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
@@ -111,6 +111,6 @@ impl TableProvider for RecordTable {
         let output = Output { columns, schema, expected };
         let name = self.origin.name().to_owned();
         let about = (bounds, conditions.into(), limit);
-        Ok(Arc::new(Scan::new((name, Arc::clone(&self.shape)), output, about, supplies)))
+        Ok(Arc::new(Scan::new((name, Arc::clone(&self.shape)), output, about, tasks)))
     }
 }

@@ -7,7 +7,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Value as SqlValue, VisitMut as _, VisitorMut};
 use serde_json::Value;
 
-use crate::failure::Failure;
+use pyralog_engine::failure::Failure;
 
 /// Puts arguments into a statement.
 ///
@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::session::parse;
+    use pyralog_engine::session::parse;
 
     fn filled(sql: &str, arguments: &[Value]) -> Result<String, String> {
         let mut statement = parse(sql).unwrap().remove(0);

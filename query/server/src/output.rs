@@ -10,26 +10,17 @@ use std::io::{self, Write};
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
 use datafusion::parquet::arrow::ArrowWriter;
-use datafusion::parquet::basic::{Compression, ZstdLevel};
-use datafusion::parquet::errors::ParquetError;
-use datafusion::parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
+use pyralog_engine::parquet_properties;
 
-use crate::failure::{Failure, Status};
 use crate::limits::HELD_BYTES;
-use crate::session::Sink;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::Sink;
 
 pub(crate) use postgres::{EPOCH_DAYS, EPOCH_US, Forms, description, message, string};
 pub use pyralog_text::terminal::plain;
-
-/// How Parquet files are written.
-pub(crate) fn parquet() -> WriterPropertiesBuilder {
-    let level = ZstdLevel::try_new(1).expect("it is the lowest level");
-    WriterProperties::builder().set_compression(Compression::ZSTD(level))
-}
 
 /// The forms of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,19 +89,6 @@ fn unwritable(error: &io::Error) -> Failure {
     Failure::new(Status::Failure, format!("cannot write the answer: {error}"))
 }
 
-impl From<ArrowError> for Failure {
-    fn from(error: ArrowError) -> Self {
-        Self::new(Status::Failure, format!("this answer cannot be written in this form: {error}"))
-            .hint("--format json and csv write every type")
-    }
-}
-
-impl From<ParquetError> for Failure {
-    fn from(error: ParquetError) -> Self {
-        ArrowError::from(error).into()
-    }
-}
-
 impl<W: Write> Printer<W> {
     /// A printer for answers of at most so many rows.
     pub fn new(out: W, format: Format, width: Option<usize>, rows_max: Option<u64>) -> Self {
@@ -164,7 +142,8 @@ impl<W: Write> Sink for Printer<W> {
             }
             Format::Parquet => {
                 let schema = SchemaRef::clone(schema);
-                let writer = ArrowWriter::try_new(buffer, schema, Some(parquet().build()))?;
+                let writer =
+                    ArrowWriter::try_new(buffer, schema, Some(parquet_properties().build()))?;
                 Answer::Parquet(Box::new(writer))
             }
             Format::Arrow => Answer::Arrow(Box::new(StreamWriter::try_new(buffer, schema)?)),
@@ -216,10 +195,5 @@ impl<W: Write> Sink for Printer<W> {
         }
         self.pour(true)?;
         self.out.flush().map_err(|error| unwritable(&error))
-    }
-
-    fn restart(&mut self) -> bool {
-        self.answer = None;
-        !self.has_begun
     }
 }

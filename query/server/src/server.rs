@@ -33,6 +33,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -48,15 +49,15 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use crate::bridge;
-use crate::failure::{Failure, Status};
 use crate::limits::{
     ACCEPT_PAUSE, CONNECTIONS_MAX, REFRESH_PAUSE, REQUEST_HEAD_BYTES_MAX, SILENCE_MAX,
 };
-use crate::recall::Recall;
 use crate::server::logins::Logins;
-use crate::session::Session;
-use crate::settings::Settings;
+use pyralog_engine::bridge;
+use pyralog_engine::cache::QueryCache;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::Session;
+use pyralog_engine::settings::Settings;
 use queue::Queue;
 pub(crate) use system::Catalog;
 
@@ -120,13 +121,28 @@ struct Shared {
     certificates: Certificates,
     logins: Arc<Logins>,
     /// What queries have found out.
-    recall: Recall,
+    cache: QueryCache,
     queue: Queue,
     /// Room for connections that [`rpc`] takes over.
     sockets: Arc<Semaphore>,
 }
 
-impl From<Failure> for ApiError {
+/// The error of an HTTP handler.
+pub(crate) struct HttpError(ApiError);
+
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        self.0.into_response()
+    }
+}
+
+impl From<ApiError> for HttpError {
+    fn from(error: ApiError) -> Self {
+        Self(error)
+    }
+}
+
+impl From<Failure> for HttpError {
     fn from(failure: Failure) -> Self {
         let refused = failure.code().map_or("", ErrorCode::name);
         let (status, code) = match failure.status() {
@@ -136,14 +152,14 @@ impl From<Failure> for ApiError {
             Status::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
             _ => (StatusCode::UNPROCESSABLE_ENTITY, "QueryFailed"),
         };
-        let mut refusal = Self::new(status, code, failure.message());
+        let mut refusal = ApiError::new(status, code, failure.message());
         if let Some(hint) = failure.advice() {
             refusal = refusal.with("hint", hint);
         }
-        match failure.place() {
+        Self(match failure.place() {
             Some(place) => refusal.with("place", place.json()),
             None => refusal,
-        }
+        })
     }
 }
 
@@ -179,7 +195,7 @@ pub async fn serve(
     listening(Listening { console, postgres: postgres.as_ref().map(|(_, address)| *address) });
     let settings = Settings { files: false, ..settings };
     let shared = Arc::new(Shared {
-        recall: Recall::new(settings.cache.clone()),
+        cache: QueryCache::new(settings.cache.clone()),
         logins: Logins::new(settings.clone(), server.trust)?,
         settings,
         access: HttpConfig { address: console, names: server.names, insecure: server.insecure },
@@ -228,7 +244,7 @@ async fn refresh(shared: &Shared) {
             Ok(client) => {
                 let refreshed = async {
                     let mut session =
-                        Session::over(client, shared.settings.clone(), &shared.recall)?;
+                        Session::with_client(client, shared.settings.clone(), &shared.cache)?;
                     session.clean_copies().await?;
                     session.refresh_all().await
                 };

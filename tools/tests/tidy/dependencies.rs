@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 23] = [
+const ARROWS: [(&str, &[&str]); 24] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -31,11 +31,15 @@ const ARROWS: [(&str, &[&str]); 23] = [
     ("pyralog-links", &["pyralog-replication", "pyralog-runtime", "pyralog-log", "pyralog-wire"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
+    (
+        "pyralog-engine",
+        &["pyralog-state", "pyralog-formats", "pyralog-client", "pyralog-text", "pyralog-schemas"],
+    ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (
         "pyralog-query",
         &[
-            "pyralog-state",
+            "pyralog-engine",
             "pyralog-auth",
             "pyralog-formats",
             "pyralog-client",
@@ -113,6 +117,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         &[
             "pyralog-auth",
             "pyralog-client",
+            "pyralog-engine",
             "pyralog-http",
             "pyralog-query",
             "pyralog-shard",
@@ -120,10 +125,10 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-perf",
         ],
     ),
-    ("datafusion", "datafusion", &["pyralog-query"]),
+    ("datafusion", "datafusion", &["pyralog-engine", "pyralog-query"]),
     // The benchmark reads through `object_store` directly, as a baseline for `pyralog-store`. The query program passes
     // `object_store` clients to DataFusion.
-    ("object_store", "object_store", &["pyralog-store", "pyralog-perf", "pyralog-query"]),
+    ("object_store", "object_store", &["pyralog-store", "pyralog-perf", "pyralog-engine"]),
     ("axum", "axum", &["pyralog-http", "pyralog-query"]),
 ];
 
@@ -224,13 +229,12 @@ fn guarded_libraries_are_named_where_they_belong_only() {
     assert_no_violations(&complaints);
 }
 
-/// The modules of the query program that may use Tokio: its threads and its HTTP server.
-const BRIDGE: [&str; 2] = ["query/src/bridge.rs", "query/src/server"];
+/// The only module of the query engine that may use Tokio.
+const BRIDGE: &str = "query/engine/src/bridge.rs";
 
 #[test]
 fn queries_reach_tokio_over_a_bridge() {
-    let is_bridge = |file: &File| BRIDGE.iter().any(|place| file.path.starts_with(place));
-    let ours = |file: &File| file.path.starts_with("query/src/") && !is_bridge(file);
+    let ours = |file: &File| file.path.starts_with("query/engine/src/") && file.path != BRIDGE;
     let files: Vec<File> = sources().into_iter().filter(ours).collect();
     assert!(files.len() > 10, "only {} files were found", files.len());
     // Check the files as if they belonged to a package that must not use Tokio.

@@ -14,8 +14,8 @@ use pyralog_state::{Follower, State, StateRecord};
 
 use crate::declared;
 use crate::moment;
-use crate::server::logins::rights;
 use crate::session::parse;
+use crate::session::rights;
 use crate::statement::dotted;
 
 /// A view or table as its creator has described it.

@@ -44,13 +44,13 @@ use crate::bridge::pause;
 use crate::copies::{lock, room};
 use crate::error::external;
 use crate::limits::MERGED_BYTES_MAX;
-use crate::log::{Piece, Ranges, shared_out};
+use crate::log::{LogScanTask, PartitionRange, shared_out};
 use crate::scan::Scan;
 
 /// An aggregate of the records of a log.
 struct Part {
     aggregate: AggregateExec,
-    ranges: Ranges,
+    ranges: LogScanTask,
     states: States,
 }
 
@@ -72,7 +72,7 @@ fn scan_of(aggregate: &AggregateExec) -> Option<&Scan> {
 }
 
 /// The first phase of an aggregate of records that last.
-fn first_phase(plan: &Arc<dyn ExecutionPlan>) -> Option<(&AggregateExec, &Scan, &Ranges)> {
+fn first_phase(plan: &Arc<dyn ExecutionPlan>) -> Option<(&AggregateExec, &Scan, &LogScanTask)> {
     let aggregate = plan.downcast_ref::<AggregateExec>();
     let aggregate =
         aggregate.filter(|found| found.mode().input_mode() == AggregateInputMode::Raw)?;
@@ -175,7 +175,7 @@ impl Kept {
 
 impl Part {
     /// The states of these records.
-    fn partial(&self, pieces: Vec<Piece>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn partial(&self, pieces: Vec<PartitionRange>) -> Result<Arc<dyn ExecutionPlan>> {
         let aggregate = &self.aggregate;
         let mut ranges = self.ranges.clone();
         ranges.pieces = pieces;

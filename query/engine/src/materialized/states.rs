@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::limits::{SPAN_LEVEL_MAX, SPAN_PARTS, SPAN_RECORDS};
-use crate::log::Piece;
+use crate::log::PartitionRange;
 
 /// A range of offsets that may have a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ fn length(level: u32) -> u64 {
 
 impl Span {
     /// The largest spans within a piece, in its order.
-    fn within(piece: &Piece) -> Vec<Self> {
+    fn within(piece: &PartitionRange) -> Vec<Self> {
         let (partition, end) = (piece.partition.get(), piece.offsets.end.get());
         let mut start = piece.offsets.start.get().next_multiple_of(SPAN_RECORDS);
         let mut spans = Vec::new();
@@ -51,9 +51,9 @@ impl Span {
     }
 
     /// The records that it stands for.
-    pub(crate) fn piece(self) -> Piece {
+    pub(crate) fn piece(self) -> PartitionRange {
         let start = self.number * length(self.level);
-        Piece::new(self.partition, start..start + length(self.level))
+        PartitionRange::new(self.partition, start..start + length(self.level))
     }
 }
 
@@ -132,7 +132,7 @@ impl States {
     }
 
     /// Removes the states of records that are not there any more: those before the pieces.
-    pub(crate) fn forget(&mut self, pieces: &[Piece]) {
+    pub(crate) fn forget(&mut self, pieces: &[PartitionRange]) {
         let is_there = |span: &Span| {
             let mut of_partition =
                 pieces.iter().filter(|piece| piece.partition.get() == span.partition);
@@ -145,7 +145,7 @@ impl States {
     }
 
     /// The states for a piece, and what they leave of it.
-    pub(crate) fn cut(&self, piece: &Piece) -> (Vec<Span>, Vec<Piece>) {
+    pub(crate) fn cut(&self, piece: &PartitionRange) -> (Vec<Span>, Vec<PartitionRange>) {
         fn collect(states: &States, span: Span, found: &mut Vec<Span>) {
             if states.has(span) {
                 found.push(span);
@@ -162,7 +162,7 @@ impl States {
         for span in &found {
             let offsets = span.piece().offsets;
             if left.offsets.start < offsets.start {
-                rest.push(Piece {
+                rest.push(PartitionRange {
                     partition: left.partition,
                     offsets: left.offsets.start..offsets.start,
                 });
@@ -174,7 +174,7 @@ impl States {
     }
 
     /// The spans of a piece that have no state: those whose records are to be read, and then those whose parts are to be merged.
-    pub(crate) fn missing(&self, piece: &Piece) -> (Vec<Span>, Vec<Span>) {
+    pub(crate) fn missing(&self, piece: &PartitionRange) -> (Vec<Span>, Vec<Span>) {
         fn want(states: &States, span: Span, (read, merged): (&mut Vec<Span>, &mut Vec<Span>)) {
             if states.has(span) {
                 return;
@@ -215,14 +215,14 @@ mod tests {
 
     #[test]
     fn the_largest_spans_are_wanted_and_their_parts_first() {
-        let piece = Piece::new(0, 15 * SPAN - 1..33 * SPAN + 1);
+        let piece = PartitionRange::new(0, 15 * SPAN - 1..33 * SPAN + 1);
         assert_eq!(Span::within(&piece), [span(0, 15), span(1, 1), span(0, 32)]);
         let (read, merged) = states(&[]).missing(&piece);
         assert_eq!((read, merged), (vec![span(0, 15), span(1, 1), span(0, 32)], vec![]));
         let (read, merged) = states(&[span(0, 15), span(0, 16)]).missing(&piece);
         assert_eq!(read.first(), Some(&span(0, 17)));
         assert_eq!((read.len(), merged), (16, vec![span(1, 1)]));
-        let (read, merged) = states(&[]).missing(&Piece::new(0, 0..length(2)));
+        let (read, merged) = states(&[]).missing(&PartitionRange::new(0, 0..length(2)));
         assert_eq!((read.len(), merged), (16, vec![span(2, 0)]));
     }
 
@@ -239,7 +239,7 @@ mod tests {
         clean(path, &[7]);
         assert_eq!(plan(8).stored.len(), 0);
         assert!(!path.join("x.part").exists());
-        plan(7).forget(&[Piece::new(0, 16 * SPAN..20 * SPAN)]);
+        plan(7).forget(&[PartitionRange::new(0, 16 * SPAN..20 * SPAN)]);
         assert_eq!(plan(7).stored, [span(0, 16), span(0, 17)].into());
         plan(7).add(span(1, 1));
         assert_eq!(plan(7).stored, [].into());
@@ -251,10 +251,10 @@ mod tests {
         ) -> bool {
             // A few records more or less than whole spans.
             let start = u64::from(start) * SPAN / 64;
-            let piece = Piece::new(0, start..start + u64::from(length) * SPAN / 64);
+            let piece = PartitionRange::new(0, start..start + u64::from(length) * SPAN / 64);
             let stored = stored.iter().map(|(level, number)| span(u32::from(level % 3), (*number).into()));
             let (found, rest) = states(&stored.collect::<Vec<_>>()).cut(&piece);
-            let mut all: Vec<Piece> = found.into_iter().map(Span::piece).chain(rest).collect();
+            let mut all: Vec<PartitionRange> = found.into_iter().map(Span::piece).chain(rest).collect();
             all.sort_by_key(|part| part.offsets.start);
             let mut next = piece.offsets.start;
             let are_adjacent = all.iter().all(|part| {

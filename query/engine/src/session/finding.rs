@@ -17,7 +17,7 @@ use crate::copies;
 use crate::error::external;
 use crate::failure::{Failure, explain};
 use crate::file::{Files, is_binary, is_file};
-use crate::found::{Found, Tables};
+use crate::found::{ResolvedTable, Tables};
 use crate::look::look;
 use crate::moment::{self, Moment};
 use crate::statement::{lists_tables, made};
@@ -34,7 +34,7 @@ impl Session {
         if has_logs && lists_tables(statement, &references) {
             for name in self.tables().await? {
                 let table = Arc::new(EmptyTable::new(Arc::new(Schema::empty())));
-                tables.insert(TableReference::bare(name), Found::Binary(table));
+                tables.insert(TableReference::bare(name), ResolvedTable::Binary(table));
             }
         }
         for (reference, name) in named {
@@ -42,7 +42,7 @@ impl Session {
                 || self.has_made(&reference)
                 || self.context.table_function(reference.table()).is_ok()
                 || reference.schema() == Some("information_schema")
-                || matches!(tables.get(&reference), Some(Found::Log(..)));
+                || matches!(tables.get(&reference), Some(ResolvedTable::Log(..)));
             if is_known {
                 continue;
             }
@@ -58,13 +58,13 @@ impl Session {
             } else if let Some((view, logs)) = self.find_view(&name).await? {
                 // A log that the statement names too is this one, so that both have the same records.
                 tables.extend(logs);
-                tables.insert(reference, Found::View(view));
+                tables.insert(reference, ResolvedTable::View(view));
             }
         }
         Ok(tables)
     }
 
-    async fn find_file(&mut self, name: &str) -> Result<Found> {
+    async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {
         if !self.settings.files {
             let text = "this server reads logs, and no files: `pyralog sql` reads them";
             return Err(DataFusionError::Plan(text.to_owned()));
@@ -75,7 +75,7 @@ impl Session {
                 let seen = files.look().await?;
                 let shape = self.shapes.entry(name.to_owned()).or_default();
                 shape.widen(seen);
-                return Ok(Found::Files(files, shape.clone()));
+                return Ok(ResolvedTable::Files(files, shape.clone()));
             }
         }
         let (url, state) = (ListingTableUrl::parse(name)?, self.context.state());
@@ -86,7 +86,7 @@ impl Session {
             }
             error
         })?;
-        Ok(Found::Binary(Arc::new(ListingTable::try_new(config)?)))
+        Ok(ResolvedTable::Binary(Arc::new(ListingTable::try_new(config)?)))
     }
 
     /// A log, now or at a moment.
@@ -94,21 +94,21 @@ impl Session {
         &mut self,
         name: &str,
         moment: Option<&str>,
-    ) -> Result<Option<Found>, Failure> {
+    ) -> Result<Option<ResolvedTable>, Failure> {
         let Some(log) = self.open_log(name, Permission::Read).await? else { return Ok(None) };
         let folder = copies::folder(&self.settings);
-        let log = log.with_copies(folder.as_deref(), &self.recall.footers).await;
+        let log = log.with_copies(folder.as_deref(), &self.cache.footers).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
             log = log.at(self.moment(text).await?).await?;
         }
-        let seen = look(&log, &self.recall).await.map_err(|error| explain(&external(error)))?;
+        let seen = look(&log, &self.cache).await.map_err(|error| explain(&external(error)))?;
         let shape = self
             .shapes
             .entry(log.name.clone())
-            .or_insert_with(|| self.recall.get(&log.identity).unwrap_or_default());
+            .or_insert_with(|| self.cache.get(&log.identity).unwrap_or_default());
         shape.widen(seen);
-        Ok(Some(Found::Log(log, shape.clone())))
+        Ok(Some(ResolvedTable::Log(log, shape.clone())))
     }
 
     /// The moment that a text says.

@@ -5,10 +5,10 @@ use pyralog_client::Permission;
 
 use super::Session;
 use crate::failure::{Failure, explain, listed, nearest};
-use crate::found::{Found, Tables};
+use crate::found::{ResolvedTable, Tables};
 use crate::look::look_for;
 use crate::moment;
-use crate::shape::Shape;
+use crate::shape::RecordSchema;
 
 impl Session {
     /// Looks for records with a field that none had so far. Returns whether the tables have changed.
@@ -18,9 +18,9 @@ impl Session {
         tables: &mut Tables,
     ) -> Result<bool, Failure> {
         let mut has_changed = false;
-        for (origin, shape) in tables.values_mut().filter_map(Found::records) {
+        for (origin, shape) in tables.values_mut().filter_map(ResolvedTable::records) {
             let seen = look_for(origin, name).await.map_err(|error| explain(&error))?;
-            has_changed |= seen != Shape::default();
+            has_changed |= seen != RecordSchema::default();
             shape.widen(seen);
             self.shapes.insert(origin.name().to_owned(), shape.clone());
         }

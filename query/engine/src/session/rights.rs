@@ -6,20 +6,39 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pyralog_client::{ClientError, Permission, Rights, Scope, VIEWS_LOG};
+use async_trait::async_trait;
+use pyralog_client::{Client, ClientError, ErrorCode, Permission, Rights, Scope, VIEWS_LOG};
 
 use super::Session;
 use crate::failure::Failure;
+use crate::failure::refused;
 use crate::log::Log;
 use crate::materialized::definitions::{self, Definition};
-use crate::materialized::refused;
 use crate::moment;
-use crate::server::logins::{Logins, rights};
+
+/// The account of a query server, which reads the catalog on behalf of users who may not read all of it.
+#[async_trait]
+pub trait ServerAccount: Send + Sync {
+    /// Returns a client that is logged in as this account, and the account's current rights.
+    async fn client(self: Arc<Self>) -> Result<(Client, Rights), Failure>;
+}
+
+/// Returns the current rights of a client. A server of release 0.1 has no accounts, and allows everything.
+///
+/// # Errors
+/// Fails with a connection, timeout or server error.
+pub async fn rights(client: &Client) -> Result<Rights, ClientError> {
+    match client.rights().await {
+        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Rights::of_everybody()),
+        rights => rights,
+    }
+}
 
 impl Session {
     /// The same session of a query server, whose own account reads the definitions of views for users who may not.
-    pub(crate) fn served_by(self, logins: &Arc<Logins>) -> Self {
-        Self { logins: Some(Arc::clone(logins)), ..self }
+    #[must_use]
+    pub fn served_by(self, account: Arc<dyn ServerAccount>) -> Self {
+        Self { server_account: Some(account), ..self }
     }
 
     /// The log of this name, in any case if only one fits. `None` if there is none that the account may know of.
@@ -75,10 +94,10 @@ impl Session {
             let client = self.client().await.map_err(refused)?;
             return definitions::read(client).await.map_err(refused);
         }
-        let Some(logins) = &self.logins else { return Ok(BTreeMap::new()) };
-        let mut all = match logins.own().await {
+        let Some(account) = self.server_account.clone() else { return Ok(BTreeMap::new()) };
+        let mut all = match account.client().await {
             Ok((own, rights)) if reads_all(&rights) => {
-                definitions::read(&own.client).await.map_err(refused)?
+                definitions::read(&own).await.map_err(refused)?
             }
             Err(failure) if !failure.is_refusal() => return Err(failure),
             _ => BTreeMap::new(), // The server has warned its operator.

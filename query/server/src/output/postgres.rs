@@ -11,7 +11,7 @@ use datafusion::arrow::json::writer::EncoderOptions;
 use datafusion::arrow::util::display::FormatOptions;
 
 use super::text::Texts;
-use crate::session::Description;
+use pyralog_engine::session::Description;
 
 /// Values as `PostgreSQL` writes them.
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()

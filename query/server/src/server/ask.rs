@@ -18,15 +18,16 @@ use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
+use super::HttpError;
 use super::queue::{Place, Turn};
 use super::system::{System, leave_out_schema};
 use super::user::User;
 use crate::arguments::fill;
-use crate::bridge::bounded;
-use crate::failure::{Failure, Status};
 use crate::limits::{SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::{Format, Forms, Printer, description};
-use crate::session::parse;
+use pyralog_engine::bridge::bounded;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::parse;
 
 /// The forms of an answer: name, content type, other names of that type.
 const FORMS: [(Format, &str, &str, &[&str]); 5] = [
@@ -186,7 +187,7 @@ fn form(
 /// Part of an answer, or why there is no more.
 pub(super) type Part = Result<Bytes, Failure>;
 
-pub(super) async fn ask(user: User, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn ask(user: User, request: Request) -> Result<Response, HttpError> {
     let (uri, headers) = (request.uri().clone(), request.headers().clone());
     let question = Question::read(request).await?;
     let (format, kind) = form(question.format.as_deref(), &uri, &headers)?;

@@ -11,19 +11,21 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pyralog_client::{Client, ClientError, ErrorCode, ErrorReply, Rights, Security};
+use pyralog_client::{Client, ErrorCode, ErrorReply, Rights, Security};
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use crate::bridge::{self, Common};
-use crate::failure::{Failure, Status};
 use crate::limits::{
     CREDENTIALS_BYTES_MAX, LOGIN_CHECKS_MAX, LOGIN_IDLE_MAX, LOGIN_TURNS, LOGIN_TURNS_OF_ADDRESS,
     LOGIN_WAIT, LOGINS_MAX,
 };
-use crate::materialized::refused;
 use crate::server::Catalog;
-use crate::settings::Settings;
+use async_trait::async_trait;
+use pyralog_engine::bridge::{self, SharedCell};
+use pyralog_engine::failure::refused;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::{ServerAccount, rights};
+use pyralog_engine::settings::Settings;
 
 type Key = [u8; blake3::OUT_LEN];
 
@@ -48,17 +50,16 @@ pub(crate) struct Logins {
     trust: Security,
     secret: Key,
     /// With the time of their last use.
-    kept: Common<BTreeMap<Key, (Arc<Login>, Instant)>>,
+    kept: SharedCell<BTreeMap<Key, (Arc<Login>, Instant)>>,
     stranger: OnceCell<Arc<Login>>,
     turns: Vec<Arc<Mutex<()>>>,
     checks: Semaphore,
 }
 
-/// What a client may do now. A server that knows no accounts allows everything.
-pub(crate) async fn rights(client: &Client) -> Result<Rights, ClientError> {
-    match client.rights().await {
-        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Rights::of_everybody()),
-        rights => rights,
+#[async_trait]
+impl ServerAccount for Logins {
+    async fn client(self: Arc<Self>) -> Result<(Client, Rights), Failure> {
+        self.own().await.map(|(login, rights)| (login.client.clone(), rights))
     }
 }
 
@@ -94,7 +95,7 @@ impl Logins {
             settings,
             trust,
             secret,
-            kept: Common::default(),
+            kept: SharedCell::default(),
             stranger: OnceCell::new(),
             turns: (0..LOGIN_TURNS).map(|_| Arc::default()).collect(),
             checks: Semaphore::new(LOGIN_CHECKS_MAX),

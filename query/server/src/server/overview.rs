@@ -10,9 +10,10 @@ use pyralog_formats::time_spec::TimeSpec;
 use pyralog_http::{ApiError, answer, json_line};
 use serde_json::{Value, json};
 
+use super::HttpError;
 use super::user::User;
-use crate::error::external;
-use crate::failure::{Failure, explain};
+use pyralog_engine::error::external;
+use pyralog_engine::failure::{Failure, explain};
 
 fn refused(error: ClientError) -> Failure {
     explain(&external(error))
@@ -23,7 +24,7 @@ fn document(value: &Value) -> Response {
 }
 
 /// `GET /logs`: all logs with their size and rates, by name, and the names of materialized views.
-pub(super) async fn logs(user: User) -> Result<Response, ApiError> {
+pub(super) async fn logs(user: User) -> Result<Response, HttpError> {
     Ok(document(&logs_json(&user).await?))
 }
 
@@ -54,9 +55,8 @@ pub(super) async fn logs_json(user: &User) -> Result<Value, Failure> {
             "bytes_per_second": byte_rate,
         })
     });
-    let views = user.session()?.definitions().await?;
-    let views = views.into_values().map(|definition| definition.name);
-    Ok(json!({ "logs": logs.collect::<Value>(), "views": views.collect::<Value>() }))
+    let views = user.session()?.stored_table_names().await?;
+    Ok(json!({ "logs": logs.collect::<Value>(), "views": views }))
 }
 
 /// `GET /logs/{log}`: its partitions; with `?time=`, each also with the offset of its first record since then.
@@ -64,7 +64,7 @@ pub(super) async fn log(
     user: User,
     Path(name): Path<String>,
     request: Request,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     let client = user.client();
     let mut start = None;
     for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or("").as_bytes()) {
@@ -73,11 +73,12 @@ pub(super) async fn log(
             ("time", Ok(moment)) => {
                 Some(StartFrom::Time(Timestamp::new(moment.us(client.now().get()))))
             }
-            ("time", Err(error)) => return Err(ApiError::invalid(error)),
+            ("time", Err(error)) => return Err(ApiError::invalid(error).into()),
             _ => {
                 return Err(ApiError::invalid(format!(
                     "unknown parameter {name:?}; there is time"
-                )));
+                ))
+                .into());
             }
         };
     }
@@ -106,7 +107,7 @@ pub(super) async fn log(
 }
 
 /// `GET /groups`: what consumer groups have read, and how many records they are behind.
-pub(super) async fn groups(user: User) -> Result<Response, ApiError> {
+pub(super) async fn groups(user: User) -> Result<Response, HttpError> {
     let client = user.client();
     user.rights.require(Permission::Read, Scope::Group, "*").map_err(Failure::from)?;
     let (all, mut groups) = (client.groups().await.map_err(refused)?, Vec::new());
@@ -133,7 +134,7 @@ pub(super) async fn groups(user: User) -> Result<Response, ApiError> {
 }
 
 /// `GET /status`: the log server, its cores, and the queries here.
-pub(super) async fn status(user: User) -> Result<Response, ApiError> {
+pub(super) async fn status(user: User) -> Result<Response, HttpError> {
     Ok(document(&status_json(&user).await?))
 }
 
@@ -175,10 +176,10 @@ pub(super) async fn whoami(user: User) -> Response {
 }
 
 /// `DELETE /queries/{id}`: ends a query.
-pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, ApiError> {
+pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, HttpError> {
     if id.parse().is_ok_and(|id| user.shared.queue.stop_for(&user.rights, id)) {
         return Ok(document(&json!({ "stopped": true })));
     }
     let text = format!("there is no query {id} any more; /status lists them");
-    Err(ApiError::new(StatusCode::NOT_FOUND, "UnknownQuery", text))
+    Err(ApiError::new(StatusCode::NOT_FOUND, "UnknownQuery", text).into())
 }

@@ -1,4 +1,4 @@
-//! The console: files of this program, as they lie in `query/console`.
+//! The console: files of this program, as they lie in `query/server/console`.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use pyralog_http::{ApiError, answer};
 
+use super::HttpError;
 use super::Shared;
 use super::user::User;
 
@@ -45,10 +46,10 @@ const FILES: &[(&str, &str, &str)] = files! {
 pub(super) async fn index(
     State(shared): State<Arc<Shared>>,
     request: Parts,
-) -> Result<Response, ApiError> {
+) -> Result<Response, HttpError> {
     match User::of(&shared, &request).await {
         Err(failure) if failure.is_refusal() => Err(failure.into()),
-        _ => file(Path("index.html".to_owned())).await,
+        _ => Ok(file(Path("index.html".to_owned())).await?),
     }
 }
 

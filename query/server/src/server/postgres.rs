@@ -27,11 +27,11 @@ use super::queue::Place;
 use super::system::SETTINGS;
 use super::user::User;
 use super::{Shared, ask};
-use crate::failure::{Failure, Status};
 use crate::limits::{PREPARED_MAX, SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::{Forms, message, string};
-use crate::session::parse;
 use fields::{Fields, argument};
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::session::parse;
 
 /// A query with its arguments, and its answer once that has begun.
 struct Portal {

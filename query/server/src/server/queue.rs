@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::failure::{Failure, Status};
 use crate::limits::WAITING_MAX;
+use pyralog_engine::failure::{Failure, Status};
 
 /// Characters of a query that the list shows.
 const SHOWN_MAX: usize = 1000;

@@ -26,10 +26,10 @@ use tokio::time::{sleep, timeout};
 use super::ask::{Question, Wanted, begin};
 use super::overview;
 use super::user::User;
-use crate::failure::{Failure, Status};
 use crate::limits::{ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX};
 use crate::output::Format;
-use crate::prql;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::prql;
 use records::Producers;
 
 /// A request, as the specification has it.

@@ -30,12 +30,12 @@ use pyralog_client::Rights;
 use tokio::time::Instant;
 
 use super::user::User;
-use crate::bridge::Common;
-use crate::failure::{Failure, explain};
 use crate::limits::{COLUMNS_KEPT, REQUESTS_MAX};
-use crate::session::{CATALOG, Session, parse};
-use crate::settings::Settings;
-use crate::statement::visit;
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::failure::{Failure, explain};
+use pyralog_engine::session::{CATALOG, Session, parse};
+use pyralog_engine::settings::Settings;
+use pyralog_engine::statement::visit;
 
 /// What is said to be, beside this program: some clients refuse servers whose version they do not know.
 const VERSION: &str = "15.0";
@@ -118,7 +118,7 @@ struct Table {
 
 /// The tables, as they were last.
 #[derive(Debug)]
-struct Tables(Common<BTreeMap<String, Table>>);
+struct Tables(SharedCell<BTreeMap<String, Table>>);
 
 #[async_trait]
 impl SchemaProvider for Tables {
@@ -138,7 +138,7 @@ impl SchemaProvider for Tables {
 
 /// The tables of the system for one login, and the rights that they were made for.
 #[derive(Default)]
-pub(crate) struct Catalog(Common<Option<(Rights, Arc<System>)>>);
+pub(crate) struct Catalog(SharedCell<Option<(Rights, Arc<System>)>>);
 
 impl Catalog {
     /// They are made anew when the rights have changed, so that they remember nothing that is forbidden now.
@@ -170,7 +170,7 @@ impl System {
     /// If there is no place for temporary files.
     fn new(settings: Settings) -> Result<Self, Failure> {
         let context = Session::new(settings)?.into_context();
-        let tables = Arc::new(Tables(Common::default()));
+        let tables = Arc::new(Tables(SharedCell::default()));
         let made = setup_pg_catalog(&context, CATALOG, EmptyContextProvider);
         made.map_err(|error| explain(&error))?;
         if let Some(catalog) = context.catalog(CATALOG) {

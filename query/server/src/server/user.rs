@@ -7,16 +7,16 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use pyralog_client::{Client, ErrorCode, ErrorReply, Grant, Permission, Rights, Scope};
+use pyralog_http::credentials;
 use pyralog_http::tls::Peer;
-use pyralog_http::{ApiError, credentials};
 use tokio::time::sleep;
 
-use super::Shared;
 use super::system::System;
-use crate::failure::Failure;
+use super::{HttpError, Shared};
 use crate::limits::RIGHTS_PAUSE;
 use crate::server::logins::{Credentials, Login};
-use crate::session::Session;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::session::Session;
 
 /// A user who may use this server, with the rights of the moment when that was checked.
 #[derive(Clone)]
@@ -100,8 +100,9 @@ impl User {
     /// # Errors
     /// As [`Session::new`].
     pub(super) fn session(&self) -> Result<Session, Failure> {
-        let Shared { settings, recall, logins, .. } = &*self.shared;
-        Ok(Session::over(self.client().clone(), settings.clone(), recall)?.served_by(logins))
+        let Shared { settings, cache, logins, .. } = &*self.shared;
+        Ok(Session::with_client(self.client().clone(), settings.clone(), cache)?
+            .served_by(Arc::clone(logins) as _))
     }
 
     /// The tables of the system as this user sees them.
@@ -124,12 +125,12 @@ impl User {
 }
 
 impl FromRequestParts<Arc<Shared>> for User {
-    type Rejection = ApiError;
+    type Rejection = HttpError;
 
     async fn from_request_parts(
         request: &mut Parts,
         shared: &Arc<Shared>,
-    ) -> Result<Self, ApiError> {
+    ) -> Result<Self, HttpError> {
         // A browser adds the password also to the requests of foreign pages.
         shared.access.check(&request.headers)?;
         Ok(Self::of(shared, request).await?)

@@ -319,7 +319,7 @@ fn the_manual_says_what_each_thing_takes() {
         let grant = grant.replace("orders", "NAME").replace("new", "NAME");
         writeln!(table, "| {what} | `{grant}` |").unwrap();
     }
-    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients/sql.md");
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients/sql.md");
     assert!(std::fs::read_to_string(manual).unwrap().contains(&table), "{table}");
 }
 

@@ -43,7 +43,7 @@ fn rerun(text: &str) -> String {
 
 #[test]
 fn every_example_of_the_manual_works() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients/sql.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients/sql.md");
     let expected = std::fs::read_to_string(&path).unwrap();
     assert!(expected.matches("```sql").count() > 5, "the manual has examples");
     let found = rerun(&expected);

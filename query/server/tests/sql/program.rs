@@ -32,7 +32,7 @@ fn failed(output: &Output, code: i32) -> String {
 
 #[test]
 fn the_help_is_what_pyralog_shows() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/src/args/sql.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/src/args/sql.txt");
     let help = text(run(&["--help"]));
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &help).unwrap();

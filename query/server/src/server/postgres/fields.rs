@@ -6,8 +6,8 @@ use axum::body::Bytes;
 use datafusion::arrow::temporal_conversions::{date32_to_datetime, timestamp_us_to_datetime};
 use serde_json::{Number, Value};
 
-use crate::failure::Failure;
 use crate::output::{EPOCH_DAYS, EPOCH_US};
+use pyralog_engine::failure::Failure;
 
 /// The fields of a message.
 pub(super) struct Fields(pub(super) Bytes);

@@ -11,12 +11,12 @@ use tokio::net::TcpStream;
 
 use super::fields::Fields;
 use super::{body, complain, send};
-use crate::failure::Failure;
 use crate::limits::STARTUP_BYTES_MAX;
 use crate::output::message;
 use crate::server::Shared;
 use crate::server::logins::Credentials;
 use crate::server::user::{User, is_local};
+use pyralog_engine::failure::Failure;
 
 const VERSION: u32 = 3 << 16;
 /// The first number of a connection that ends the query of another one.

@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{Connection, Fault, Flow, parameters};
 use crate::limits::{CONSUME_BYTES, METRICS_PAUSE_MIN, PRODUCERS_MAX, SILENCE_MAX};
-use crate::materialized::refused;
 use crate::server::overview::status_json;
 use crate::server::user::User;
+use pyralog_engine::failure::refused;
 
 impl From<ClientError> for Fault {
     fn from(error: ClientError) -> Self {

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::bridge::Common;
+use crate::bridge::SharedCell;
 use crate::copied::Footers;
 use crate::limits::{LOOKS_MAX, RECALL_BYTES_MAX};
-use crate::log::{Log, Piece};
-use crate::shape::Shape;
+use crate::log::{Log, PartitionRange};
+use crate::shape::RecordSchema;
 
 /// The form of the files. Others are not read.
 const VERSION: u32 = 1;
@@ -22,24 +22,25 @@ const VERSION: u32 = 1;
 #[derive(Serialize, Deserialize)]
 struct Kept {
     version: u32,
-    shape: Shape,
+    shape: RecordSchema,
 }
 
 /// What some records of a log were like.
-pub(crate) type Looks = Vec<(Piece, Shape)>;
+pub(crate) type Looks = Vec<(PartitionRange, RecordSchema)>;
 
 /// A folder with a file for each log, and what is only in memory. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recall {
+pub struct QueryCache {
     folder: Option<PathBuf>,
-    looks: Common<BTreeMap<String, Looks>>,
+    looks: SharedCell<BTreeMap<String, Looks>>,
     /// The footers of copies.
     pub(crate) footers: Footers,
 }
 
-impl Recall {
+impl QueryCache {
     /// In this folder, if there is one.
-    pub(crate) fn new(folder: Option<PathBuf>) -> Self {
+    #[must_use]
+    pub fn new(folder: Option<PathBuf>) -> Self {
         Self { folder, ..Self::default() }
     }
 
@@ -63,7 +64,7 @@ impl Recall {
     }
 
     /// What is known of a log. `log` tells it from all others, also from earlier ones of its name.
-    pub(crate) fn get(&self, log: &str) -> Option<Shape> {
+    pub(crate) fn get(&self, log: &str) -> Option<RecordSchema> {
         let file = std::fs::OpenOptions::new().read(true).open(self.path(log)?).ok()?;
         let mut text = Vec::new();
         file.take(RECALL_BYTES_MAX).read_to_end(&mut text).ok()?;
@@ -72,13 +73,13 @@ impl Recall {
     }
 
     /// Keeps what is known of a log, unless it is encrypted: the names of its fields come from its records.
-    pub(crate) fn put_for(&self, log: &Log, shape: &Shape) {
+    pub(crate) fn put_for(&self, log: &Log, shape: &RecordSchema) {
         if !log.is_encrypted {
             self.put(&log.identity, shape);
         }
     }
 
-    fn put(&self, log: &str, shape: &Shape) {
+    fn put(&self, log: &str, shape: &RecordSchema) {
         if let Some(path) = self.path(log) {
             write(&path, shape).ok(); // See above.
         }
@@ -86,7 +87,7 @@ impl Recall {
 }
 
 /// Writes another file and renames it, so that no reader gets half of one.
-fn write(path: &Path, shape: &Shape) -> std::io::Result<()> {
+fn write(path: &Path, shape: &RecordSchema) -> std::io::Result<()> {
     crate::copies::create_private_dir(path.parent().unwrap_or(path))?;
     let part = path.with_extension(format!("{}.part", std::process::id()));
     let text = serde_json::to_vec(&Kept { version: VERSION, shape: shape.clone() })?;
@@ -102,14 +103,14 @@ mod tests {
     #[test]
     fn a_shape_comes_back_as_it_was_and_damage_is_nothing() {
         let folder = tempfile::tempdir().unwrap();
-        let recall = Recall::new(Some(folder.path().join("a/b")));
-        let mut shape = Shape::default();
+        let cache = QueryCache::new(Some(folder.path().join("a/b")));
+        let mut shape = RecordSchema::default();
         shape.see(&Record { value: Some(br#"{"a":[1,{"b":null}],"c":"x"}"#), ..Record::default() });
-        assert_eq!(recall.get("1-2"), None);
-        recall.put("1-2", &shape);
-        assert_eq!(recall.get("1-2"), Some(shape));
-        std::fs::write(recall.path("1-2").unwrap(), "{").unwrap();
-        assert_eq!(recall.get("1-2"), None);
-        Recall::new(None).put("1-2", &Shape::default());
+        assert_eq!(cache.get("1-2"), None);
+        cache.put("1-2", &shape);
+        assert_eq!(cache.get("1-2"), Some(shape));
+        std::fs::write(cache.path("1-2").unwrap(), "{").unwrap();
+        assert_eq!(cache.get("1-2"), None);
+        QueryCache::new(None).put("1-2", &RecordSchema::default());
     }
 }
