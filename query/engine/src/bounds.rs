@@ -6,6 +6,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 
 use crate::records::Record;
+use crate::schema::SYSTEM;
 
 /// The ranges that a scan reads. They are half-open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,9 +20,6 @@ pub(crate) struct ScanBounds {
     /// The key of all records.
     pub(crate) key: Option<Vec<u8>>,
 }
-
-/// Columns that are no fields of a value. A field of such a name has another one.
-const NO_FIELDS: [&str; 6] = ["_partition", "_offset", "_time", "_key", "_headers", "value"];
 
 const ALL: Range<i64> = i64::MIN..i64::MAX;
 
@@ -51,12 +49,11 @@ impl ScanBounds {
         if is_log && matches!(column, Expr::Column(column) if column.name == "_key") {
             self.key = Some(text.as_bytes().to_owned());
         }
-        // Other texts may stand for a number, for example, which has no quotes; or for bytes that are no UTF-8.
-        let is_written_so = text.starts_with(char::is_alphabetic)
-            && !matches!(text, "true" | "false" | "null")
-            && !text.contains(char::REPLACEMENT_CHARACTER);
+        // The replacement character may stand for bytes that are not UTF-8.
+        let is_written_so =
+            text.starts_with(char::is_alphabetic) && !text.contains(char::REPLACEMENT_CHARACTER);
         if is_written_so && is_field(column) {
-            self.words.push(format!("\"{text}\""));
+            self.words.push(text.to_owned());
         }
     }
 
@@ -84,7 +81,7 @@ fn text_of(condition: &Expr) -> Option<(&Expr, &str)> {
 /// Whether an expression is a field, or lies within one.
 fn is_field(field: &Expr) -> bool {
     match field {
-        Expr::Column(column) => !NO_FIELDS.contains(&&*column.name),
+        Expr::Column(column) => !SYSTEM.contains(&&*column.name),
         Expr::ScalarFunction(call) => {
             call.name() == "get_field" && call.args.first().is_some_and(is_field)
         }
@@ -179,7 +176,7 @@ mod tests {
         let inner = get_field(col("commit"), "kind");
         bounds.note(&inner.eq(lit("create")), true);
         bounds.note(&lit("x").eq(col("a")), true);
-        assert_eq!(bounds.words, ["\"create\"", "\"x\""]);
+        assert_eq!(bounds.words, ["create", "x"]);
         let before = bounds.clone();
         for left in [
             get_field(col("_headers"), "trace").eq(lit("x")),
@@ -187,7 +184,6 @@ mod tests {
             col("value").eq(lit("x")),
             col("a").eq(lit(1_i64)),
             col("a").eq(lit("1")),
-            col("a").eq(lit("true")),
             col("a").eq(lit("\u{fffd}")),
         ] {
             bounds.note(&left, true);

@@ -5,21 +5,17 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::try_join_all;
 use pyralog_client::{Client, ClientConfig, ClientError, Security};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::failure::{Failure, Status};
+use crate::limits::STACK_BYTES;
 use crate::settings::Settings;
 
 /// Time between two attempts to connect to a server that does not listen yet: too short for a user to notice.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Stack of a thread: plans are trees, and are walked by recursion.
-const STACK_BYTES: usize = 8 << 20;
 
 /// Lets others have the thread. Reading files never waits, and answers of the server would count as late meanwhile.
 pub(crate) async fn give_way() {
@@ -42,34 +38,14 @@ impl<T> SharedCell<T> {
     }
 }
 
-/// Does work on so many threads, each with its number. It ends when the caller stops waiting for it.
-///
-/// # Errors
-/// The first of the threads.
-pub(crate) async fn on_threads<T, F>(
-    count: usize,
-    work: impl Fn(usize) -> F + Clone + Send + 'static,
-) -> Result<Vec<T>, Failure>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Failure>>,
-{
-    let (waits, awaited) = watch::channel(());
-    let threads = (0..count).map(|number| {
-        let (work, mut awaited, runtime) = (work.clone(), awaited.clone(), Handle::current());
-        let done = spawn_blocking(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    _ = awaited.changed() => Err(Failure::new(Status::Interrupted, "interrupted")),
-                    done = work(number) => done,
-                }
-            })
-        });
-        async { done.await.unwrap_or_else(|_| Err(Failure::new(Status::Failure, FAULT))) }
-    });
-    let done = try_join_all(threads).await;
-    drop(waits);
-    done
+/// Runs `work` on this thread, after another thread has taken over this thread's other tasks.
+pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+    tokio::task::block_in_place(work)
+}
+
+/// Runs `work` for at most `limit`. Returns `None` if it has not finished by then.
+pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(limit, Box::pin(work)).await.ok()
 }
 
 /// What is said of a panic, which the standard library has printed.

@@ -20,7 +20,7 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 
 use crate::copied::{Taken, place};
 use crate::scan::picked_source;
-use crate::shape::{RecordSchema, TableColumn};
+use crate::schema::TableColumn;
 
 /// A condition of a query.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Condition {
 /// The groups of rows of a copy in which all conditions may hold. The copy has records of this shape.
 pub(crate) fn groups(
     copy: &ParquetRecordBatchReaderBuilder<File>,
-    shape: &RecordSchema,
+    shape: &[TableColumn],
     conditions: &[Condition],
 ) -> Vec<usize> {
     let mut groups: Vec<usize> = (0..copy.metadata().num_row_groups()).collect();
@@ -87,7 +87,7 @@ enum Place {
 impl Place {
     fn of(
         column: &TableColumn,
-        (copy, shape): (&ParquetRecordBatchReaderBuilder<File>, &RecordSchema),
+        (copy, shape): (&ParquetRecordBatchReaderBuilder<File>, &[TableColumn]),
     ) -> Self {
         let path = match place(&column.source, shape) {
             Some(Taken::Column(path)) => path,

@@ -13,8 +13,9 @@ use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, BooleanArray, Int32Array, RecordBatch, RecordBatchOptions,
     new_null_array,
 };
-use datafusion::arrow::compute::{cast, filter_record_batch};
+use datafusion::arrow::compute::{CastOptions, filter_record_batch};
 use datafusion::arrow::datatypes::{Int64Type, SchemaRef, TimestampMicrosecondType};
+use datafusion::common::nested_struct::cast_column;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::parquet::arrow::ProjectionMask;
 use datafusion::parquet::arrow::arrow_reader::{
@@ -25,12 +26,12 @@ use datafusion::parquet::arrow::arrow_reader::{
 use crate::bounds::ScanBounds;
 use crate::bridge::SharedCell;
 use crate::condition::{Condition, groups};
-use crate::copies::SHAPE;
+use crate::copies::{SCHEMA_KEY, copy_columns};
 use crate::json::Kind;
 use crate::limits::{CHUNK_RECORDS, FOOTERS_MAX};
 use crate::log::PartitionRange;
 use crate::scan::Output;
-use crate::shape::{RecordSchema, Source};
+use crate::schema::{RecordSchema, Source, TableColumn};
 
 /// The footers of copies that were read, by their paths. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +44,7 @@ struct Footer {
     metadata: ArrowReaderMetadata,
     /// What its records are like.
     shape: RecordSchema,
+    columns: Vec<TableColumn>,
 }
 
 impl Footers {
@@ -55,9 +57,9 @@ impl Footers {
         }
         let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::default()).ok()?;
         let entries = metadata.metadata().file_metadata().key_value_metadata()?;
-        let shape = entries.iter().find(|entry| entry.key == SHAPE)?.value.as_ref()?;
+        let shape = entries.iter().find(|entry| entry.key == SCHEMA_KEY)?.value.as_ref()?;
         let shape = serde_json::from_str(shape).ok()?;
-        let footer = Arc::new(Footer { file: now, metadata, shape });
+        let footer = Arc::new(Footer { file: now, metadata, columns: copy_columns(&shape), shape });
         self.0.change(|known| {
             if known.len() >= FOOTERS_MAX {
                 known.clear();
@@ -76,12 +78,29 @@ pub(crate) struct Copy {
     pub(crate) footers: Footers,
 }
 
+impl Copy {
+    /// Opens the file. Returns `None` if another process has removed it, or if it is corrupt or has an older format.
+    /// Such a file is removed, so that it is written again.
+    fn open(&self) -> Option<(File, Arc<Footer>)> {
+        let file = OpenOptions::new().read(true).open(&self.path).ok()?;
+        let footer = self.footers.of(&self.path, &file);
+        if footer.is_none() {
+            std::fs::remove_file(&self.path).ok(); // The next query tries again.
+        }
+        Some((file, footer?))
+    }
+
+    /// Returns the schema of the records to read, if they are the whole chunk.
+    pub(crate) fn record_schema(&self) -> Option<RecordSchema> {
+        let (_, footer) = self.open().filter(|_| self.piece.len() == CHUNK_RECORDS)?;
+        Some(footer.shape.clone())
+    }
+}
+
 /// What a query wants of a table.
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted<'a> {
     pub(crate) output: &'a Output,
-    /// What the table takes its records to be like.
-    pub(crate) shape: &'a RecordSchema,
     pub(crate) bounds: &'a ScanBounds,
     pub(crate) conditions: &'a [Condition],
 }
@@ -109,7 +128,7 @@ pub(crate) enum Taken {
 }
 
 /// The place of a column in a copy of this shape; `None` if the copy does not have it as it is wanted.
-pub(crate) fn place(source: &Source, shape: &RecordSchema) -> Option<Taken> {
+pub(crate) fn place(source: &Source, copied: &[TableColumn]) -> Option<Taken> {
     let system = |name: &str| Some(Taken::Column(vec![name.to_owned()]));
     match source {
         Source::Partition => Some(Taken::Partition),
@@ -120,34 +139,24 @@ pub(crate) fn place(source: &Source, shape: &RecordSchema) -> Option<Taken> {
         Source::Value => None,
         Source::Field(path, wanted) => {
             let (name, inner) = path.split_first()?;
-            let found = shape.fields.named.iter().find(|(known, _)| known == name);
-            let Some(mut kind) = found.map(|(_, kind)| kind) else {
-                return Some(Taken::Nulls);
-            };
+            let found = copied.iter().find_map(|column| match &column.source {
+                Source::Field(path, kind) if path[0] == *name => Some((column.field.name(), kind)),
+                _ => None,
+            });
+            let Some((column, mut kind)) = found else { return Some(Taken::Nulls) };
             for name in inner {
-                match kind {
-                    Kind::Object(fields) => {
-                        match fields.named.iter().find(|(known, _)| known == name) {
-                            Some((_, found)) => kind = found,
-                            None => return Some(Taken::Nulls),
-                        }
-                    }
-                    // There may be objects in these.
-                    Kind::List(_) | Kind::Json => return None,
+                kind = match kind {
+                    Kind::Object(fields) => fields.get(name).unwrap_or(&Kind::Null),
+                    // These may contain objects.
+                    Kind::List(_) | Kind::Mixed => return None,
                     _ => return Some(Taken::Nulls),
-                }
+                };
             }
-            match (kind, wanted) {
-                (Kind::Null, _) => return Some(Taken::Nulls),
-                (Kind::Small, Kind::Int | Kind::Float) => {}
-                (kind, wanted) if kind == wanted => {}
-                _ => return None,
+            if *kind == Kind::Null {
+                return Some(Taken::Nulls);
             }
-            let columns = shape.log_columns();
-            let is_top =
-                |source: &Source| matches!(source, Source::Field(path, _) if path[0] == *name);
-            let top = columns.iter().find(|column| is_top(&column.source))?.field.name().clone();
-            Some(Taken::Column(std::iter::once(top).chain(inner.iter().cloned()).collect()))
+            let path = [std::slice::from_ref(column), inner].concat();
+            kind.casts_to(wanted).then_some(Taken::Column(path))
         }
     }
 }
@@ -155,17 +164,11 @@ pub(crate) fn place(source: &Source, shape: &RecordSchema) -> Option<Taken> {
 impl Copied {
     /// Opens a copy for a piece of a partition within its chunk. `None` if the log has to be read instead.
     pub(crate) fn open(
-        Copy { path, piece, footers }: &Copy,
-        Wanted { output, shape: table, bounds, conditions }: Wanted<'_>,
+        copy: &Copy,
+        Wanted { output, bounds, conditions }: Wanted<'_>,
     ) -> Option<Self> {
-        // Another process may have removed it.
-        let file = OpenOptions::new().read(true).open(path).ok()?;
-        let footer = footers.of(path, &file)?;
-        let shape = &footer.shape;
-        let is_known = |(name, _): &(String, Kind)| table.fields.has(name);
-        if output.expected.no_other_fields && !shape.fields.named.iter().all(is_known) {
-            return None;
-        }
+        let (file, footer) = copy.open()?;
+        let (Copy { path, piece, .. }, shape) = (copy, &footer.columns);
         let columns = output.columns.iter().map(|column| place(&column.source, shape));
         let columns = columns.collect::<Option<Vec<_>>>()?;
         let offsets = &piece.offsets;
@@ -230,7 +233,7 @@ impl Copied {
             if column.data_type() == field.data_type() {
                 return Ok(column);
             }
-            Ok(cast(&column, field.data_type())?)
+            cast_column(&column, field.data_type(), &CastOptions::default())
         });
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let count = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));

@@ -14,33 +14,39 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Fields, SchemaRef};
-use datafusion::common::{DataFusionError, TableReference};
+use datafusion::catalog::TableProvider as _;
+use datafusion::common::runtime::SpawnedTask;
+use datafusion::common::{DataFusionError, plan_err};
+use datafusion::execution::SessionState;
 use datafusion::parquet::arrow::ArrowWriter;
-use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::metadata::KeyValue;
 use datafusion::parquet::file::properties::{
     EnabledStatistics, WriterProperties, WriterPropertiesBuilder,
 };
 use datafusion::parquet::schema::types::ColumnPath;
+use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{Client, LogDescription};
+use std::future::ready;
+use std::pin::pin;
 
-use crate::bridge::on_threads;
 use crate::copied::Footers;
+use crate::error::external;
 use crate::failure::refused;
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
+use crate::inference::{Progress, infer};
 use crate::insert::answer_count;
 use crate::limits::{CHUNK_RECORDS, COPIES_BYTES_MAX, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
 use crate::log::{Log, PartitionRange, identity};
-use crate::session::{Session, Sink, parse};
+use crate::schema::{RecordSchema, Source, TableColumn};
+use crate::session::{Session, Sink};
 use crate::settings::Settings;
-use crate::shape::RecordSchema;
+use crate::table::RecordTable;
 use datafusion::parquet::basic::{Compression, ZstdLevel};
 
-/// The metadata of a copy that has the shape of its records.
-pub(crate) const SHAPE: &str = "pyralog.shape";
+/// The key of the metadata in which a copy stores the schema of its records.
+pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.1";
 
 /// The folder with the copies of all logs, if they are to be kept.
 pub(crate) fn folder(settings: &Settings) -> Option<PathBuf> {
@@ -123,12 +129,6 @@ impl Copies {
             self.chunks.remove(&chunk);
         }
         Ok(())
-    }
-
-    /// A copy in the making.
-    pub(crate) fn begin(&self, chunk: (u32, u64)) -> Making {
-        let path = self.path(chunk);
-        Making { part: path.with_extension("part"), path, writer: None }
     }
 }
 
@@ -235,7 +235,7 @@ impl Session {
             let missing = format!("table '{name}' not found");
             return Err(self.explain(&DataFusionError::Plan(missing)).await);
         };
-        let (Some(folder), Some(copies)) = (folder(self.settings()), log.copies) else {
+        let (Some(folder), Some(copies)) = (folder(self.settings()), log.copies.clone()) else {
             return Err(Failure::usage(format!("`{name}` is read as it is, without copies")).hint(
                 "only logs on disk that are synced and neither compacted nor encrypted have copies, and only with a folder for caches",
             ));
@@ -246,48 +246,22 @@ impl Session {
         create_private_dir(&folder.join(&log.identity)).map_err(unusable)?;
         clean(&log.client, &folder).await?;
         let missing = copies.missing(&log.snapshot);
-        let threads = self.settings().threads.min(missing.len());
-        let (settings, cache) = (self.settings().clone(), self.cache().clone());
-        let counts = on_threads(threads, move |number| {
-            let session = Session::with_client(log.client.clone(), settings.clone(), &cache);
-            let chunks = missing.clone().into_iter().skip(number).step_by(threads);
-            let (name, copies, folder) = (log.name.clone(), copies.clone(), folder.clone());
+        let (context, log) = (self.single_stream_state(), Log { copies: None, ..log });
+        let chunks = stream::iter(missing).take_while(|_| ready(room(&folder) > 0)).map(|chunk| {
+            let (log, state, path) = (log.clone(), context.clone(), copies.path(chunk));
             let lock = Arc::clone(&lock);
-            async move {
-                let _lock = lock;
-                let (mut session, mut count) = (session?, 0);
-                for chunk in chunks.take_while(|_| room(&folder) > 0) {
-                    session.copy_chunk(&name, &copies, chunk).await?;
-                    count += CHUNK_RECORDS;
-                }
-                Ok(count)
-            }
+            SpawnedTask::spawn(async move {
+                let _lock = lock; // An aborted task may outlive this call.
+                copy_chunk(log, chunk, &state, &path).await
+            })
         });
-        answer_count(sink, counts.await?.into_iter().sum())
-    }
-
-    /// Makes the copy of a chunk.
-    async fn copy_chunk(
-        &mut self,
-        name: &str,
-        copies: &Copies,
-        (partition, number): (u32, u64),
-    ) -> Result<(), Failure> {
-        let (first, next) = (number * CHUNK_RECORDS, (number + 1) * CHUNK_RECORDS);
-        let sql = format!(
-            "SELECT * FROM {} WHERE _partition = {partition} AND _offset >= {first} AND _offset < {next}",
-            TableReference::bare(name).to_quoted_string(),
-        );
-        let mut making = copies.begin((partition, number));
-        let Some(statement) = parse(&sql)?.pop() else { return Ok(()) };
-        let mut tables = self.find_tables(&statement).await?;
-        self.run_on(&statement, &mut tables, &mut |_| Ok(true), &mut making).await?;
-        match tables.values().next() {
-            Some(ResolvedTable::Log(_, shape)) if shape.is_said_by_fields() => making.finish(shape),
-            _ => Err(Failure::usage(format!(
-                "only logs of JSON objects have copies, and `{name}` has other records"
-            ))),
+        let (mut copying, mut records) =
+            (pin!(chunks.buffer_unordered(self.settings().threads)), 0);
+        while let Some(copied) = copying.next().await {
+            copied.map_err(external).flatten().map_err(|error| explain(&error))?;
+            records += CHUNK_RECORDS;
         }
+        answer_count(sink, records)
     }
 
     /// Has copies made of what a query has read from logs, if it was much.
@@ -296,7 +270,7 @@ impl Session {
             if let ResolvedTable::Log(Log { name, copies: Some(copies), snapshot, .. }, shape) =
                 found
                 && self.settings().cache.is_some()
-                && shape.is_said_by_fields()
+                && shape.fields_cover_values()
                 && !copies.missing(snapshot).is_empty()
             {
                 make_behind(self.settings(), name).ok(); // The log is there to be read.
@@ -305,15 +279,43 @@ impl Session {
     }
 }
 
-/// A copy that is being written.
-pub(crate) struct Making {
-    part: PathBuf,
-    path: PathBuf,
-    writer: Option<ArrowWriter<File>>,
+/// Writes the copy of a chunk, with the schema of exactly its records. `state` must plan a single stream.
+async fn copy_chunk(
+    mut log: Log,
+    (partition, number): (u32, u64),
+    state: &SessionState,
+    path: &Path,
+) -> Result<(), DataFusionError> {
+    log.snapshot.fill(0..0);
+    log.snapshot[partition as usize] = number * CHUNK_RECORDS..(number + 1) * CHUNK_RECORDS;
+    let schema = infer(log.tasks_for(log.ranges(), 1), u64::MAX, Progress::default()).await?;
+    if !schema.fields_cover_values() {
+        return plan_err!(
+            "only logs of JSON objects have copies, and `{}` has other records",
+            log.name
+        );
+    }
+    let table = RecordTable::new(Arc::new(log), copy_columns(&schema));
+    let mut batches = table.scan(state, None, &[], None).await?.execute(0, state.task_ctx())?;
+    let (part, properties) = (path.with_extension("part"), properties(&table.schema()));
+    let mut writer = ArrowWriter::try_new(File::create(&part)?, table.schema(), Some(properties))?;
+    while let Some(rows) = batches.next().await {
+        writer.write(&rows?)?;
+        if writer.in_progress_size() > COPY_GROUP_BYTES {
+            writer.flush()?;
+        }
+    }
+    let json = serde_json::to_string(&schema).map_err(external)?;
+    writer.append_key_value_metadata(KeyValue::new(SCHEMA_KEY.to_owned(), json));
+    writer.into_inner()?.sync_all()?;
+    Ok(fs::rename(part, path)?)
 }
 
-fn failed(error: ParquetError) -> Failure {
-    explain(&error.into())
+/// Returns the columns of a copy whose records have `schema`.
+pub(crate) fn copy_columns(schema: &RecordSchema) -> Vec<TableColumn> {
+    let mut columns = schema.log_columns(&|_| true, "UTC");
+    columns.retain(|column| column.source != Source::Value);
+    columns
 }
 
 /// Returns the settings for writing Parquet files.
@@ -343,37 +345,6 @@ fn properties(schema: &SchemaRef) -> WriterProperties {
         properties.set_column_bloom_filter_max_ndv(path, CHUNK_RECORDS)
     });
     properties.build()
-}
-
-impl Sink for Making {
-    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
-        let file = File::create(&self.part).map_err(|error| failed(error.into()))?;
-        let writer = ArrowWriter::try_new(file, SchemaRef::clone(schema), Some(properties(schema)));
-        self.writer = Some(writer.map_err(failed)?);
-        Ok(())
-    }
-
-    fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
-        let Some(writer) = &mut self.writer else { return Ok(()) };
-        writer.write(rows).map_err(failed)?;
-        if writer.in_progress_size() > COPY_GROUP_BYTES {
-            writer.flush().map_err(failed)?;
-        }
-        Ok(())
-    }
-}
-
-impl Making {
-    /// Completes the copy of records that have this shape.
-    pub(crate) fn finish(self, shape: &RecordSchema) -> Result<(), Failure> {
-        let Some(mut writer) = self.writer else { return Ok(()) };
-        let text = serde_json::to_string(shape)
-            .map_err(|error| failed(ParquetError::General(error.to_string())))?;
-        writer.append_key_value_metadata(KeyValue::new(SHAPE.to_owned(), text));
-        let file = writer.into_inner().map_err(failed)?;
-        let named = file.sync_all().and_then(|()| fs::rename(&self.part, &self.path));
-        named.map_err(|error| failed(error.into()))
-    }
 }
 
 #[cfg(test)]

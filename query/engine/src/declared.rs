@@ -6,13 +6,13 @@ use datafusion::sql::parser::{CreateExternalTable, Statement};
 use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption, Ident};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use crate::catalog::Change;
 use crate::failure::Failure;
 use crate::failure::refused;
-use crate::json::Kind;
 use crate::materialized::definitions::{self, Definition};
 use crate::materialized::quoted;
+use crate::rules::LOSSLESS;
 use crate::session::Session;
-use crate::shape::RecordSchema;
 use crate::statement::dotted;
 
 /// What such a table is stored as, for the parser.
@@ -73,7 +73,7 @@ pub(crate) fn query(table: &CreateExternalTable) -> String {
     let columns = table.columns.iter().map(|column| {
         let value = computed(column).unwrap_or_else(|| column.name.to_string());
         let name = Ident::with_quote('"', &column.name.value);
-        format!(", CAST({value} AS {}) AS {name}", column.data_type)
+        format!(", {LOSSLESS}(CAST({value} AS {}), {value}) AS {name}", column.data_type)
     });
     let (columns, log) = (columns.collect::<String>(), quoted(&table.locations.concat()));
     format!("SELECT _partition, _offset, _time, _key, _headers{columns} FROM {log}")
@@ -83,16 +83,6 @@ pub(crate) fn query(table: &CreateExternalTable) -> String {
 pub(crate) fn fields(table: &CreateExternalTable) -> Vec<String> {
     let fields = table.columns.iter().filter(|column| computed(column).is_none());
     fields.map(|column| column.name.value.clone()).collect()
-}
-
-/// Adds the fields that no record had so far.
-pub(crate) fn expect(shape: &mut RecordSchema, fields: &[String]) {
-    for field in fields {
-        let mut known = shape.fields.named.iter();
-        if !known.any(|(name, _)| name.eq_ignore_ascii_case(field)) {
-            shape.fields.named.push((field.clone(), Kind::Null));
-        }
-    }
 }
 
 impl Session {
@@ -134,7 +124,9 @@ impl Session {
             }
             let versions = all.keys().filter_map(|key| key.strip_prefix(&prefix)?.parse().ok());
             let version = versions.max().unwrap_or(0_u32) + 1;
-            vec![(format!("{prefix}{version}"), Some(&*sql)), (key.clone(), Some(&*sql))]
+            [format!("{prefix}{version}"), key.clone()]
+                .map(|name| Change::Definition(name, Some(&sql)))
+                .into()
         });
         written.await.map_err(refused)
     }
@@ -153,8 +145,8 @@ mod tests {
         assert!(table.or_replace && statements.len() == 2);
         assert_eq!(
             query(table),
-            "SELECT _partition, _offset, _time, _key, _headers, CAST(status AS BIGINT) AS \"status\", \
-             CAST(client.c AS TEXT) AS \"C\" FROM \"a\".\"b\""
+            "SELECT _partition, _offset, _time, _key, _headers, lossless(CAST(status AS BIGINT), status) AS \"status\", \
+             lossless(CAST(client.c AS TEXT), client.c) AS \"C\" FROM \"a\".\"b\""
         );
         assert_eq!(fields(table), ["status"]);
         for other in

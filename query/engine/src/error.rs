@@ -5,22 +5,23 @@ use std::fmt;
 
 use datafusion::error::DataFusionError;
 
-use crate::shape::RecordSchema;
-
-/// Records do not fit the columns of their table. The query can run again with the shape widened by this one.
+/// A record does not fit the inferred schema, because the file or the log has changed since the inference.
 #[derive(Clone, Debug)]
-pub(crate) struct Misfit {
+pub(crate) struct TypeMismatch {
     pub(crate) table: String,
-    pub(crate) shape: RecordSchema,
 }
 
-impl fmt::Display for Misfit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a record of {} has fields or values that no record had before", self.table)
+impl fmt::Display for TypeMismatch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "the records of `{}` have changed since their types were inferred",
+            self.table
+        )
     }
 }
 
-impl Error for Misfit {}
+impl Error for TypeMismatch {}
 
 /// A state of a materialized view was removed before it was read. The query can run again.
 #[derive(Clone, Copy, Debug)]

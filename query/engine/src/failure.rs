@@ -10,7 +10,7 @@ use pyralog_client::{ClientError, ErrorCode, ErrorReply};
 pub use pyralog_text::exit::Status;
 use serde_json::{Value, json};
 
-use crate::error::{Misfit, cause};
+use crate::error::{TypeMismatch, cause};
 
 /// A place in the SQL: line and column from 1, and how many characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,9 +160,8 @@ pub fn explain(error: &DataFusionError) -> Failure {
     if let Some(error) = cause::<ClientError>(error) {
         return explain_client(error);
     }
-    if let Some(misfit) = cause::<Misfit>(error) {
-        let hint = "part of the answer was printed already; run the query again: what the records are like is known now";
-        return Failure::new(Status::Failure, misfit.to_string()).hint(hint);
+    if let Some(mismatch) = cause::<TypeMismatch>(error) {
+        return Failure::new(Status::Failure, mismatch.to_string()).hint("run the query again");
     }
     let place = diagnostic(error).and_then(place_of);
     let failure = match error.find_root() {
@@ -204,10 +203,22 @@ fn explain_text(status: Status, text: &str) -> Failure {
     ];
     let text = prefixes.iter().fold(text, |text, prefix| text.strip_prefix(prefix).unwrap_or(text));
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
-    let message = lines.next().unwrap_or("it failed").trim_end_matches('.').to_owned();
-    let failure = Failure::new(status, message);
+    let message = without_debug_output(lines.next().unwrap_or("the query failed"));
+    let failure = Failure::new(status, message.trim_end_matches('.'));
+    if message.contains("Overflow happened") || message.contains("out of range Int64") {
+        return failure.hint("CAST(… AS DECIMAL(38, 0)) computes with larger integers");
+    }
     let rest: Vec<&str> = lines.map(str::trim).collect();
     if rest.is_empty() { failure } else { failure.hint(rest.join(" ")) }
+}
+
+/// Cuts a message before a syntax tree or an expression that it shows in Rust's debug format, and keeps the node's name.
+fn without_debug_output(message: &str) -> &str {
+    let is_debug = ["Ident {", "Span(", "relation: ", ": None", ": Some("];
+    if !is_debug.iter().any(|sign| message.contains(sign)) {
+        return message;
+    }
+    message.split(['{', '(', '[']).next().unwrap_or(message).trim_end_matches([' ', ':'])
 }
 
 fn explain_schema(error: &SchemaError) -> Failure {
@@ -216,7 +227,16 @@ fn explain_schema(error: &SchemaError) -> Failure {
     };
     let failure = Failure::usage(format!("there is no column `{}`", field.name));
     let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();
-    match nearest(&field.name, &names) {
+    // The parser splits an unquoted name at a dot, a hyphen or a space.
+    let written = field.flat_name();
+    let is_split = |name: &&&str| {
+        name.strip_prefix(&written).is_some_and(|rest| rest.starts_with(['.', '-', ' ']))
+            || name.contains('.') && (**name == written || written.ends_with(&format!(".{name}")))
+    };
+    match names.iter().find(is_split).copied().or_else(|| nearest(&field.name, &names)) {
+        Some(name) if name.contains(|it: char| !it.is_alphanumeric() && it != '_') => {
+            failure.hint(format!("did you mean \"{name}\"? This name needs double quotes"))
+        }
         Some(name) => failure.hint(format!("did you mean `{name}`?")),
         None if names.is_empty() => failure,
         None => failure.hint(format!("there are {}", listed(&names))),

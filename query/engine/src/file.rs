@@ -13,13 +13,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use datafusion::common::{DataFusionError, Result};
-use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 
 use crate::bounds::ScanBounds;
-use crate::limits::SAMPLE_RECORDS;
 use crate::records::{Batch, ScanTask};
-use crate::shape::RecordSchema;
 use crate::table::RecordSource;
 use text::TextFile;
 
@@ -72,27 +69,6 @@ impl Files {
             }
             _ => Err(io::Error::new(io::ErrorKind::NotFound, format!("there is no file {name}"))),
         }
-    }
-
-    /// What the first records are like.
-    ///
-    /// # Errors
-    /// If a file cannot be read.
-    pub(crate) async fn look(&self) -> Result<RecordSchema> {
-        let (mut shape, mut seen) = (RecordSchema::default(), 0);
-        for path in &self.paths {
-            let mut records = Named { paths: vec![path.clone()] }.start();
-            while seen < SAMPLE_RECORDS
-                && let Some(batch) = records.next().await.transpose()?
-            {
-                batch.each(|record| {
-                    shape.see(record);
-                    seen += 1;
-                    seen < SAMPLE_RECORDS
-                });
-            }
-        }
-        Ok(shape)
     }
 }
 

@@ -6,16 +6,17 @@
 use std::ops::Range;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Field, SchemaRef};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use pyralog_client::ClientError;
 
 use crate::error::external;
-use crate::failure::{Failure, explain};
+use crate::failure::{Failure, Status, explain};
 use crate::found::ResolvedTable;
 use crate::log::Log;
 use crate::session::{Session, Sink};
+use crate::usage::Extent;
 
 /// The rows of a round, which are shown when it is over.
 #[derive(Default)]
@@ -56,6 +57,23 @@ fn grows(plan: &LogicalPlan) -> bool {
     }
 }
 
+/// Rejects a change of a column's type. New columns and new nested fields only start a new result.
+fn check_types(before: &SchemaRef, now: &SchemaRef) -> Result<(), Failure> {
+    for field in before.fields() {
+        if let Ok(now) = now.field_with_name(field.name()).map(Field::data_type)
+            && now != field.data_type()
+            && !(now.is_nested() && field.data_type().is_nested())
+        {
+            let (name, before) = (field.name(), field.data_type());
+            let text =
+                format!("a new record has changed the type of `{name}` from {before} to {now}");
+            let hint = "run the query again; a CAST keeps the type of a column fixed";
+            return Err(Failure::new(Status::Failure, text).hint(hint));
+        }
+    }
+    Ok(())
+}
+
 /// Waits until a log has a record behind these offsets.
 async fn wait(log: &Log, ends: &[Range<u64>]) -> Result<(), ClientError> {
     let starts = (0_u32..).zip(ends).map(|(partition, range)| {
@@ -89,6 +107,7 @@ impl Session {
         let (Some(mut log), None) = (tail.next(), tail.next()) else {
             return Err(Failure::usage("only a query of one log can be followed"));
         };
+        self.infer_schemas(statement, &mut tables, Some(&Extent::Newest)).await?;
         let mut shown: Option<SchemaRef> = None;
         loop {
             let ends = log.snapshot.clone();
@@ -110,7 +129,8 @@ impl Session {
             let Some(schema) = round.schema else { return Ok(()) };
             // A record with new fields may have changed the columns.
             if shown.as_ref() != Some(&schema) {
-                if shown.is_some() {
+                if let Some(shown) = &shown {
+                    check_types(shown, &schema)?;
                     sink.end()?;
                 }
                 sink.begin(&schema)?;

@@ -10,8 +10,9 @@ use datafusion::logical_expr::LogicalPlan;
 use crate::file::Files;
 use crate::log::Log;
 use crate::materialized::View;
-use crate::shape::RecordSchema;
-use crate::table::{RecordSource, RecordTable};
+use crate::schema::RecordSchema;
+use crate::table::RecordTable;
+use crate::usage::Usage;
 
 /// A table that a statement names and that no statement has made.
 pub(crate) enum ResolvedTable {
@@ -26,24 +27,33 @@ pub(crate) enum ResolvedTable {
 }
 
 impl ResolvedTable {
-    /// Where the records come from, and what they are like.
-    pub(crate) fn records(&mut self) -> Option<(&dyn RecordSource, &mut RecordSchema)> {
-        match self {
-            Self::Log(log, shape) => Some((log, shape)),
-            Self::Files(files, shape) => Some((files, shape)),
-            Self::Binary(_) | Self::View(_) => None,
-        }
-    }
-
-    /// It as a table; a view has to be planned for that.
-    pub(crate) fn table(&self, is_whole: bool) -> Result<Arc<dyn TableProvider>, &View> {
-        let (origin, shape): (Arc<dyn RecordSource>, _) = match self {
-            Self::Log(log, shape) => (Arc::new(log.clone()), shape),
-            Self::Files(files, shape) => (Arc::new(files.clone()), shape),
-            Self::Binary(table) => return Ok(Arc::clone(table)),
-            Self::View(view) => return Err(view),
-        };
-        Ok(Arc::new(RecordTable::new(origin, shape.clone(), is_whole)))
+    /// Returns the table with the column types that `usage` needs, or `None` for a view, which must be planned first.
+    /// A log also gets the `declared` fields that none of its records has.
+    pub(crate) fn provider(
+        &self,
+        usage: &Usage,
+        declared: &[String],
+        time_zone: &str,
+    ) -> Option<Arc<dyn TableProvider>> {
+        let is_structured = |name: &str| usage.is_structured(name);
+        Some(match self {
+            Self::Log(log, schema) => {
+                let mut schema = schema.clone();
+                for field in declared {
+                    if !schema.fields.names().any(|name| name.eq_ignore_ascii_case(field)) {
+                        schema.fields.add_null_field(field);
+                    }
+                }
+                let columns = schema.log_columns(&is_structured, time_zone);
+                Arc::new(RecordTable::new(Arc::new(log.clone()), columns))
+            }
+            Self::Files(files, schema) => Arc::new(RecordTable::new(
+                Arc::new(files.clone()),
+                schema.file_columns(&is_structured),
+            )),
+            Self::Binary(table) => Arc::clone(table),
+            Self::View(_) => return None,
+        })
     }
 }
 

@@ -10,9 +10,9 @@ use datafusion::arrow::array::{
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::error::ArrowError;
 
-use crate::json::{Expected, Reader};
+use crate::json::Reader;
 use crate::records::Record;
-use crate::shape::{RecordSchema, Source, TableColumn};
+use crate::schema::{Source, TableColumn, headers_type};
 
 /// Batches in the making.
 #[derive(Debug)]
@@ -61,13 +61,8 @@ fn entry_names() -> MapFieldNames {
 }
 
 impl BatchBuilder {
-    /// For these columns of a table whose records have this shape; `schema` has their names.
-    pub(crate) fn new(
-        schema: SchemaRef,
-        columns: &[TableColumn],
-        shape: &RecordSchema,
-        expected: Expected,
-    ) -> Self {
+    /// Creates a builder for `columns`, whose names are those in `schema`.
+    pub(crate) fn new(schema: SchemaRef, columns: &[TableColumn]) -> Self {
         let mut fields = Vec::new();
         let slot = |column: &TableColumn| match &column.source {
             Source::Partition => Slot::Partition(Int32Builder::new()),
@@ -78,11 +73,13 @@ impl BatchBuilder {
             }
             Source::Key => bytes(Part::Key, column.field.data_type()),
             Source::Value => bytes(Part::Value, column.field.data_type()),
-            Source::Headers if shape.binary_headers => Slot::BinaryHeaders(MapBuilder::new(
-                Some(entry_names()),
-                StringBuilder::new(),
-                BinaryBuilder::new(),
-            )),
+            Source::Headers if *column.field.data_type() == headers_type(true) => {
+                Slot::BinaryHeaders(MapBuilder::new(
+                    Some(entry_names()),
+                    StringBuilder::new(),
+                    BinaryBuilder::new(),
+                ))
+            }
             Source::Headers => Slot::TextHeaders(MapBuilder::new(
                 Some(entry_names()),
                 StringBuilder::new(),
@@ -97,8 +94,7 @@ impl BatchBuilder {
             }
         };
         let slots = columns.iter().map(slot).collect();
-        let known = shape.fields.named.iter().map(|(name, _)| name.as_str());
-        let fields = Reader::new(&fields, known, expected);
+        let fields = Reader::new(&fields);
         Self { schema, slots, fields, rows: 0, bytes: 0 }
     }
 

@@ -30,8 +30,8 @@ use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Times
 
 use crate::error::external;
 use crate::failure::{Failure, explain};
+use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
-use crate::shape::{SYSTEM, headers_entries};
 use crate::statement::dotted;
 
 /// An `INSERT`.
@@ -254,7 +254,7 @@ impl Columns {
             partitions: part(0, &DataType::Int64)?,
             times: part(2, &time)?,
             keys: bytes(3)?,
-            headers: part(4, &DataType::Map(headers_entries(true), false))?,
+            headers: part(4, &headers_type(true))?,
             values: if self.fields.is_empty() { bytes(5)? } else { Some(self.objects(rows)?) },
         })
     }

@@ -1,19 +1,22 @@
-//! JSON records read where they lie: only the fields that a query needs, straight into Arrow columns.
+//! Reads the fields of JSON records directly into Arrow columns, without building a document.
 //!
-//! [`Cursor`] walks over the text of one record. [`Kind`] is what the values of a field have been so far, `Column` collects
-//! them, and [`Reader`] fills the columns of a query from records, one after the other.
+//! [`Cursor`] steps over the tokens of one record. [`ObservedFields`] accumulates the types that each field has had,
+//! [`Kind`] is the column type that follows from them, and [`Reader`] fills the columns that a query needs.
 //!
-//! What a field of a record is, does not depend on the other fields of the query: it is the value at its first occurrence, if the
-//! text up to the end of that value is JSON. So reading may stop behind the last field that is needed. What is skipped is checked
-//! only as far as it takes to find its end.
+//! The value of a field does not depend on which other fields a query reads. It is the value at the field's first
+//! occurrence, provided that the text up to the end of that value can be tokenized. Reading can therefore stop after the
+//! last required field, and a skipped value is validated only as far as needed to find its end.
 
 mod column;
 mod cursor;
+pub(crate) mod functions;
 mod kind;
+mod observed;
 mod reader;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use cursor::Cursor;
-pub(crate) use kind::{Fields, Kind, MIXED, free_name};
-pub(crate) use reader::{Expected, Reader};
+pub(crate) use kind::{Kind, free_name};
+pub(crate) use observed::ObservedFields;
+pub(crate) use reader::Reader;

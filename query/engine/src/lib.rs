@@ -1,16 +1,13 @@
-//! SQL over logs and files: the library of `pyralog-query`, built on `DataFusion`.
-//!
-//! A log is a table that was never described. When a statement names one, [`session`](Session) takes a snapshot of it, which is a
-//! vector of offsets, and looks at some of its records to find the columns. A scan then reads the ranges of offsets that the
-//! statement is about, and of each record the fields that it needs.
+//! The query engine: SQL over logs and files, built on `DataFusion`.
 //!
 //! ```text
-//! Session: names --> RecordTable (snapshot, shape) --> plan --> Scan --> BatchBuilder --> batches of columns --> Sink
-//!    ^                                                         |
-//!    +------------- Misfit: the shape widens, and it runs again
+//! parse --> resolve tables and take a snapshot --> infer schemas --> plan --> analyzer rules --> scan --> sink
 //! ```
 //!
-//! `docs/clients/sql.md` is the manual, and `docs/internals/decisions/0018-queries.md` says why it is made like this.
+//! A snapshot is one range of offsets for each partition. Column types are inferred from all records that a statement
+//! reads, before it is planned, and are kept in the catalog. A scan parses only the fields that the statement needs.
+//!
+//! `docs/clients/sql.md` is the manual, and `docs/internals/decisions/0018-queries.md` gives the reasons for the design.
 #![forbid(unsafe_code)]
 
 pub mod limits;
@@ -19,32 +16,37 @@ pub mod prql;
 mod bounds;
 pub mod bridge;
 pub mod cache;
-mod coercion;
+mod catalog;
 mod condition;
 mod copied;
 mod copies;
 mod declared;
 pub mod error;
+mod execution;
 pub mod failure;
 mod file;
 mod follow;
 mod found;
 mod gather;
+mod inference;
 mod insert;
 mod json;
 mod log;
-mod look;
 mod materialized;
+mod mixed;
 mod moment;
+mod parser;
 mod records;
+mod rules;
 mod scan;
+mod schema;
 pub mod session;
 pub mod settings;
-mod shape;
 mod spill;
 pub mod statement;
 mod stores;
 mod table;
+mod usage;
 mod views;
 
 pub use copies::parquet_properties;

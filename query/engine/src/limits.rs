@@ -1,5 +1,7 @@
 //! The limits of the query engine, each with its unit and derivation.
 
+use std::time::Duration;
+
 /// Levels of objects and lists in a record that become columns; what lies deeper is kept as text. Reading recurses, so this bounds
 /// the stack too.
 pub const DEPTH_MAX: usize = 32;
@@ -7,33 +9,54 @@ pub const DEPTH_MAX: usize = 32;
 /// Names of an object that become columns. With more of them the names are data, such as ids, and the object is kept as text.
 pub const FIELDS_MAX: usize = 512;
 
-/// Records of a log that are looked at to find its columns, over all partitions: some 2 MB, read in a few milliseconds.
-pub const SAMPLE_RECORDS: usize = 4096;
+/// The maximum number of top-level fields that become columns. Further fields are accessible through `value`.
+pub const COLUMNS_MAX: usize = 4096;
 
-/// Partitions that are looked at for that, evenly chosen.
-pub const SAMPLE_PARTITIONS: usize = 16;
+/// The maximum number of fields of a schema at all levels, about 1 MiB in the catalog. Beyond it, the largest objects
+/// become text.
+pub const SCHEMA_FIELDS_MAX: usize = 16_384;
 
-/// Logs of which a server remembers what it has looked at: a few kilobytes each.
-pub const LOOKS_MAX: usize = 1024;
+/// The number of records without known types above which a query infers only those that it reads. Inferring this many
+/// takes about a second.
+pub const LARGE_LOG_RECORDS: u64 = 1 << 20;
 
-/// Bytes of a fetch for the sample.
-pub const SAMPLE_FETCH_BYTES: u32 = 256 << 10;
+/// The number of newest records that such a query infers in addition, over all partitions.
+pub const SAMPLE_RECORDS: u64 = 4096;
+
+/// The number of newly inferred records above which an unchanged schema is stored again. Inferring this many costs about
+/// as much as a write to the catalog.
+pub const UNSTORED_RECORDS_MAX: u64 = 1 << 14;
+
+/// The maximum number of schemas in memory. Most have a few kilobytes.
+pub const CACHED_SCHEMAS_MAX: usize = 1024;
+
+/// The time for which schema inference waits for the catalog. It covers a failover.
+pub const CATALOG_WAIT: Duration = Duration::from_secs(2);
+
+/// The maximum number of attempts to change the catalog. Each failed attempt means that another change has succeeded.
+pub const CATALOG_ATTEMPTS_MAX: usize = 100;
+
+/// The maximum number of runs of a statement. Each run removes one corrupt file of a materialized view.
+pub const RUNS_MAX: usize = 40;
+
+/// The maximum number of operators and keywords in a chain. It allows 4,000 comparisons joined by `OR`.
+pub const OPERATORS_MAX: usize = 8192;
+
+/// The maximum number of joins and set operations in a statement.
+pub const RELATIONS_MAX: usize = 2048;
+
+/// The stack size of a thread. Syntax trees and plans are processed recursively, so it must suffice for
+/// [`OPERATORS_MAX`] in an unoptimized build. Only the pages in use take memory.
+pub const STACK_BYTES: usize = 256 << 20;
 
 /// Bytes of record values in one batch of columns. It may hold one more value, so at most 20 MiB.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
-
-/// Runs of a query whose records do not fit their columns. Each run looks at twice as many records as the last one before it gives
-/// up, so this many are enough for 2^40.
-pub const RUNS_MAX: usize = 40;
 
 /// Names in any case that are found for the columns of one statement.
 pub const NAMES_MAX: usize = 256;
 
 /// Requests to a server that are in flight while a query starts.
 pub const REQUESTS_MAX: usize = 32;
-
-/// Records that are looked at when one does not fit its column, at least.
-pub const LOOK_RECORDS_MIN: usize = 1 << 16;
 
 /// Fewest records that are worth a stream of their own: reading them takes about as long as starting it.
 pub const STREAM_RECORDS_MIN: u64 = 1 << 14;
@@ -46,15 +69,6 @@ pub const READ_BYTES: usize = 1 << 20;
 
 /// Bytes of a JSON document that is not written in lines, or of one line: it has to be in memory as a whole.
 pub const DOCUMENT_BYTES_MAX: u64 = 1 << 30;
-
-/// Bytes of what is kept about the records of a log: a thousand times what a log of 500 fields needs.
-pub const RECALL_BYTES_MAX: u64 = 16 << 20;
-
-/// Bytes of records that are searched for a column that no record had so far: a second or two.
-pub const SEARCH_BYTES_MAX: usize = 1 << 30;
-
-/// Streams of such a search.
-pub const SEARCH_STREAMS: usize = 4;
 
 /// Records of a partition that are copied into one file: some 30 MB of log, read in less than a tenth of a second.
 pub const CHUNK_RECORDS: u64 = 1 << 16;

@@ -34,6 +34,8 @@ pub(crate) struct Log {
     pub(crate) snapshot: Vec<Range<u64>>,
     /// Whether what is made from its records may be kept: an offset stands for the same record for good, and none is a secret.
     pub(crate) is_lasting: bool,
+    /// Whether an offset never gets a different record. After a crash, a log that is not synced reuses offsets.
+    pub(crate) has_stable_offsets: bool,
     /// Whether it is encrypted at rest. Then nothing of it is written to a disk as it is.
     pub(crate) is_encrypted: bool,
     /// Its columnar copies; `None` if it is to have none.
@@ -58,6 +60,11 @@ impl PartitionRange {
         Self { partition: partition.into(), offsets }
     }
 
+    /// Returns the partition and the offsets as integers.
+    pub(crate) fn numbers(&self) -> (u32, Range<u64>) {
+        (self.partition.get(), self.offsets.start.get()..self.offsets.end.get())
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.offsets.end.since(self.offsets.start)
     }
@@ -78,16 +85,22 @@ impl Log {
         });
         let snapshot = stream::iter(ranges).buffered(REQUESTS_MAX).try_collect().await?;
         let is_encrypted = client.wrapped_key(log, route.id).await?.is_some();
-        // An offset has to stand for the same record for good: without a sync it may get another one after a power cut, and compaction
-        // takes records away.
         let config = &route.config;
-        let is_lasting = config.storage == LogStorage::Durable
-            && config.durability == Durability::Synced
-            && !config.compaction.is_on
-            && !is_encrypted;
+        let has_stable_offsets =
+            config.storage == LogStorage::Durable && config.durability == Durability::Synced;
+        let is_lasting = has_stable_offsets && !config.compaction.is_on && !is_encrypted;
         let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
-        Ok(Self { client, name, identity, snapshot, is_lasting, is_encrypted, copies })
+        Ok(Self {
+            client,
+            name,
+            identity,
+            snapshot,
+            is_lasting,
+            has_stable_offsets,
+            is_encrypted,
+            copies,
+        })
     }
 
     /// The log with its copies in this folder.
@@ -150,8 +163,36 @@ impl Log {
         Ok(self)
     }
 
-    /// What is read of each partition.
-    async fn pieces(&self, bounds: &ScanBounds) -> Result<Vec<PartitionRange>, ClientError> {
+    /// Returns the whole snapshot.
+    pub(crate) fn ranges(&self) -> Vec<PartitionRange> {
+        let ranges = (0..).zip(self.snapshot.iter().cloned());
+        let ranges = ranges.map(|(partition, offsets)| PartitionRange::new(partition, offsets));
+        ranges.filter(|range| !range.offsets.is_empty()).collect()
+    }
+
+    /// Divides `ranges` among at most `streams` tasks.
+    pub(crate) fn tasks_for(
+        &self,
+        ranges: Vec<PartitionRange>,
+        streams: usize,
+    ) -> Vec<Arc<dyn ScanTask>> {
+        let task = |pieces| -> Arc<dyn ScanTask> {
+            Arc::new(LogScanTask {
+                client: self.client.clone(),
+                log: self.name.clone(),
+                identity: self.is_lasting.then(|| self.identity.clone()),
+                pieces,
+                copies: self.copies.clone().unwrap_or_default(),
+            })
+        };
+        shared_out(ranges, streams).into_iter().map(task).collect()
+    }
+
+    /// Returns the parts of the snapshot that can have records within `bounds`.
+    pub(crate) async fn ranges_within(
+        &self,
+        bounds: &ScanBounds,
+    ) -> Result<Vec<PartitionRange>, ClientError> {
         let least = u64::try_from(bounds.offsets.start).unwrap_or(0);
         let most = u64::try_from(bounds.offsets.end).unwrap_or(0);
         let mut wanted: Vec<(u32, Range<u64>)> = (0..).zip(self.snapshot.iter().cloned()).collect();
@@ -181,17 +222,7 @@ impl RecordSource for Log {
     }
 
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
-        let pieces = self.pieces(bounds).await.map_err(external)?;
-        let ranges = LogScanTask {
-            client: self.client.clone(),
-            log: self.name.clone(),
-            identity: self.is_lasting.then(|| self.identity.clone()),
-            pieces: Vec::new(),
-            copies: self.copies.clone().unwrap_or_default(),
-        };
-        let task =
-            |pieces| -> Arc<dyn ScanTask> { Arc::new(LogScanTask { pieces, ..ranges.clone() }) };
-        Ok(shared_out(pieces, streams).into_iter().map(task).collect())
+        Ok(self.tasks_for(self.ranges_within(bounds).await.map_err(external)?, streams))
     }
 }
 
@@ -307,7 +338,7 @@ impl Reading {
                     let file = self.client.open_file(&self.log, partition, start).await?;
                     self.source = Some(match file {
                         Some(file) => Source::File(file),
-                        None => Source::Server(read(&self.client, &self.log, piece, None).await?),
+                        None => Source::Server(read(&self.client, &self.log, piece).await?),
                     });
                     continue;
                 }
@@ -318,7 +349,7 @@ impl Reading {
                         self.source = if file.is_done() {
                             None
                         } else {
-                            let server = read(&self.client, &self.log, piece, None).await?;
+                            let server = read(&self.client, &self.log, piece).await?;
                             Some(Source::Server(server))
                         };
                         continue;
@@ -339,22 +370,15 @@ impl Reading {
     }
 }
 
-/// A consumer that begins where a piece does; with fetches of so many bytes, if it matters.
+/// A consumer that begins where a piece does.
 ///
 /// # Errors
 /// If the log is not there, or what any call can meet.
-pub(crate) async fn read(
-    client: &Client,
-    log: &str,
-    piece: &PartitionRange,
-    bytes_max: Option<u32>,
-) -> Result<Consumer, ClientError> {
-    let defaults = ConsumerConfig::default();
+async fn read(client: &Client, log: &str, piece: &PartitionRange) -> Result<Consumer, ClientError> {
     let config = ConsumerConfig {
         partitions: vec![piece.partition],
         stop: Stop::AtEnd,
-        bytes_max: bytes_max.unwrap_or(defaults.bytes_max),
-        ..defaults
+        ..ConsumerConfig::default()
     };
     let start = (piece.partition, StartFrom::Offset(piece.offsets.start));
     client.consumer_at(log, [start], config).await

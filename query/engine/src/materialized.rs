@@ -32,8 +32,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use pyralog_client::{Client, ClientError, ErrorCode, is_internal};
 
+use crate::catalog::Change;
 use crate::copies::clean_deleted;
-use crate::declared::{declared, expect};
+use crate::declared::declared;
 use crate::failure::{Failure, refused};
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables};
@@ -59,7 +60,7 @@ enum Goal {
 /// A view that a statement names.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    definition: Definition,
+    pub(crate) definition: Definition,
     goal: Goal,
     /// Where its states are, if any are kept.
     folder: Option<PathBuf>,
@@ -138,13 +139,8 @@ impl Session {
                 .hint(format!("DROP TABLE {name}")));
             }
             let (log, moment) = moment::split(&name);
-            if let Some(ResolvedTable::Log(mut log, mut shape)) = self.find_log(log, moment).await?
-            {
+            if let Some(ResolvedTable::Log(mut log, shape)) = self.find_log(log, moment).await? {
                 log.look_for_compaction().await.map_err(refused)?;
-                if let Some(fields) = &definition.fields {
-                    expect(&mut shape, fields);
-                    self.expect(&log, &shape);
-                }
                 tables.insert(reference, ResolvedTable::Log(log, shape));
             }
         }
@@ -155,7 +151,6 @@ impl Session {
     pub(crate) async fn view_table(
         &self,
         View { definition, goal, folder }: &View,
-        tables: &Tables,
         makes: bool,
     ) -> Result<Arc<dyn TableProvider>, Stopped> {
         let query = Box::pin(self.plan(definition.query.clone())).await?;
@@ -182,14 +177,15 @@ impl Session {
             return Ok(Arc::new(Answer(plan)));
         }
         let Some(folder) = folder else { return Ok(Arc::new(Answer(plan))) };
-        let place = (folder.clone(), definition.text.as_str());
+        // Days and timestamps without an offset depend on the time zone.
+        let meaning = format!("{} {}", self.time_zone(), definition.text);
+        let place = (folder.clone(), meaning.as_str());
         let mut kept = Kept::find(plan, place, self.settings().threads)?;
         if !definition.is_past {
             kept.forget();
         }
-        if makes && kept.make(&context, *goal == Goal::Refresh).await? {
-            // The next session has to expect the same of the records, or it does not find the states.
-            self.remember(tables);
+        if makes {
+            kept.make(&context, *goal == Goal::Refresh).await?;
         }
         Ok(Arc::new(Answer(kept.plan()?)))
     }
@@ -331,7 +327,9 @@ impl Session {
         let view = self.view(definition, Goal::Define).await?;
         self.plan_view(view, tables).await?;
         let client = self.client().await.map_err(refused)?;
-        definitions::write(client, |_| vec![(name.clone(), Some(&*sql))]).await.map_err(refused)
+        definitions::write(client, |_| vec![Change::Definition(name.clone(), Some(&*sql))])
+            .await
+            .map_err(refused)
     }
 
     async fn drop_views(&mut self, names: &[ObjectName], if_exists: bool) -> Result<(), Failure> {
@@ -348,7 +346,9 @@ impl Session {
             definitions.keys().filter(move |key| **key == name || key.starts_with(&is_version))
         });
         for name in all {
-            definitions::write(client, |_| vec![(name.clone(), None)]).await.map_err(refused)?;
+            definitions::write(client, |_| vec![Change::Definition(name.clone(), None)])
+                .await
+                .map_err(refused)?;
             if let Some(folder) = &folder {
                 fs::remove_dir_all(folder.join(prefix(client) + name)).ok(); // It may have none.
             }

@@ -31,13 +31,13 @@ use crate::bounds::ScanBounds;
 use crate::bridge::give_way;
 use crate::condition::Condition;
 use crate::copied::{Copied, Wanted};
-use crate::error::{Misfit, external};
+use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
-use crate::json::{Expected, Kind};
-use crate::limits::{BATCH_BYTES_MAX, LOOK_RECORDS_MIN};
+use crate::json::Kind;
+use crate::limits::BATCH_BYTES_MAX;
 use crate::log::LogScanTask;
 use crate::records::{Batch, Part, ScanTask};
-use crate::shape::{RecordSchema, Source, TableColumn};
+use crate::schema::{Source, TableColumn};
 
 /// What a scan gives.
 #[derive(Clone, Debug)]
@@ -45,15 +45,12 @@ pub(crate) struct Output {
     pub(crate) columns: Vec<TableColumn>,
     /// The columns as the plan knows them.
     pub(crate) schema: SchemaRef,
-    /// What records may have beside them.
-    pub(crate) expected: Expected,
 }
 
 /// A scan of a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
     name: String,
-    shape: Arc<RecordSchema>,
     output: Output,
     bounds: ScanBounds,
     /// What is demanded of rows by those who take them; it saves reading some copies.
@@ -66,16 +63,16 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// A scan of the table of this name, whose records have this shape.
+    /// A scan of the table of this name.
     pub(crate) fn new(
-        (name, shape): (String, Arc<RecordSchema>),
+        name: String,
         output: Output,
         (bounds, conditions, fetch): (ScanBounds, Arc<[Condition]>, Option<usize>),
         tasks: Vec<Arc<dyn ScanTask>>,
     ) -> Self {
         let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { name, shape, output, bounds, conditions, fetch, tasks, properties, metrics }
+        Self { name, output, bounds, conditions, fetch, tasks, properties, metrics }
     }
 
     /// What its only stream reads, if that is a log.
@@ -225,8 +222,7 @@ impl ExecutionPlan for Scan {
             Some(TableColumn { source, field: Arc::clone(field) })
         });
         let Some(columns) = picked.collect::<Option<Vec<_>>>() else { return Ok(None) };
-        let expected = self.output.expected;
-        let output = Output { columns, schema: fields, expected };
+        let output = Output { columns, schema: fields };
         let properties = properties(&output.schema, self.tasks.len());
         Ok(Some(Arc::new(Self { output, properties, ..self.clone() })))
     }
@@ -246,8 +242,7 @@ pub(crate) fn picked_source(
     for name in names {
         let name = name.downcast_ref::<Literal>()?.value().try_as_str()??;
         let Kind::Object(fields) = &kind else { return None };
-        let (_, inner) = fields.named.iter().find(|(known, _)| known == name)?;
-        kind = inner.clone();
+        kind = fields.get(name)?.clone();
         path.push(name.to_owned());
     }
     Some(Source::Field(path, kind))
@@ -261,7 +256,6 @@ struct Reading {
     /// Find the words of the bounds; what was missing last comes first.
     words: Vec<Finder<'static>>,
     output: Output,
-    shape: Arc<RecordSchema>,
     /// What comes behind the records and the copy, in reverse.
     parts: Vec<Part>,
     records: BoxStream<'static, Result<Batch>>,
@@ -270,8 +264,6 @@ struct Reading {
     gather: BatchBuilder,
     /// Rows that are still wanted.
     left: usize,
-    /// Records that were read.
-    seen: usize,
     metrics: ReadingMetrics,
 }
 
@@ -305,7 +297,7 @@ fn has(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {
 
 impl Reading {
     fn new(scan: &Scan, stream: usize) -> Self {
-        let Output { columns, schema, expected } = &scan.output;
+        let Output { columns, schema } = &scan.output;
         let metrics = ReadingMetrics {
             baseline: BaselineMetrics::new(&scan.metrics, stream),
             records: MetricBuilder::new(&scan.metrics).counter("records_read", stream),
@@ -323,13 +315,11 @@ impl Reading {
             conditions: Arc::clone(&scan.conditions),
             words: scan.bounds.words.iter().map(|word| Finder::new(word).into_owned()).collect(),
             output: scan.output.clone(),
-            shape: Arc::clone(&scan.shape),
             parts,
             records,
             copy: None,
-            gather: BatchBuilder::new(Arc::clone(schema), columns, &scan.shape, *expected),
+            gather: BatchBuilder::new(Arc::clone(schema), columns),
             left: scan.fetch.unwrap_or(usize::MAX),
-            seen: 0,
             metrics,
         }
     }
@@ -355,8 +345,8 @@ impl Reading {
             }
             let Some(part) = self.parts.pop() else { break };
             if let Some(copy) = &part.copy {
-                let Self { output, shape, bounds, conditions, .. } = self;
-                let wanted = Wanted { output, shape, bounds, conditions };
+                let Self { output, bounds, conditions, .. } = self;
+                let wanted = Wanted { output, bounds, conditions };
                 self.copy = Copied::open(copy, wanted);
                 self.metrics.skipped.add(self.copy.as_ref().map_or(0, |copy| copy.skipped));
             }
@@ -377,7 +367,7 @@ impl Reading {
             self.metrics.records.add(batch.len());
             self.metrics.bytes.add(batch.bytes());
             if !self.take(&batch) {
-                return Err(self.misfit(batch).await?);
+                return Err(external(TypeMismatch { table: self.name.clone() }));
             }
         }
         Ok(())
@@ -385,12 +375,11 @@ impl Reading {
 
     /// Gathers records; `false` if one does not fit.
     fn take(&mut self, batch: &Batch) -> bool {
-        let Self { bounds, words, gather, left, seen, metrics, .. } = self;
+        let Self { bounds, words, gather, left, metrics, .. } = self;
         let time = metrics.baseline.elapsed_compute().clone();
         let _timer = time.timer();
         let mut fits = true;
         batch.each(|record| {
-            *seen += 1;
             if !bounds.have(record) || !has(words, record.value) {
                 return true;
             }
@@ -399,25 +388,5 @@ impl Reading {
             fits && *left > 0
         });
         fits
-    }
-
-    /// The error that says what records are like, so that the query can run again. Looks on as far as the stream had come, so that
-    /// few runs are enough however often records change.
-    async fn misfit(&mut self, batch: Batch) -> Result<DataFusionError> {
-        let (mut shape, mut looked) = (RecordSchema::default(), 0);
-        let mut next = Some(batch);
-        while let Some(batch) = next {
-            batch.each(|record| {
-                shape.see(record);
-                looked += 1;
-                true
-            });
-            next = if looked < self.seen.max(LOOK_RECORDS_MIN) {
-                self.records.next().await.transpose()?
-            } else {
-                None
-            };
-        }
-        Ok(external(Misfit { table: self.name.clone(), shape }))
     }
 }

@@ -1,12 +1,14 @@
 //! Statements, one after the other: tables found, names resolved, plans run, and run again if records were not as expected.
 
-mod finding;
 mod missing;
+mod resolve;
 mod rights;
+mod schemas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
@@ -17,41 +19,36 @@ use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::execution::session_state::SessionStateBuilder;
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::optimizer::Analyzer;
-use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
-use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::ast::Ident;
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, Ident, Set, Statement as SqlStatement};
 use futures_util::StreamExt as _;
 use pyralog_client::{Client, ClientError};
 
 use crate::bridge;
 use crate::cache::QueryCache;
-use crate::coercion::CompareMixed;
-use crate::declared::name_external;
-use crate::error::{Gone, Misfit, cause};
-use crate::failure::{Failure, Status, explain};
+use crate::error::{Gone, cause};
+use crate::execution::execute;
+use crate::failure::{Failure, explain};
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
+pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
+use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::{NAMES_MAX, RUNS_MAX};
-use crate::log::Log;
-use crate::moment::{self, NameAfterLog};
+pub use crate::parser::parse;
+use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
-use crate::shape::RecordSchema;
 use crate::spill::Encrypting;
-use crate::statement::{
-    analyzed, is_whole, leave_out_values, name_refresh, quote_subscript, rename, visit,
-};
+use crate::statement::{analyzed, leave_out_values, quote_subscript, rename};
 use crate::stores::Stores;
+use crate::usage::{Extent, Usage};
 use crate::views::Views;
-use missing::missing_field;
+use missing::{hint_at_value_field, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
 /// The catalog of logs and of tables that statements make.
@@ -100,8 +97,9 @@ pub struct Session {
     server_account: Option<Arc<dyn ServerAccount>>,
     /// The values of the placeholders `$1`, `$2` and so on.
     parameters: Vec<ScalarValue>,
-    /// What the records of logs are like, as far as it is known.
-    shapes: BTreeMap<String, RecordSchema>,
+    /// The names of the fields of all tables that statements have used.
+    field_names: BTreeSet<String>,
+    progress: Option<ProgressListener>,
     cache: QueryCache,
     views: Views,
 }
@@ -121,6 +119,8 @@ pub struct Description {
 /// Why an attempt at a statement ended early.
 pub(crate) enum Stopped {
     Plan(DataFusionError),
+    /// A stored aggregate has vanished before any output, so the statement can run again.
+    Retry,
     Sink(Failure),
 }
 
@@ -134,23 +134,6 @@ impl From<Failure> for Stopped {
     fn from(failure: Failure) -> Self {
         Self::Sink(failure)
     }
-}
-
-/// The statements of a text.
-///
-/// # Errors
-/// If it is no SQL.
-pub fn parse(sql: &str) -> Result<Vec<Statement>, Failure> {
-    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
-    let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
-    let parser = DFParserBuilder::new(name_external(&name_refresh(moment::join(tokens))))
-        .with_dialect(&GenericDialect {});
-    let statements = parser.build().and_then(|mut parser| parser.parse_statements());
-    let mut statements = Vec::from(statements.map_err(|error| explain(&error))?);
-    for statement in &mut statements {
-        visit(statement, &mut NameAfterLog);
-    }
-    Ok(statements)
 }
 
 impl Session {
@@ -168,29 +151,32 @@ impl Session {
         options.sql_parser.collect_spans = true;
         options.explain.physical_plan_only = true;
         options.execution.parquet.pushdown_filters = true;
+        // The check also compares field metadata, which logical and physical expressions propagate differently.
+        options.execution.skip_physical_aggregate_schema_check = true;
         let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
         let runtime = RuntimeEnvBuilder::new()
             .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(files))
             .with_memory_limit(settings.memory, 1.0)
             .with_object_store_registry(Arc::new(Stores::default()))
             .build_arc();
-        let mut rules = Analyzer::new().rules;
-        rules.insert(0, Arc::new(CompareMixed));
-        let state = SessionStateBuilder::new()
-            .with_analyzer_rules(rules)
+        let mut state = SessionStateBuilder::new()
+            .with_analyzer_rules(rules::all())
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
-            .with_default_features()
-            .build();
-        let context = SessionContext::new_with_state(state);
-        let cache = QueryCache::new(settings.cache.clone());
+            .with_default_features();
+        state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
+        let functions = json_functions::all().chain([rules::lossless(), rules::asof_marker()]);
+        state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
+        let context = SessionContext::new_with_state(state.build());
+        let cache = QueryCache::default();
         Ok(Self {
             context,
             settings,
             client: None,
             server_account: None,
             parameters: Vec::new(),
-            shapes: BTreeMap::new(),
+            field_names: BTreeSet::new(),
+            progress: None,
             cache,
             views: Views::default(),
         })
@@ -217,6 +203,9 @@ impl Session {
         statement: &Statement,
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
+        if let Some(zone) = time_zone_setting(statement) {
+            return self.set_time_zone(&zone);
+        }
         let statement = &self.with_views(statement)?;
         if let Some(insert) = Insert::of(statement)?
             && !self.context.table_exist(insert.log.as_str()).unwrap_or(false)
@@ -240,6 +229,43 @@ impl Session {
         let mut tables = self.find_tables(statement).await?;
         let read = self.run_on(statement, &mut tables, &mut |_| Ok(true), sink).await?;
         self.make_copies(&tables, read);
+        Ok(())
+    }
+
+    /// Reports the progress of schema inference to `listener`.
+    #[must_use]
+    pub fn with_progress(self, listener: ProgressListener) -> Self {
+        Self { progress: Some(listener), ..self }
+    }
+
+    /// Returns the time zone in which the session shows times, and reads times that have no offset.
+    #[must_use]
+    pub fn time_zone(&self) -> String {
+        let zone = self.context.state_ref().read().config_options().execution.time_zone.clone();
+        zone.unwrap_or_else(|| "UTC".to_owned())
+    }
+
+    /// Sets the time zone, by its IANA name or as an offset.
+    ///
+    /// # Errors
+    /// Fails if the time zone is unknown.
+    pub fn set_time_zone(&mut self, zone: &str) -> Result<(), Failure> {
+        let is_utc = ["utc", "default", "local"].contains(&&*zone.to_lowercase());
+        let zone = if is_utc { "UTC" } else { zone };
+        zone.parse::<Tz>().map_err(|_| {
+            Failure::usage(format!("unknown time zone `{zone}`"))
+                .hint("use a name such as 'Europe/Berlin', or an offset such as '+02:00'")
+        })?;
+        let state = self.context.state_ref();
+        state.write().config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
+        // Functions such as `now` copy the time zone when they are created.
+        let config = self.context.copied_config();
+        let functions: Vec<_> = state.read().scalar_functions().values().cloned().collect();
+        for function in
+            functions.iter().filter_map(|it| it.inner().with_updated_config(config.options()))
+        {
+            self.context.register_udf(function);
+        }
         Ok(())
     }
 
@@ -308,52 +334,30 @@ impl Session {
         inspect: &mut Inspect<'_>,
         sink: &mut impl Sink,
     ) -> Result<usize, Failure> {
-        let mut searched = BTreeSet::new();
+        let mut is_complete = Box::pin(self.infer_schemas(statement, tables, None)).await?;
         for _ in 0..RUNS_MAX {
-            let attempt = self.attempt(statement.clone(), tables, inspect, sink).await;
+            let attempt = Box::pin(self.attempt(statement.clone(), tables, inspect, sink)).await;
             for reference in tables.keys() {
-                // It was registered for this attempt.
                 self.context
                     .deregister_table(reference.clone())
                     .map_err(|error| explain(&error))?;
             }
-            let error = match attempt {
+            match attempt {
                 Ok(read) => return sink.end().map(|()| read),
                 Err(Stopped::Sink(failure)) => return Err(failure),
-                Err(Stopped::Plan(error)) => error,
-            };
-            if cause::<Gone>(&error).is_some() {
-                continue;
-            }
-            let Some(misfit) = cause::<Misfit>(&error) else {
-                let name = missing_field(&error).filter(|name| searched.insert(name.clone()));
-                if let Some(name) = name
-                    && self.search(&name, tables).await?
-                {
-                    continue;
+                Err(Stopped::Retry) => {}
+                // The field may exist in the records that the statement does not read.
+                Err(Stopped::Plan(error)) if !is_complete && is_missing_field(&error) => {
+                    let inferred = self.infer_schemas(statement, tables, Some(&Extent::All));
+                    is_complete = Box::pin(inferred).await?;
                 }
-                return Err(self.explain(&error).await);
-            };
-            let known = self.shapes.entry(misfit.table.clone()).or_default();
-            known.widen(misfit.shape.clone());
-            for found in tables.values_mut() {
-                if let Some((origin, shape)) = found.records()
-                    && origin.name() == misfit.table
-                {
-                    shape.clone_from(known);
-                }
-                if let ResolvedTable::Log(log, shape) = found
-                    && log.name == misfit.table
-                {
-                    self.cache.put_for(log, shape);
+                Err(Stopped::Plan(error)) => {
+                    Box::pin(self.forget_coverage(tables, &error)).await;
+                    return Err(hint_at_value_field(self.explain(&error).await, statement, tables));
                 }
             }
         }
-        Err(Failure::new(
-            Status::Failure,
-            "the records differ too much from each other to be a table",
-        )
-        .hint("`value` has them as they are: SELECT value FROM …"))
+        Err(explain(&crate::error::external(Gone)))
     }
 
     /// The tables that a statement names, and what a log of each name would be called.
@@ -389,20 +393,20 @@ impl Session {
         let makes = !matches!(statement, Statement::Explain(_));
         let mut views = Vec::new();
         for (reference, found) in tables {
-            if let Err(view) = found.table(false) {
-                // Its query needs only the columns that it names, whatever the statement says.
-                self.register(tables, false)?;
-                views.push((reference, Box::pin(self.view_table(view, tables, makes)).await?));
+            if let ResolvedTable::View(view) = found {
+                let declared = view.definition.fields.as_deref().unwrap_or_default();
+                self.register(tables, &view.definition.query, declared)?;
+                views.push((reference, Box::pin(self.view_table(view, makes)).await?));
             }
         }
-        self.register(tables, is_whole(&statement))?;
+        self.register(tables, &statement, &[])?;
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
         leave_out_values(&mut statement, |table| {
             let mut found = tables.iter().filter(|(reference, _)| log_name(reference) == table);
             found.any(
-                |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.is_said_by_fields()),
+                |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.fields_cover_values()),
             )
         });
         let plan = Box::pin(self.plan(statement)).await?;
@@ -412,10 +416,16 @@ impl Session {
         let plan = plan.with_param_values(self.parameters.clone())?;
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
-        let mut answer = execute_stream(Arc::clone(&plan), context)?;
-        sink.begin(&answer.schema())?;
-        while let Some(rows) = answer.next().await {
-            sink.write(&rows?)?;
+        let mut batches = execute(Arc::clone(&plan), context)?;
+        let mut next =
+            batches.next().await.transpose().map_err(|error| match cause::<Gone>(&error) {
+                Some(_) => Stopped::Retry,
+                None => error.into(),
+            })?;
+        sink.begin(&plan.schema())?;
+        while let Some(rows) = next {
+            sink.write(&rows)?;
+            next = batches.next().await.transpose()?;
         }
         Ok(records_read(&*plan))
     }
@@ -429,21 +439,29 @@ impl Session {
         let frame = Box::pin(self.context.execute_logical_plan(plan)).await?;
         let (mut state, plan) = frame.into_parts();
         if is_single {
-            let options = state.config_mut().options_mut();
-            options.execution.target_partitions = 1;
-            // What a view keeps must not depend on what is asked of it.
-            options.set("datafusion.optimizer.enable_dynamic_filter_pushdown", "false")?;
+            state = self.single_stream_state();
         }
         let context = Arc::new(TaskContext::from(&state));
         let plan = Box::pin(DataFrame::new(state, plan).create_physical_plan()).await?;
         Ok((plan, context))
     }
 
+    /// Returns a state whose plans read each table in one stream, and therefore in order.
+    pub(crate) fn single_stream_state(&self) -> SessionState {
+        let mut state = self.context.state();
+        let config = state.config().clone().with_target_partitions(1);
+        // The aggregates that a view stores must not depend on the query that reads the view.
+        *state.config_mut() =
+            config.set_bool("datafusion.optimizer.enable_dynamic_filter_pushdown", false);
+        state
+    }
+
     /// Makes the tables known to plans, but for views.
-    fn register(&self, tables: &Tables, is_whole: bool) -> Result<()> {
+    fn register(&self, tables: &Tables, statement: &Statement, declared: &[String]) -> Result<()> {
+        let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.make_place(reference);
-            if let Ok(table) = found.table(is_whole) {
+            if let Some(table) = found.provider(&usage, declared, &time_zone) {
                 self.context.deregister_table(reference.clone())?;
                 self.context.register_table(reference.clone(), table)?;
             }
@@ -509,16 +527,6 @@ impl Session {
         state.statement_to_plan(statement).await
     }
 
-    /// Expects the records of a log to be like this.
-    pub(crate) fn expect(&mut self, log: &Log, shape: &RecordSchema) {
-        self.shapes.insert(log.name.clone(), shape.clone());
-    }
-
-    /// What it has found out, for others.
-    pub(crate) fn cache(&self) -> &QueryCache {
-        &self.cache
-    }
-
     /// What it may use.
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
@@ -529,15 +537,6 @@ impl Session {
         Arc::clone(&self.context.runtime_env().disk_manager)
     }
 
-    /// Keeps what the records of these logs are like for other sessions.
-    pub(crate) fn remember(&self, tables: &Tables) {
-        for found in tables.values() {
-            if let ResolvedTable::Log(log, shape) = found {
-                self.cache.put_for(log, shape);
-            }
-        }
-    }
-
     /// The names of the views that this session has made.
     pub(crate) fn view_names(&self) -> impl Iterator<Item = String> {
         self.views.names().map(str::to_owned).collect::<Vec<_>>().into_iter()
@@ -546,11 +545,24 @@ impl Session {
     /// The names of the fields that records of logs and files have had in this session.
     #[must_use]
     pub fn fields(&self) -> Vec<String> {
-        let shapes = self.shapes.values();
-        let names =
-            shapes.flat_map(|shape| shape.fields.named.iter().map(|(name, _)| name.clone()));
-        names.collect()
+        self.field_names.iter().cloned().collect()
     }
+}
+
+/// Returns the time zone that a statement sets.
+fn time_zone_setting(statement: &Statement) -> Option<String> {
+    let Statement::Statement(statement) = statement else { return None };
+    let value = match &**statement {
+        SqlStatement::Set(Set::SetTimeZone { value, .. }) => value,
+        SqlStatement::Set(Set::SingleAssignment { variable, values, .. })
+            if variable.to_string().eq_ignore_ascii_case("timezone") =>
+        {
+            values.first()?
+        }
+        _ => return None,
+    };
+    let text = if let SqlExpr::Value(it) = value { it.value.clone().into_string() } else { None };
+    Some(text.unwrap_or_else(|| value.to_string()))
 }
 
 /// The arguments of a plan that are numbers of rows.

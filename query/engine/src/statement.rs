@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, ExcludeSelectItem, Expr, Ident, ObjectName, Select, SelectItem, SetExpr,
+    AccessExpr, ExcludeSelectItem, Expr, Ident, ObjectName, Select, SelectItem,
     Statement as SqlStatement, Subscript, TableFactor, Value, VisitMut, VisitorMut,
     WildcardAdditionalOptions,
 };
@@ -172,35 +172,6 @@ pub(crate) fn lists_tables(statement: &Statement, references: &[TableReference])
     }
 }
 
-/// Whether an answer has all columns of a table: a `*` stands in the outermost `SELECT`.
-pub(crate) fn is_whole(statement: &Statement) -> bool {
-    let query = match statement {
-        Statement::Explain(explain) => return is_whole(&explain.statement),
-        Statement::CopyTo(copy) => match &copy.source {
-            CopyToSource::Query(query) => query,
-            CopyToSource::Relation(_) => return true,
-        },
-        Statement::Statement(statement) => match &**statement {
-            SqlStatement::Query(query) => query,
-            // Tables are made and filled from queries, of which all columns are kept.
-            _ => return true,
-        },
-        Statement::CreateExternalTable(_) | Statement::Reset(_) => return false,
-    };
-    has_star(&query.body)
-}
-
-fn has_star(body: &SetExpr) -> bool {
-    match body {
-        SetExpr::Select(select) => select.projection.iter().any(|item| {
-            matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..))
-        }),
-        SetExpr::Query(query) => has_star(&query.body),
-        SetExpr::SetOperation { left, right, .. } => has_star(left) || has_star(right),
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use datafusion::sql::parser::DFParser;
@@ -238,15 +209,5 @@ mod tests {
         rename(&mut statement, "userid", "userId");
         let expected = r#"SELECT userId, t.userId, "userid" FROM userid AS t ORDER BY userId"#;
         assert_eq!(statement.to_string(), expected);
-    }
-
-    #[test]
-    fn an_answer_is_whole_if_the_outermost_select_has_a_star() {
-        for whole in ["SELECT * FROM a", "EXPLAIN SELECT 1, a.* FROM a", "COPY a TO 'x.csv'"] {
-            assert!(is_whole(&parsed(whole)), "{whole}");
-        }
-        for part in ["SELECT count(*) FROM a", "SELECT a FROM (SELECT * FROM a)"] {
-            assert!(!is_whole(&parsed(part)), "{part}");
-        }
     }
 }

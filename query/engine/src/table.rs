@@ -12,10 +12,9 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use crate::bounds::ScanBounds;
 use crate::condition::Condition;
-use crate::json::Expected;
 use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
-use crate::shape::{RecordSchema, Source, TableColumn};
+use crate::schema::TableColumn;
 
 /// Where the records of a table come from.
 #[async_trait]
@@ -35,19 +34,14 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct RecordTable {
     origin: Arc<dyn RecordSource>,
-    shape: Arc<RecordSchema>,
     columns: Vec<TableColumn>,
     schema: SchemaRef,
-    /// Whether the answer has every column (`SELECT *`), so that records may have nothing that is in none.
-    is_whole: bool,
 }
 
 impl RecordTable {
-    pub(crate) fn new(origin: Arc<dyn RecordSource>, shape: RecordSchema, is_whole: bool) -> Self {
-        let columns = if origin.is_log() { shape.log_columns() } else { shape.file_columns() };
+    pub(crate) fn new(origin: Arc<dyn RecordSource>, columns: Vec<TableColumn>) -> Self {
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
-        let schema = Arc::new(Schema::new(fields));
-        Self { origin, shape: Arc::new(shape), columns, schema, is_whole }
+        Self { origin, columns, schema: Arc::new(Schema::new(fields)) }
     }
 }
 
@@ -100,17 +94,10 @@ impl TableProvider for RecordTable {
         let all = (0..self.columns.len()).collect();
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
-        let has = |wanted: fn(&Source) -> bool| columns.iter().any(|column| wanted(&column.source));
-        // A query that needs no field at all, such as `SELECT count(*)` of a view, misses nothing.
-        let is_whole = self.is_whole && has(|source| matches!(source, Source::Field(..)));
-        let expected = Expected {
-            no_other_fields: is_whole,
-            only_objects: is_whole && !has(|source| *source == Source::Value),
-        };
         let schema = Arc::new(self.schema.project(indexes)?);
-        let output = Output { columns, schema, expected };
+        let output = Output { columns, schema };
         let name = self.origin.name().to_owned();
         let about = (bounds, conditions.into(), limit);
-        Ok(Arc::new(Scan::new((name, Arc::clone(&self.shape)), output, about, tasks)))
+        Ok(Arc::new(Scan::new(name, output, about, tasks)))
     }
 }

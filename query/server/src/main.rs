@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod progress;
 mod shell;
 
 use std::io::{self, IsTerminal as _};
@@ -11,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use pyralog_auth::tls::Certificate;
+use pyralog_engine::limits::STACK_BYTES;
 use pyralog_query::output::{Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
 use terminal_size::{Width, terminal_size_of};
@@ -22,6 +24,12 @@ const NICE: i32 = 15;
 
 fn main() -> ExitCode {
     rustix::process::nice(NICE).ok(); // Where it is refused, queries run as others do.
+    // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run_and_report);
+    thread.ok().and_then(|it| it.join().ok()).unwrap_or(ExitCode::FAILURE)
+}
+
+fn run_and_report() -> ExitCode {
     let args = Args::parse();
     let Err((failure, sql)) = run(&args) else { return ExitCode::SUCCESS };
     if failure.status() != Status::Ok {
@@ -123,7 +131,8 @@ fn statements(
     let Some((last, first)) = statements.split_last() else {
         return Err(Failure::usage("there is no statement"));
     };
-    let (bridge, mut session) = (bridge(settings)?, Session::new(settings.clone())?);
+    let (bridge, mut session) =
+        (bridge(settings)?, Session::new(settings.clone())?.with_progress(progress::listener()));
     for statement in first {
         bridge.run(settings.time, session.run(statement, printer))?;
     }

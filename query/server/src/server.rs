@@ -195,7 +195,7 @@ pub async fn serve(
     listening(Listening { console, postgres: postgres.as_ref().map(|(_, address)| *address) });
     let settings = Settings { files: false, ..settings };
     let shared = Arc::new(Shared {
-        cache: QueryCache::new(settings.cache.clone()),
+        cache: QueryCache::default(),
         logins: Logins::new(settings.clone(), server.trust)?,
         settings,
         access: HttpConfig { address: console, names: server.names, insecure: server.insecure },

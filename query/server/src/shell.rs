@@ -120,7 +120,7 @@ pub(crate) fn run(
         editor.load_history(path).ok(); // There is none at first.
     }
     let bridge = crate::bridge(settings)?;
-    let session = Session::new(settings.clone())?;
+    let session = Session::new(settings.clone())?.with_progress(crate::progress::listener());
     let mut shell = Shell { bridge, session, settings, format, width };
     println!("\\? for help, \\q to quit");
     editor.set_helper(Some(Language { names: shell.names() }));

@@ -10,7 +10,7 @@ use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
 
 use super::cursor::{Cursor, Malformed, text_of};
-use super::kind::{Kind, integer};
+use super::kind::{Kind, integer, parse};
 
 /// Why a value is not in its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +38,8 @@ pub(crate) enum Column {
     Float(Float64Builder),
     /// Strings only.
     Text(StringViewBuilder),
-    /// Strings, and other scalars as they are written.
+    /// The content of strings, and the JSON text of all other values.
     Mixed(StringViewBuilder),
-    /// Anything: strings by what they say, the rest as it is written.
-    Json(StringViewBuilder),
     Object(Box<ObjectColumn>),
     List(Box<ListColumn>),
 }
@@ -74,10 +72,8 @@ impl Column {
             Kind::Small | Kind::Int => Self::Int(Int64Builder::new()),
             Kind::Whole => Self::Whole(Decimal128Builder::new().with_data_type(kind.data_type())),
             Kind::Float => Self::Float(Float64Builder::new()),
-            Kind::Text => Self::Text(StringViewBuilder::new()),
+            Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
             Kind::Mixed => Self::Mixed(StringViewBuilder::new()),
-            Kind::Json => Self::Json(StringViewBuilder::new()),
-            Kind::Object(fields) if fields.named.is_empty() => Self::Json(StringViewBuilder::new()),
             Kind::Object(fields) => {
                 let parts = fields.parts();
                 Self::Object(Box::new(ObjectColumn {
@@ -100,9 +96,7 @@ impl Column {
     pub(crate) fn len(&self) -> usize {
         use datafusion::arrow::array::ArrayBuilder as _;
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
-                texts.len()
-            }
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => texts.len(),
             Self::Bool(bools) => bools.len(),
             Self::Int(numbers) => numbers.len(),
             Self::Whole(numbers) => numbers.len(),
@@ -115,7 +109,7 @@ impl Column {
     /// Adds null.
     pub(crate) fn push_null(&mut self) {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
                 texts.append_null();
             }
             Self::Bool(bools) => bools.append_null(),
@@ -139,28 +133,22 @@ impl Column {
 
     /// Adds the value at the cursor, which moves behind it. Of a value that is malformed midway, what could be read may be added.
     pub(crate) fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
-        let mut value = cursor.clone();
-        let pushed = match cursor.peek() {
+        match cursor.peek() {
             b'"' => self.push_text(cursor),
             b'{' | b'[' => self.push_container(cursor),
-            _ => self.push_token(cursor.raw()?),
-        };
-        match pushed {
-            // What is no JSON fits nowhere, and would not widen the column either.
-            Err(Refused::Misfit) if Kind::of(&mut value, 0).is_err() => Err(Refused::Malformed),
-            pushed => pushed,
+            _ => self.push_token(cursor.token()?),
         }
     }
 
     fn push_text(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
         match self {
-            Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+            Self::Text(texts) | Self::Mixed(texts) => {
                 texts.append_value(cursor.text()?.decoded());
                 Ok(())
             }
             Self::List(lists) => lists.push_one(|items| items.push_text(cursor)),
             Self::Object(objects) => objects.push_other(|other| other.push_text(cursor)),
-            _ => Err(Refused::Misfit),
+            _ => Err(mismatch(cursor)),
         }
     }
 
@@ -169,11 +157,11 @@ impl Column {
             Self::List(lists) if cursor.peek() == b'[' => lists.push(cursor),
             Self::List(lists) => lists.push_one(|items| items.push_container(cursor)),
             Self::Object(objects) if cursor.peek() == b'{' => objects.push(cursor),
-            Self::Json(texts) => {
+            Self::Mixed(texts) => {
                 texts.append_value(text_of(cursor.raw()?));
                 Ok(())
             }
-            _ => Err(Refused::Misfit),
+            _ => Err(mismatch(cursor)),
         }
     }
 
@@ -183,36 +171,18 @@ impl Column {
             column if token == b"null" => column.push_null(),
             Self::List(lists) => return lists.push_one(|items| items.push_token(token)),
             Self::Object(objects) => return objects.push_other(|other| other.push_token(token)),
-            Self::Int(numbers) => match integer(token) {
-                Some(number) => numbers.append_value(number),
-                None => return Err(misfit(token)),
-            },
-            Self::Float(numbers) => {
-                // An integer that a double would round is of another kind.
-                match Kind::of_scalar(token)? {
-                    Kind::Small | Kind::Float => {}
-                    _ => return Err(Refused::Misfit),
+            Self::Int(numbers) => numbers.append_value(integer(token).ok_or(Refused::Misfit)?),
+            Self::Mixed(texts) => texts.append_value(text_of(token)),
+            column => match (column, Kind::of_token(token)) {
+                (Self::Bool(bools), Kind::Bool) => bools.append_value(token == b"true"),
+                (Self::Float(numbers), Kind::Small | Kind::Float) => {
+                    numbers.append_option(parse(token));
                 }
-                let number = std::str::from_utf8(token).ok().and_then(|text| text.parse().ok());
-                numbers.append_value(number.ok_or(Refused::Malformed)?);
-            }
-            Self::Bool(bools) => match token {
-                b"true" => bools.append_value(true),
-                b"false" => bools.append_value(false),
-                _ => return Err(misfit(token)),
-            },
-            Self::Whole(numbers) => match Kind::of_scalar(token)? {
-                Kind::Small | Kind::Int | Kind::Whole => {
-                    let number = std::str::from_utf8(token).ok().and_then(|text| text.parse().ok());
-                    numbers.append_value(number.ok_or(Refused::Malformed)?);
+                (Self::Whole(numbers), Kind::Small | Kind::Int | Kind::Whole) => {
+                    numbers.append_option(parse(token));
                 }
                 _ => return Err(Refused::Misfit),
             },
-            Self::Mixed(texts) | Self::Json(texts) => {
-                Kind::of_scalar(token)?;
-                texts.append_value(text_of(token));
-            }
-            _ => return Err(misfit(token)),
         }
         Ok(())
     }
@@ -220,7 +190,7 @@ impl Column {
     /// The array, which leaves the column empty.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         match self {
-            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) | Self::Json(texts) => {
+            Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
                 Arc::new(texts.finish())
             }
             Self::Bool(bools) => Arc::new(bools.finish()),
@@ -245,9 +215,9 @@ impl Column {
     }
 }
 
-/// A token that does not fit, or is none.
-fn misfit(token: &[u8]) -> Refused {
-    Kind::of_scalar(token).map_or(Refused::Malformed, |_| Refused::Misfit)
+/// Returns the reason why the value at the cursor is not in its column. A truncated value does not count as a mismatch.
+fn mismatch(cursor: &mut Cursor<'_>) -> Refused {
+    cursor.raw().map_or(Refused::Malformed, |_| Refused::Misfit)
 }
 
 impl ObjectColumn {

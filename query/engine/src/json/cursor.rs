@@ -192,6 +192,12 @@ impl<'a> Cursor<'a> {
         Ok(true)
     }
 
+    /// Reads a value inside an object or list that is not a string, an object or a list. Fails if the text ends with it,
+    /// because it may then be truncated.
+    pub(crate) fn token(&mut self) -> Result<&'a [u8], Malformed> {
+        self.raw().and_then(|token| if self.rest.is_empty() { Err(Malformed) } else { Ok(token) })
+    }
+
     /// The next value as it is written.
     pub(crate) fn raw(&mut self) -> Result<&'a [u8], Malformed> {
         let start = self.rest;

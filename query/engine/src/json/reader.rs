@@ -19,16 +19,6 @@ pub(crate) struct Reader {
     columns: Vec<Column>,
     /// Records so far.
     rows: usize,
-    expected: Expected,
-}
-
-/// What else a record may have than the wanted fields. Anything else is a misfit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Expected {
-    /// No other fields at the top.
-    pub(crate) no_other_fields: bool,
-    /// Nothing but objects.
-    pub(crate) only_objects: bool,
 }
 
 /// What is wanted of an object.
@@ -68,23 +58,14 @@ struct Wanted {
 }
 
 impl Reader {
-    /// For these fields, in this order; no path comes twice. `known` are the names that records may have at the top, if they are
-    /// to have no others.
-    pub(crate) fn new<'a>(
-        fields: &[(Path, Kind)],
-        known: impl Iterator<Item = &'a str>,
-        expected: Expected,
-    ) -> Self {
+    /// Creates a reader with one column for each of `fields`, whose paths must be distinct.
+    pub(crate) fn new(fields: &[(Path, Kind)]) -> Self {
         let mut wanted = Object::default();
-        if expected.no_other_fields {
-            let skipped = |name: &str| Wanted { name: name.to_owned(), ..Wanted::default() };
-            wanted.fields.extend(known.map(skipped));
-        }
         for (column, (path, _)) in fields.iter().enumerate() {
             want(&mut wanted, path, column);
         }
         let columns = fields.iter().map(|(_, kind)| Column::new(kind)).collect();
-        Self { wanted, columns, rows: 0, expected }
+        Self { wanted, columns, rows: 0 }
     }
 
     /// Adds a record. `false` if it has something that the columns do not hold: then they are of no use any more. A text that is no
@@ -94,25 +75,14 @@ impl Reader {
         self.rows += 1;
         let read = record.map_or(Ok(()), |record| self.read(&mut Cursor::new(record), row));
         self.columns.iter_mut().for_each(|column| column.fill(row + 1));
-        match read {
-            Ok(()) => true,
-            Err(Refused::Malformed) => !self.expected.only_objects,
-            Err(Refused::Misfit) => false,
-        }
+        read != Err(Refused::Misfit)
     }
 
     fn read(&mut self, cursor: &mut Cursor<'_>, row: usize) -> Result<(), Refused> {
-        let is_checked = self.expected != Expected::default();
-        if self.columns.is_empty() && !is_checked {
+        if self.columns.is_empty() || cursor.peek() != b'{' {
             return Ok(());
         }
-        if cursor.peek() != b'{' {
-            return Err(Refused::Malformed);
-        }
-        let left = if is_checked { usize::MAX } else { self.columns.len() };
-        let mut pass = Pass { row, left, is_closed: self.expected.no_other_fields };
-        pass.object(cursor, &mut self.wanted, &mut self.columns)?;
-        if is_checked && !cursor.is_at_end() { Err(Refused::Malformed) } else { Ok(()) }
+        Pass { row, left: self.columns.len() }.object(cursor, &mut self.wanted, &mut self.columns)
     }
 
     /// The columns of the records so far, which leaves them empty.
@@ -167,8 +137,6 @@ struct Pass {
     row: usize,
     /// Columns that did not get their value yet: without any, the rest of the record need not be read.
     left: usize,
-    /// Whether a field that is not wanted is a misfit.
-    is_closed: bool,
 }
 
 impl Pass {
@@ -178,13 +146,11 @@ impl Pass {
         object: &mut Object,
         columns: &mut [Column],
     ) -> Result<(), Refused> {
-        let is_closed = std::mem::take(&mut self.is_closed); // At the top only.
         cursor.take(b'{');
         let mut turn = 0;
         loop {
             match object.next(cursor, turn)? {
                 Next::Wanted(field) => self.value(cursor, &mut object.fields[field], columns)?,
-                Next::Other if is_closed => return Err(Refused::Misfit),
                 Next::Other => drop(cursor.raw()?),
                 Next::End => return Ok(()),
             }

@@ -58,9 +58,6 @@ fn shown(kind: &Kind, value: &Value) -> Value {
             values.iter().map(|value| shown(items, value)).collect()
         }
         (Kind::List(items), one) => json!([shown(items, one)]),
-        (Kind::Object(fields), value) if fields.named.is_empty() => {
-            Value::String(value.to_string())
-        }
         (Kind::Object(fields), value) => {
             let parts = fields.parts().into_iter().enumerate().map(|(index, (name, kind))| {
                 let is_other = index == fields.named.len();
@@ -74,8 +71,8 @@ fn shown(kind: &Kind, value: &Value) -> Value {
             });
             Value::Object(parts.collect())
         }
-        (Kind::Mixed | Kind::Json, Value::String(text)) => json!(text),
-        (Kind::Mixed | Kind::Json, other) => Value::String(other.to_string()),
+        (Kind::Mixed, Value::String(text)) => json!(text),
+        (Kind::Mixed, other) => Value::String(other.to_string()),
         (Kind::Float, number) => json!(number.as_f64()),
         (_, other) => other.clone(),
     }
@@ -94,114 +91,80 @@ fn found(kind: &Kind, column: &ArrayRef, row: usize) -> Value {
     serde_json::from_slice(&text).unwrap()
 }
 
-fn fields_of(records: &[Value]) -> Fields {
-    let mut fields = Fields::default();
-    for record in records {
-        let text = record.to_string();
-        fields.widen(Fields::of(&mut Cursor::new(text.as_bytes()), 0).unwrap());
+fn observed<T: AsRef<[u8]>>(texts: impl IntoIterator<Item = T>) -> ObservedFields {
+    let mut fields = ObservedFields::default();
+    for text in texts {
+        fields.observe_record(text.as_ref());
     }
     fields
 }
 
-/// A reader of these fields that accepts everything beside them.
-fn reader(fields: &[(Vec<String>, Kind)]) -> Reader {
-    Reader::new(fields, std::iter::empty(), Expected::default())
+/// Returns the path and type of every top-level field.
+fn columns_of(fields: &ObservedFields, is_structured: bool) -> Vec<(Vec<String>, Kind)> {
+    let named = fields.types(&|_| is_structured).named;
+    named.into_iter().map(|(name, kind)| (vec![name], kind)).collect()
+}
+
+fn read(columns: &[(Vec<String>, Kind)], texts: &[Vec<u8>]) -> Vec<ArrayRef> {
+    let mut reader = Reader::new(columns);
+    for text in texts {
+        assert!(reader.push(Some(text)), "{} does not fit {columns:?}", text.escape_ascii());
+    }
+    reader.finish()
 }
 
 quickcheck! {
-    fn what_was_looked_at_fits_and_is_read_as_it_is_written(records: Records) -> bool {
-        let Records(records) = records;
-        let fields = fields_of(&records);
-        let wanted: Vec<_> =
-            fields.named.iter().map(|(name, kind)| (vec![name.clone()], kind.clone())).collect();
-        let expected = Expected { no_other_fields: true, only_objects: true };
-        let known = fields.named.iter().map(|(name, _)| name.as_str());
-        let mut reader = Reader::new(&wanted, known, expected);
-        for record in &records {
-            let text = serde_json::to_string_pretty(record).unwrap();
-            assert!(reader.push(Some(text.as_bytes())), "{text} does not fit {fields:?}");
-        }
-        let columns = reader.finish();
-        for ((name, kind), column) in fields.named.iter().zip(&columns) {
-            for (row, record) in records.iter().enumerate() {
-                let value = record.get(name).unwrap_or(&Value::Null);
-                assert_eq!(found(kind, column, row), shown(kind, value), "{name}: {kind:?}");
+    fn observed_records_are_read_as_they_are_written(records: Records, is_structured: bool) -> bool {
+        let texts: Vec<_> = records.0.iter().map(|it| it.to_string().into_bytes()).collect();
+        let columns = columns_of(&observed(&texts), is_structured);
+        for ((path, kind), column) in columns.iter().zip(read(&columns, &texts)) {
+            for (row, record) in records.0.iter().enumerate() {
+                let value = record.get(&path[0]).unwrap_or(&Value::Null);
+                assert_eq!(found(kind, &column, row), shown(kind, value), "{path:?}: {kind:?}");
             }
         }
         true
     }
 
-    fn a_field_is_the_same_alone_and_beside_others(records: Records, cut: usize) -> bool {
-        let Records(records) = records;
-        let fields = fields_of(&records);
-        let all: Vec<_> =
-            fields.named.iter().map(|(name, kind)| (vec![name.clone()], kind.clone())).collect();
-        let texts: Vec<String> = records.iter().map(Value::to_string).collect();
-        // Some are cut off, which is no JSON any more.
-        let texts: Vec<&[u8]> =
-            texts.iter().map(|text| &text.as_bytes()[..text.len() - cut % 7 % text.len()]).collect();
-        let read = |wanted: &[(Vec<String>, Kind)]| {
-            let mut reader = reader(wanted);
-            for text in &texts {
-                assert!(reader.push(Some(text)));
-            }
-            reader.finish()
-        };
-        let together = read(&all);
-        all.iter().zip(&together).all(|(field, column)| &read(std::slice::from_ref(field))[0] == column)
+    fn a_field_of_corrupt_records_is_the_same_alone_and_beside_others(
+        records: Records, noise: Vec<u8>, cut: usize
+    ) -> bool {
+        let texts = records.0.iter().map(|it| serde_json::to_vec_pretty(it).unwrap());
+        let corrupt = texts.flat_map(|text| {
+            let (head, tail) = text.split_at(cut % text.len());
+            [head.to_vec(), [head, &noise, tail].concat(), [head, &tail[1..]].concat(), text.clone()]
+        });
+        let texts: Vec<_> = corrupt.collect();
+        let all = columns_of(&observed(&texts), true);
+        let alone = all.chunks(1).flat_map(|column| read(column, &texts));
+        alone.eq(read(&all, &texts))
     }
 
-    fn kinds_only_widen(records: Records) -> bool {
-        let kind = |records: &[Value]| Kind::Object(fields_of(records));
-        let all = kind(&records.0);
-        let backwards: Vec<Value> = records.0.iter().rev().cloned().collect();
-        all.holds(&kind(&records.0[..1])) && all.holds(&all) && kind(&backwards).holds(&all)
-    }
-
-    fn no_text_makes_it_panic(text: Vec<u8>, records: Records) -> bool {
-        let fields = fields_of(&records.0);
-        let all: Vec<_> =
-            fields.named.iter().map(|(name, kind)| (vec![name.clone()], kind.clone())).collect();
-        let whole = records.0[0].to_string().into_bytes();
-        let at = text.len() % whole.len();
-        let spoilt = [&whole[..at], &text, &whole[at..]].concat();
-        for text in [&text, &spoilt] {
-            drop(Fields::of(&mut Cursor::new(text), 0));
-            let mut reader = reader(&all);
-            if reader.push(Some(text)) {
-                assert!(reader.finish().iter().all(|column| column.len() == 1));
-            }
-        }
-        true
+    fn merging_schemas_equals_observing_all_records(records: Records, cut: usize) -> bool {
+        let texts: Vec<_> = records.0.iter().map(Value::to_string).collect();
+        let (first, second) = texts.split_at(cut % texts.len());
+        let mut merged = observed(first);
+        merged.widen_records(observed(second)) && merged == observed(&texts)
     }
 }
 
 #[test]
-fn integers_keep_their_digits() {
-    for (texts, expected) in [
-        (&["1", "9007199254740993"][..], Kind::Int),
-        (&["18446744073709551615", "-3"], Kind::Whole),
-        (&["1", "1.5"], Kind::Float),
-        (&["9007199254740993", "1.5"], Kind::Mixed),
-        (&["1", "\"a\""], Kind::Mixed),
-        (&["1e999"], Kind::Mixed),
+fn the_type_holds_every_value_exactly() {
+    for (values, expected) in [
+        (["1", "9007199254740993"], Kind::Int),
+        (["18446744073709551615", "-3"], Kind::Whole),
+        (["1", "1.5"], Kind::Float),
+        (["NaN", "-Infinity"], Kind::Float),
+        (["9007199254740993", "1.5"], Kind::Mixed),
+        (["1", "\"a\""], Kind::Mixed),
+        (["1", "None"], Kind::Mixed),
+        (["1", "1e999"], Kind::Mixed),
+        (["\"a\"", "\"2026-01-01 10:00:00\""], Kind::Time),
     ] {
-        let kinds =
-            texts.iter().map(|text| Kind::of(&mut Cursor::new(text.as_bytes()), 0).unwrap());
-        let kind = kinds.fold(Kind::Null, Kind::join);
-        assert_eq!(kind, expected, "{texts:?}");
-        let mut column = column::Column::new(&kind);
-        for text in texts {
-            column.push(&mut Cursor::new(text.as_bytes())).unwrap();
-        }
-        let column = column.finish();
-        let options = datafusion::arrow::util::display::FormatOptions::default();
-        let shown = datafusion::arrow::util::display::ArrayFormatter::try_new(&column, &options);
-        let shown = shown.unwrap();
-        for (row, text) in texts.iter().enumerate().filter(|(_, text)| !text.contains('.')) {
-            let found = shown.value(row).to_string();
-            assert!(found == text.trim_matches('"') || kind == Kind::Float, "{found} for {text}");
-        }
+        let texts = values.map(|value| format!("{{\"a\":{value}}}").into_bytes());
+        let columns = columns_of(&observed(&texts), false);
+        assert_eq!(columns[0].1, expected, "{values:?}");
+        assert_eq!(read(&columns, &texts)[0].null_count(), 0, "{values:?}");
     }
 }
 
@@ -209,7 +172,8 @@ fn integers_keep_their_digits() {
 fn a_part_of_an_object_is_read_without_the_rest() {
     let kind = Kind::Text;
     let path = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    let mut reader = reader(&[(path(&["c", "d"]), kind.clone()), (path(&["c", "e", "f"]), kind)]);
+    let mut reader =
+        Reader::new(&[(path(&["c", "d"]), kind.clone()), (path(&["c", "e", "f"]), kind)]);
     for record in [
         r#"{"a":[1,{"c":2}],"c":{"x":"}\"{","e":{"f":"1"},"d":"2"},"c":0 and what lies behind"#,
         r#"{"c":"no object"}"#,

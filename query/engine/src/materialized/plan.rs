@@ -125,9 +125,9 @@ impl Kept {
         }
     }
 
-    /// Makes the states that are missing, and returns whether there were any. While another process makes them, it waits or leaves it at
+    /// Makes the states that are missing. While another process makes them, it waits or leaves it at
     /// that.
-    pub(super) async fn make(&mut self, context: &Arc<TaskContext>, waits: bool) -> Result<bool> {
+    pub(super) async fn make(&mut self, context: &Arc<TaskContext>, waits: bool) -> Result<()> {
         while self.parts.iter().any(Part::lacks_states) {
             let lock = lock(&self.folder).ok(); // Nothing can be written there if it fails.
             let is_taken = matches!(lock, Some(None));
@@ -139,12 +139,11 @@ impl Kept {
                 continue;
             }
             if let Some(Some(_lock)) = lock {
-                self.make_alone(context).await?;
-                return Ok(true);
+                return self.make_alone(context).await;
             }
             break;
         }
-        Ok(false)
+        Ok(())
     }
 
     async fn make_alone(&mut self, context: &Arc<TaskContext>) -> Result<()> {
@@ -152,7 +151,6 @@ impl Kept {
         for part in &mut self.parts {
             part.make(context, self.streams, &mut room).await?;
         }
-        // Last, because it ends early if records do not fit their columns: then other states may be the right ones.
         let plans: Vec<u64> = self.parts.iter().map(|part| part.states.plan()).collect();
         states::clean(&self.folder, &plans);
         Ok(())

@@ -1,32 +1,15 @@
 //! What a statement names and what is not there: searched, or explained.
 
-use datafusion::common::{Column, DataFusionError, Result, SchemaError};
+use datafusion::common::DataFusionError;
 use pyralog_client::Permission;
 
 use super::Session;
 use crate::failure::{Failure, explain, listed, nearest};
 use crate::found::{ResolvedTable, Tables};
-use crate::look::look_for;
 use crate::moment;
-use crate::shape::RecordSchema;
+use datafusion::sql::parser::Statement;
 
 impl Session {
-    /// Looks for records with a field that none had so far. Returns whether the tables have changed.
-    pub(super) async fn search(
-        &mut self,
-        name: &str,
-        tables: &mut Tables,
-    ) -> Result<bool, Failure> {
-        let mut has_changed = false;
-        for (origin, shape) in tables.values_mut().filter_map(ResolvedTable::records) {
-            let seen = look_for(origin, name).await.map_err(|error| explain(&error))?;
-            has_changed |= seen != RecordSchema::default();
-            shape.widen(seen);
-            self.shapes.insert(origin.name().to_owned(), shape.clone());
-        }
-        Ok(has_changed)
-    }
-
     /// As [`explain`], with the name of a log that is like one that is not there.
     pub(crate) async fn explain(&mut self, error: &DataFusionError) -> Failure {
         let failure = explain(error);
@@ -75,20 +58,29 @@ impl Session {
     }
 }
 
-/// The name of a column or part of one that is not there, unless it looks like a slip of the pen.
-pub(super) fn missing_field(error: &DataFusionError) -> Option<String> {
+/// Returns whether planning failed because a column or a nested field does not exist.
+pub(super) fn is_missing_field(error: &DataFusionError) -> bool {
     match error.find_root() {
-        DataFusionError::SchemaError(error, _) => match &**error {
-            SchemaError::FieldNotFound { field, valid_fields } => {
-                let names: Vec<&str> = valid_fields.iter().map(Column::name).collect();
-                nearest(&field.name, &names).is_none().then(|| field.name.clone())
-            }
-            _ => None,
-        },
-        DataFusionError::Plan(text) => {
-            let name = text.strip_prefix("Field ")?.split_once(" not found in struct")?.0;
-            Some(name.to_owned())
-        }
-        _ => None,
+        DataFusionError::SchemaError(..) => true,
+        DataFusionError::Plan(text) => text.contains("not found in struct"),
+        _ => false,
     }
+}
+
+/// Explains a type error in a statement that uses the raw column `value`, if a log also has a field of that name.
+pub(super) fn hint_at_value_field(
+    failure: Failure,
+    statement: &Statement,
+    tables: &Tables,
+) -> Failure {
+    let has_field = |table: &ResolvedTable| matches!(table, ResolvedTable::Log(_, schema) if schema.fields.names().any(|it| it == "value"));
+    let sql = statement.to_string();
+    let mut words = sql.split(|it: char| !it.is_alphanumeric() && it != '_');
+    if failure.message().contains("Utf8")
+        && words.any(|it| it == "value")
+        && tables.values().any(has_field)
+    {
+        return failure.hint("`value` is the whole value of the record; the JSON field named value is the column `value_`");
+    }
+    failure
 }

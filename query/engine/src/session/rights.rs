@@ -10,10 +10,11 @@ use async_trait::async_trait;
 use pyralog_client::{Client, ClientError, ErrorCode, Permission, Rights, Scope, VIEWS_LOG};
 
 use super::Session;
+use crate::catalog::Catalog;
 use crate::failure::Failure;
 use crate::failure::refused;
 use crate::log::Log;
-use crate::materialized::definitions::{self, Definition};
+use crate::materialized::definitions::Definition;
 use crate::moment;
 
 /// The account of a query server, which reads the catalog on behalf of users who may not read all of it.
@@ -88,20 +89,15 @@ impl Session {
 
     /// The materialized views and declared tables that the account may know of, by their names in lower case.
     pub(crate) async fn definitions(&mut self) -> Result<BTreeMap<String, Definition>, Failure> {
-        let reads_all = |rights: &Rights| rights.allow(Permission::Read, Scope::Log, VIEWS_LOG);
-        let rights = self.rights().await?;
-        if reads_all(&rights) {
-            let client = self.client().await.map_err(refused)?;
-            return definitions::read(client).await.map_err(refused);
-        }
-        let Some(account) = self.server_account.clone() else { return Ok(BTreeMap::new()) };
-        let mut all = match account.client().await {
-            Ok((own, rights)) if reads_all(&rights) => {
-                definitions::read(&own).await.map_err(refused)?
-            }
-            Err(failure) if !failure.is_refusal() => return Err(failure),
-            _ => BTreeMap::new(), // The server has warned its operator.
+        let Some((client, _)) = self.catalog_client(Permission::Read).await? else {
+            return Ok(BTreeMap::new());
         };
+        let (catalog, rights) =
+            (Catalog::read(&client).await.map_err(refused)?, self.rights().await?);
+        let mut all = catalog.definitions();
+        if rights.allow(Permission::Read, Scope::Log, VIEWS_LOG) {
+            return Ok(all);
+        }
         let is_shown = |name: &str| {
             let log = moment::split(name).0;
             rights.show(Scope::Log, log)
@@ -113,6 +109,24 @@ impl Session {
             named.is_ok_and(|named| named.iter().all(|(_, name)| is_shown(name)))
         });
         Ok(all)
+    }
+
+    /// Returns a client that has `permission` on the catalog, and its rights. This is the session's own client, or else
+    /// that of the query server.
+    pub(super) async fn catalog_client(
+        &mut self,
+        permission: Permission,
+    ) -> Result<Option<(Client, Rights)>, Failure> {
+        let is_allowed =
+            |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
+        let own = (self.client().await.map_err(refused)?.clone(), self.rights().await?);
+        match self.server_account.clone().filter(|_| !is_allowed(&own)) {
+            None => Ok(Some(own).filter(is_allowed)),
+            Some(account) => match account.client().await {
+                Err(failure) if failure.is_refusal() => Ok(None), // The server has warned its operator.
+                client => Ok(Some(client?).filter(is_allowed)),
+            },
+        }
     }
 
     /// What the account may do now.

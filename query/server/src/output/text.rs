@@ -14,9 +14,7 @@ pub(super) enum Texts<'a> {
     Nested(NullableEncoder<'a>),
 }
 
-const OPTIONS: FormatOptions<'static> = FormatOptions::new()
-    .with_display_error(false)
-    .with_timestamp_tz_format(Some("%Y-%m-%dT%H:%M:%S%.fZ"));
+const OPTIONS: FormatOptions<'static> = FormatOptions::new().with_display_error(false);
 
 impl<'a> Texts<'a> {
     /// For this column.

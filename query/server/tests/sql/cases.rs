@@ -93,6 +93,21 @@ fn records_that_do_not_fit_are_in_the_answer() {
 }
 
 #[test]
+fn mixed_values_and_timestamps_are_compared_by_value() {
+    golden("mixed.slt");
+}
+
+#[test]
+fn json_functions_read_text_and_structs() {
+    golden("json.slt");
+}
+
+#[test]
+fn unnest_and_asof_joins_are_planned() {
+    golden("joins.slt");
+}
+
+#[test]
 fn ranges_are_read_and_nothing_else() {
     golden("ranges.slt");
 }

@@ -6,6 +6,7 @@ mod accounts;
 mod cases;
 mod copies;
 mod http;
+mod inference;
 mod manual;
 mod materialized;
 mod postgres;

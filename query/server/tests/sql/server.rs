@@ -18,7 +18,7 @@ const YEAR_2026_US: i64 = 1_767_225_600_000_000;
 /// A server with its records in memory.
 pub(crate) struct Served {
     server: Server,
-    client: Client,
+    pub(crate) client: Client,
     bridge: Bridge,
 }
 

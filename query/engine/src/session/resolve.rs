@@ -1,5 +1,6 @@
 //! The tables that a statement names, found where they are: logs, now or at a moment, and files.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -10,16 +11,17 @@ use datafusion::datasource::listing::{
     ListingTable, ListingTableConfig, ListingTableConfigExt as _, ListingTableUrl,
 };
 use datafusion::sql::parser::Statement;
-use pyralog_client::Permission;
+use pyralog_client::{ErrorCode, Permission};
 
 use super::{CATALOG, SCHEMA, Session};
 use crate::copies;
 use crate::error::external;
-use crate::failure::{Failure, explain};
+use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_binary, is_file};
 use crate::found::{ResolvedTable, Tables};
-use crate::look::look;
+use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
+use crate::schema::RecordSchema;
 use crate::statement::{lists_tables, made};
 use crate::stores::is_url;
 
@@ -61,6 +63,7 @@ impl Session {
                 tables.insert(reference, ResolvedTable::View(view));
             }
         }
+        self.align_snapshots(&mut tables).await?;
         Ok(tables)
     }
 
@@ -72,10 +75,7 @@ impl Session {
         if !is_url(name) {
             let files = Files::find(name).map_err(DataFusionError::IoError)?;
             if !is_binary(name) {
-                let seen = files.look().await?;
-                let shape = self.shapes.entry(name.to_owned()).or_default();
-                shape.widen(seen);
-                return Ok(ResolvedTable::Files(files, shape.clone()));
+                return Ok(ResolvedTable::Files(files, RecordSchema::default()));
             }
         }
         let (url, state) = (ListingTableUrl::parse(name)?, self.context.state());
@@ -102,13 +102,40 @@ impl Session {
         if let Some(text) = moment {
             log = log.at(self.moment(text).await?).await?;
         }
-        let seen = look(&log, &self.cache).await.map_err(|error| explain(&external(error)))?;
-        let shape = self
-            .shapes
-            .entry(log.name.clone())
-            .or_insert_with(|| self.cache.get(&log.identity).unwrap_or_default());
-        shape.widen(seen);
-        Ok(Some(ResolvedTable::Log(log, shape.clone())))
+        Ok(Some(ResolvedTable::Log(log, RecordSchema::default())))
+    }
+
+    /// Moves the ends of the logs' snapshots to offsets that split no transaction.
+    async fn align_snapshots(&mut self, tables: &mut Tables) -> Result<(), Failure> {
+        let current = tables.iter_mut().filter(|(name, _)| moment::split(name.table()).1.is_none());
+        let logs = current.filter_map(|(_, table)| match table {
+            ResolvedTable::Log(log, _) => Some(log),
+            _ => None,
+        });
+        let logs: Vec<&mut Log> = logs.collect();
+        if logs.iter().map(|log| log.snapshot.len()).sum::<usize>() < 2 {
+            return Ok(());
+        }
+        let names: BTreeSet<_> = logs.iter().map(|log| log.name.as_str()).collect();
+        let client = &logs[0].client;
+        let (cluster, found) =
+            (client.server().cluster, client.snapshot_offsets(&Vec::from_iter(names)).await);
+        let snapshots = match found {
+            // A server before release 0.3 has no such snapshots.
+            Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(()),
+            found => found.map_err(|error| {
+                refused(error)
+                    .hint("AS OF (now()) reads a log without waiting for open transactions")
+            })?,
+        };
+        for log in logs {
+            let ends = snapshots.iter().filter(|it| identity(cluster, it.log) == log.identity);
+            for (index, (_, end)) in ends.flat_map(|it| it.ends.iter().enumerate()) {
+                log.snapshot.resize(log.snapshot.len().max(index + 1), 0..0);
+                log.snapshot[index].end = end.get().max(log.snapshot[index].start);
+            }
+        }
+        Ok(())
     }
 
     /// The moment that a text says.

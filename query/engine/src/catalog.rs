@@ -1,0 +1,114 @@
+//! The catalog of queries: the state in the internal log `_views`, which all query programs of a cluster share.
+//!
+//! | key | value |
+//! |---|---|
+//! | the name of a view or table, in lower case | the statement that defines it |
+//! | `schema/1/` and the identity of a log | its [`LogSchema`], as JSON |
+//!
+//! The `1` is the version of the value's format. Every reader ignores the entries that it cannot decode.
+
+use std::collections::BTreeMap;
+
+use pyralog_client::{Client, ClientError, ErrorCode, LogConfig, StateLog, VIEWS_LOG};
+use pyralog_state::{Follower, State, StateRecord};
+
+use crate::inference::LogSchema;
+use crate::limits::CATALOG_ATTEMPTS_MAX;
+use crate::materialized::definitions::Definition;
+
+const SCHEMA_PREFIX: &str = "schema/1/";
+
+/// A change to the catalog.
+pub(crate) enum Change<'a> {
+    /// Sets or removes the statement that defines a view or table.
+    Definition(String, Option<&'a str>),
+    /// Sets or removes the schema of the log with this identity.
+    Schema(String, Option<LogSchema>),
+}
+
+impl Change<'_> {
+    fn into_record(self) -> StateRecord {
+        let (key, value) = match self {
+            Self::Definition(name, sql) => (name.to_lowercase(), sql.map(Vec::from)),
+            Self::Schema(log, schema) => {
+                let encode = |it| serde_json::to_vec(&it).expect("a schema has no map keys");
+                (format!("{SCHEMA_PREFIX}{log}"), schema.map(encode))
+            }
+        };
+        StateRecord { key: key.into(), value, header: None }
+    }
+}
+
+/// The entries of the catalog. They are decoded on access, because a statement needs few of them.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog(BTreeMap<String, Vec<u8>>);
+
+impl State for Catalog {
+    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let key = String::from_utf8_lossy(key).into_owned();
+        match value {
+            Some(value) => self.0.insert(key, value.to_vec()),
+            None => self.0.remove(&key),
+        };
+    }
+}
+
+impl Catalog {
+    /// Reads the current catalog.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn read(client: &Client) -> Result<Self, ClientError> {
+        let mut follower = Follower::<Self>::default();
+        match StateLog::open(client, VIEWS_LOG).await {
+            Err(ClientError::UnknownLog { .. }) => {}
+            log => drop(follower.catch_up(&log?).await?),
+        }
+        Ok(follower.state)
+    }
+
+    /// Atomically applies the changes that `decide` returns. If the catalog changes in the meantime, `decide` is called
+    /// again, and may then see its own earlier changes.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn change<'a>(
+        client: &Client,
+        decide: impl Fn(&Self) -> Vec<Change<'a>>,
+    ) -> Result<(), ClientError> {
+        // The server chooses the configuration of an internal log.
+        client.create_or_open_log(VIEWS_LOG, LogConfig::default()).await?;
+        let log = StateLog::open(client, VIEWS_LOG).await?;
+        let mut follower = Follower::<Self>::default();
+        for _ in 0..CATALOG_ATTEMPTS_MAX {
+            let position = follower.catch_up(&log).await?;
+            let records: Vec<_> =
+                decide(&follower.state).into_iter().map(Change::into_record).collect();
+            if records.is_empty() || position.append(&log, &records).await? {
+                return Ok(());
+            }
+        }
+        Err(ClientError::Server(ErrorCode::Busy.into()))
+    }
+
+    /// Returns the views and tables by their names in lower case.
+    pub(crate) fn definitions(&self) -> BTreeMap<String, Definition> {
+        // The key and the name in the statement become directory names, and users may write any record here.
+        let entries = self.0.iter().filter(|(key, _)| !key.contains('/'));
+        let decoded = entries.filter_map(|(key, sql)| {
+            let definition = Definition::of(&String::from_utf8_lossy(sql))?;
+            (!definition.name.contains('/')).then(|| (key.clone(), definition))
+        });
+        decoded.collect()
+    }
+
+    pub(crate) fn schema(&self, log: &str) -> LogSchema {
+        let stored = self.0.get(&format!("{SCHEMA_PREFIX}{log}"));
+        stored.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+    }
+
+    /// Returns the identities of the logs that have a schema.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().filter_map(|key| key.strip_prefix(SCHEMA_PREFIX))
+    }
+}

@@ -1,0 +1,296 @@
+//! SQL functions and operators that read JSON text, or a struct or list as if it were JSON text.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringViewArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
+use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
+use datafusion::functions::core::expr_fn::get_field;
+use datafusion::logical_expr::planner::{
+    ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
+};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ExprSchemable as _, GetFieldAccess, ReturnFieldArgs, ScalarFunctionArgs,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
+};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use super::cursor::{Cursor, Text, text_of};
+use super::kind::Kind;
+use crate::mixed::TextClass;
+
+/// The result that a function derives from the value at a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Output {
+    /// The JSON text.
+    Json,
+    /// The content of a string, or the JSON text of another value.
+    Text,
+    /// The same as `Text`, but compared like a field. The path consists of plain names.
+    Field,
+    /// The same as `Text`, but null for an object or a list.
+    Scalar,
+    Integer,
+    Float,
+    Boolean,
+    Type,
+    Length,
+    Exists,
+}
+
+const FUNCTIONS: [(&str, Output); 12] = [
+    ("json_extract", Output::Json),
+    ("json_extract_string", Output::Text),
+    ("json_extract_path_text", Output::Text),
+    ("json_get_str", Output::Text),
+    ("json_get", Output::Field),
+    ("json_value", Output::Scalar),
+    ("json_get_int", Output::Integer),
+    ("json_get_float", Output::Float),
+    ("json_get_bool", Output::Boolean),
+    ("json_type", Output::Type),
+    ("json_array_length", Output::Length),
+    ("json_exists", Output::Exists),
+];
+
+pub(crate) fn all() -> impl Iterator<Item = ScalarUDF> {
+    FUNCTIONS.into_iter().map(|(name, output)| {
+        JsonFunction { name, output, signature: Signature::variadic_any(Volatility::Immutable) }
+            .into()
+    })
+}
+
+fn call(name: &str, document: Expr, step: Expr) -> Expr {
+    all().find(|it| it.name() == name).expect("the function is listed").call(vec![document, step])
+}
+
+/// A step of a path.
+#[derive(Debug, PartialEq, Eq)]
+enum Step<'p> {
+    Name(&'p str),
+    /// A position in a list, from 0. A negative position counts from the end.
+    Index(i64),
+}
+
+/// Parses a path such as `$.a."b.c"[0]`, without its `$`.
+fn parse_path(mut rest: &str) -> Option<Vec<Step<'_>>> {
+    let mut steps = Vec::new();
+    while !rest.is_empty() {
+        let (step, after) = if let Some(quoted) = rest.strip_prefix(".\"") {
+            quoted.split_once('"').map(|(name, after)| (Step::Name(name), after))?
+        } else if let Some(named) = rest.strip_prefix('.') {
+            let (name, after) = named.split_at(named.find(['.', '[']).unwrap_or(named.len()));
+            (!matches!(name, "" | "*")).then_some((Step::Name(name), after))?
+        } else {
+            let (index, after) = rest.strip_prefix('[')?.split_once(']')?;
+            (Step::Index(index.trim_start_matches('#').parse().ok()?), after)
+        };
+        steps.push(step);
+        rest = after;
+    }
+    Some(steps)
+}
+
+fn elements(list: &[u8]) -> Option<Vec<&[u8]>> {
+    let (mut cursor, mut is_first, mut elements) = (Cursor::new(list), true, Vec::new());
+    cursor.take(b'[').then_some(())?;
+    while cursor.item(&mut is_first).ok()? {
+        elements.push(cursor.raw().ok()?);
+    }
+    Some(elements)
+}
+
+/// Returns the JSON text of a field or an element of `value`.
+fn select<'v>(value: &'v [u8], step: &Step<'_>) -> Option<&'v [u8]> {
+    match *step {
+        Step::Index(index) => {
+            let elements = elements(value)?;
+            let start = if index < 0 { i64::try_from(elements.len()).ok()? } else { 0 };
+            elements.get(usize::try_from(start + index).ok()?).copied()
+        }
+        Step::Name(wanted) => {
+            let (mut cursor, mut is_first) = (Cursor::new(value), true);
+            cursor.take(b'{').then_some(())?;
+            loop {
+                let (name, value) = (cursor.field(&mut is_first).ok()??, cursor.raw().ok()?);
+                if name.is(wanted) {
+                    return Some(value);
+                }
+            }
+        }
+    }
+}
+
+impl Output {
+    /// Returns the result as text, from which it is cast to [`Self::data_type`].
+    fn of(self, value: Option<&[u8]>) -> Option<Cow<'_, str>> {
+        if self == Self::Exists {
+            return Some(value.is_some().to_string().into());
+        }
+        let value = value?.trim_ascii();
+        let type_name = match (value.first()?, Kind::of_token(value)) {
+            (b'{', _) => "object",
+            (b'[', _) => "array",
+            (_, Kind::Null) => "null",
+            (_, Kind::Bool) => "boolean",
+            (_, Kind::Small | Kind::Int | Kind::Whole | Kind::Float) => "number",
+            _ => "string",
+        };
+        match (self, type_name) {
+            (Self::Type, name) => Some(name.into()),
+            (Self::Json, _) | (Self::Boolean, "boolean") => Some(text_of(value)),
+            (Self::Length, _) => Some(elements(value)?.len().to_string().into()),
+            (_, "null") | (Self::Boolean, _) | (Self::Scalar, "object" | "array") => None,
+            _ => Some(Cursor::new(value).text().map_or_else(|_| text_of(value), Text::decoded)),
+        }
+    }
+
+    fn data_type(self) -> DataType {
+        match self {
+            Self::Integer | Self::Length => DataType::Int64,
+            Self::Float => DataType::Float64,
+            Self::Boolean | Self::Exists => DataType::Boolean,
+            _ => DataType::Utf8View,
+        }
+    }
+}
+
+/// A function whose arguments are a document and the parts of a path: names, positions, or text that starts with `$`.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct JsonFunction {
+    name: &'static str,
+    output: Output,
+    signature: Signature,
+}
+
+impl JsonFunction {
+    /// Follows one argument of the path.
+    fn follow<'v>(&self, value: &'v [u8], part: &str, is_index: bool) -> Result<Option<&'v [u8]>> {
+        let steps = match part.strip_prefix('$').filter(|_| self.output != Output::Field) {
+            Some(path) => parse_path(path).ok_or_else(|| {
+                exec_datafusion_err!(
+                    "invalid JSON path {part}\na path has names and positions, as in $.a.\"b.c\"[0]"
+                )
+            })?,
+            None if is_index => {
+                return Ok(part.parse().ok().and_then(|it| select(value, &Step::Index(it))));
+            }
+            None => return Ok(select(value, &Step::Name(part))),
+        };
+        Ok(steps.iter().try_fold(value, select))
+    }
+}
+
+/// Returns the values of a column as text, with structs and lists as JSON.
+fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
+    if !column.data_type().is_nested() {
+        return Ok(cast(column, &DataType::Utf8View)?.as_string_view().clone());
+    }
+    let options = EncoderOptions::default();
+    let mut encoder = make_encoder(field, column, &options)?;
+    let encode = |row| {
+        let mut json = Vec::new();
+        column.is_valid(row).then(|| encoder.encode(row, &mut json))?;
+        String::from_utf8(json).ok()
+    };
+    Ok((0..column.len()).map(encode).collect())
+}
+
+impl ScalarUDFImpl for JsonFunction {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(self.output.data_type())
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        if call.arg_fields.is_empty() {
+            return plan_err!("{} needs a JSON document", self.name);
+        }
+        let class = if self.output == Output::Field { TextClass::Mixed } else { TextClass::Plain };
+        Ok(Arc::new(class.mark(Field::new(self.name, self.output.data_type(), true))))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let columns = call.args.iter().zip(&call.arg_fields);
+        let columns = columns.map(|(it, field)| as_text(field, &it.to_array(call.number_rows)?));
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        let results = (0..call.number_rows).map(|row| {
+            if columns.iter().any(|column| column.is_null(row)) {
+                return Ok(None);
+            }
+            let mut value = Some(columns[0].value(row).as_bytes());
+            for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
+                let Some(parent) = value else { break };
+                value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
+            }
+            Ok(self.output.of(value))
+        });
+        let results: StringViewArray = results.collect::<Result<_>>()?;
+        Ok(ColumnarValue::Array(cast(&results, &self.output.data_type())?))
+    }
+}
+
+/// Plans `->` and `->>`, and the selection of a field from a text column.
+#[derive(Debug)]
+pub(crate) struct JsonPlanner;
+
+impl ExprPlanner for JsonPlanner {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        _: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        let function = match expr.op {
+            BinaryOperator::Arrow => "json_extract",
+            BinaryOperator::LongArrow => "json_extract_string",
+            _ => return Ok(PlannerResult::Original(expr)),
+        };
+        Ok(PlannerResult::Planned(call(function, expr.left, expr.right)))
+    }
+
+    fn plan_field_access(
+        &self,
+        access: RawFieldAccessExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        Ok(match &access.field_access {
+            GetFieldAccess::NamedStructField { name }
+                if access.expr.get_type(schema).is_ok_and(|it| it.is_string()) =>
+            {
+                PlannerResult::Planned(call("json_get", access.expr, lit(name.clone())))
+            }
+            _ => PlannerResult::Original(access),
+        })
+    }
+
+    fn plan_compound_identifier(
+        &self,
+        field: &Field,
+        table: Option<&TableReference>,
+        names: &[String],
+    ) -> Result<PlannerResult<Vec<Expr>>> {
+        let (mut expr, mut data_type) =
+            (Expr::from(Column::new(table.cloned(), field.name())), field.data_type());
+        for name in names {
+            expr = if data_type.is_string() {
+                call("json_get", expr, lit(name))
+            } else {
+                get_field(expr, name.as_str())
+            };
+            if let DataType::Struct(fields) = data_type {
+                data_type = fields.find(name).map_or(&DataType::Null, |(_, it)| it.data_type());
+            }
+        }
+        Ok(PlannerResult::Planned(expr))
+    }
+}

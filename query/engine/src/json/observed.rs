@@ -1,0 +1,193 @@
+//! Accumulates the types that the values of JSON fields have had.
+//!
+//! Scalars, objects and lists are tracked separately, so the result does not depend on the order of the records, apart
+//! from the order of the fields. Observing a record that brings nothing new does not allocate.
+
+use serde::{Deserialize, Serialize};
+
+use super::cursor::{Cursor, Malformed};
+use super::kind::{Fields, Kind};
+use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
+use crate::mixed::is_timestamp;
+
+/// The fields of objects, in the order of their first appearance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ObservedFields(Vec<(String, Observed)>);
+
+/// The types that one field has had.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Observed {
+    scalar: Kind,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<ObservedFields>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    list: Option<Box<Observed>>,
+    /// Whether the structure is no longer tracked, because it was too wide, too deep or malformed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_opaque: bool,
+}
+
+impl ObservedFields {
+    /// Adds the fields of a record. Returns whether they represent all of its content.
+    pub(crate) fn observe_record(&mut self, record: &[u8]) -> bool {
+        let mut cursor = Cursor::new(record);
+        self.observe(&mut cursor, 0, COLUMNS_MAX) == Ok(true) && cursor.is_at_end()
+    }
+
+    /// Adds the fields of other records. Returns `false` if there is no room for all of them.
+    pub(crate) fn widen_records(&mut self, other: Self) -> bool {
+        self.widen(other, COLUMNS_MAX)
+    }
+
+    /// Stops tracking the structure of the largest fields until the total size is within its limit.
+    pub(crate) fn enforce_size_limit(&mut self) {
+        while self.size() > SCHEMA_FIELDS_MAX
+            && let Some((_, largest)) = self.0.iter_mut().max_by_key(|(_, it)| it.size())
+        {
+            *largest = Observed::opaque();
+        }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
+    /// Adds a field that has had no value yet.
+    pub(crate) fn add_null_field(&mut self, name: &str) {
+        self.0.push((name.to_owned(), Observed::default()));
+    }
+
+    /// Returns the column types. A field that has had several of scalars, objects and lists is a struct or a list if
+    /// `is_structured` accepts its name, and mixed text otherwise.
+    pub(crate) fn types(&self, is_structured: &dyn Fn(&str) -> bool) -> Fields {
+        let typed = |(name, it): &(String, Observed)| (name.clone(), it.kind(name, is_structured));
+        Fields { named: self.0.iter().map(typed).collect(), other: Box::default() }
+    }
+
+    /// Adds the object at the cursor. Returns `false` if it would exceed `fields_max`.
+    fn observe(
+        &mut self,
+        cursor: &mut Cursor<'_>,
+        depth: usize,
+        fields_max: usize,
+    ) -> Result<bool, Malformed> {
+        let (mut is_first, mut next, mut fits) = (true, 0, true);
+        if !cursor.take(b'{') {
+            return Err(Malformed);
+        }
+        while let Some(name) = cursor.field(&mut is_first)? {
+            // Most records have their fields in the same order, so the search starts after the last match.
+            let mut index = (next..self.0.len()).chain(0..next).find(|at| name.is(&self.0[*at].0));
+            if index.is_none() {
+                let name = name.decoded();
+                index = self.position_or_add(&name, fields_max);
+            }
+            if let Some(index) = index {
+                next = index + 1;
+                self.0[index].1.observe(cursor, depth + 1)?;
+            } else {
+                fits = false;
+                cursor.raw()?;
+            }
+        }
+        Ok(fits)
+    }
+
+    fn position_or_add(&mut self, name: &str, fields_max: usize) -> Option<usize> {
+        let (index, len) = (self.names().position(|known| known == name), self.0.len());
+        index.or_else(|| (len < fields_max).then(|| self.add_null_field(name)).map(|()| len))
+    }
+
+    fn widen(&mut self, other: Self, fields_max: usize) -> bool {
+        let mut fits = true;
+        for (name, observed) in other.0 {
+            match self.position_or_add(&name, fields_max) {
+                Some(index) => self.0[index].1.widen(observed),
+                None => fits = false,
+            }
+        }
+        fits
+    }
+
+    fn size(&self) -> usize {
+        self.0.iter().map(|(_, observed)| 1 + observed.size()).sum()
+    }
+}
+
+impl Observed {
+    fn opaque() -> Self {
+        Self { scalar: Kind::Mixed, object: None, list: None, is_opaque: true }
+    }
+
+    fn observe(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<(), Malformed> {
+        match cursor.peek() {
+            b'"' => {
+                let text = cursor.text()?.raw;
+                if !matches!(self.scalar, Kind::Time | Kind::Mixed) {
+                    self.scalar.widen(if is_timestamp(text) { Kind::Time } else { Kind::Text });
+                }
+            }
+            b'{' | b'[' => {
+                let start = cursor.clone();
+                if self.is_opaque || depth >= DEPTH_MAX || self.nested(cursor, depth) != Ok(true) {
+                    // This fails for a truncated record, which is no reason to give up the structure.
+                    *cursor = start;
+                    cursor.raw()?;
+                    *self = Self::opaque();
+                }
+            }
+            _ => self.scalar.widen(Kind::of_token(cursor.token()?)),
+        }
+        Ok(())
+    }
+
+    /// Adds the object or list at the cursor. Returns `false` if there are too many fields.
+    fn nested(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<bool, Malformed> {
+        if !cursor.take(b'[') {
+            return self.object.get_or_insert_default().observe(cursor, depth, FIELDS_MAX);
+        }
+        let (items, mut is_first) = (self.list.get_or_insert_default(), true);
+        while cursor.item(&mut is_first)? {
+            items.observe(cursor, depth + 1)?;
+        }
+        Ok(true)
+    }
+
+    fn widen(&mut self, other: Self) {
+        self.scalar.widen(other.scalar);
+        if let Some(items) = other.list {
+            self.list.get_or_insert_default().widen(*items);
+        }
+        let fits =
+            other.object.is_none_or(|it| self.object.get_or_insert_default().widen(it, FIELDS_MAX));
+        if self.is_opaque || other.is_opaque || !fits {
+            *self = Self::opaque();
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.object.as_ref().map_or(0, ObservedFields::size)
+            + self.list.as_ref().map_or(0, |items| items.size())
+    }
+
+    fn kind(&self, name: &str, is_structured: &dyn Fn(&str) -> bool) -> Kind {
+        let forms = [self.scalar != Kind::Null, self.object.is_some(), self.list.is_some()];
+        if forms.into_iter().filter(|it| *it).count() > 1 && !is_structured(name) {
+            return Kind::Mixed;
+        }
+        match (&self.list, &self.object) {
+            (Some(items), _) => {
+                let mut items = (**items).clone();
+                items.widen(Self { list: None, ..self.clone() });
+                Kind::List(Box::new(items.kind(name, is_structured)))
+            }
+            // Arrow and Parquet have no use for a struct without fields.
+            (None, Some(fields)) if fields.0.is_empty() => Kind::Mixed,
+            (None, Some(fields)) => {
+                let other = Box::new(self.scalar.clone());
+                Kind::Object(Fields { other, ..fields.types(is_structured) })
+            }
+            (None, None) => self.scalar.clone(),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Parses SQL text into statements.
+
+use std::any::TypeId;
+use std::ops::ControlFlow;
+
+use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::sql::sqlparser::ast::{
+    CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
+};
+use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+
+use crate::declared::name_external;
+use crate::failure::{Failure, explain};
+use crate::limits::{OPERATORS_MAX, RELATIONS_MAX};
+use crate::moment::{self, NameAfterLog};
+use crate::rules::ASOF_MARKER;
+use crate::statement::{name_refresh, visit};
+
+/// Parses the statements of a text.
+///
+/// # Errors
+/// Fails if the text is not valid SQL, or exceeds a limit.
+pub fn parse(sql: &str) -> Result<Vec<Statement>, Failure> {
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
+    let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
+    check_depth(&tokens)?;
+    let hyphenated = hyphenated_table(&tokens);
+    let tokens = mark_asof_joins(name_external(&name_refresh(moment::join(tokens))))?;
+    let parser = DFParserBuilder::new(tokens).with_dialect(&SqlDialect);
+    let statements = parser.build().and_then(|mut parser| parser.parse_statements());
+    let mut statements = Vec::from(statements.map_err(|error| match hyphenated {
+        Some(name) => explain(&error).hint(format!("put the name in double quotes: \"{name}\"")),
+        None => explain(&error),
+    })?);
+    for statement in &mut statements {
+        visit(statement, &mut NameAfterLog);
+        visit(statement, &mut PreserveMeaning);
+    }
+    Ok(statements)
+}
+
+fn keyword(token: &TokenWithSpan) -> Keyword {
+    if let Token::Word(word) = &token.token { word.keyword } else { Keyword::NoKeyword }
+}
+
+/// Rejects statements whose syntax trees could overflow the stack. The parser limits nesting, but it builds a chain of
+/// operators without recursion, and every later step recurses over that chain.
+fn check_depth(tokens: &[TokenWithSpan]) -> Result<(), Failure> {
+    // The operators since the last comma, in total and before each open parenthesis.
+    let (mut operators, mut outer, mut relations) = (0, Vec::new(), 0);
+    for token in tokens {
+        match (&token.token, keyword(token)) {
+            (Token::SemiColon, _) => (operators, relations) = (0, 0),
+            (_, Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT | Keyword::JOIN) => {
+                relations += 1;
+            }
+            (Token::LParen, _) => outer.push(operators),
+            (Token::RParen, _) => operators = outer.pop().unwrap_or(0),
+            (Token::Comma, _) | (_, Keyword::WHEN) => {
+                operators = outer.last().copied().unwrap_or(0);
+            }
+            (Token::Word(_), Keyword::NoKeyword)
+            | (Token::Whitespace(_) | Token::Number(..) | Token::SingleQuotedString(_), _) => {}
+            _ => operators += 1,
+        }
+        if operators > OPERATORS_MAX {
+            let text = format!("an expression has more than {OPERATORS_MAX} operators");
+            return Err(Failure::usage(text).hint("use IN (…) instead of a long chain of OR"));
+        }
+        if relations > RELATIONS_MAX {
+            let text =
+                format!("a statement has more than {RELATIONS_MAX} joins and set operations");
+            return Err(Failure::usage(text).hint("use VALUES instead of a long chain of UNION"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the first unquoted table name that contains a hyphen.
+fn hyphenated_table(tokens: &[TokenWithSpan]) -> Option<String> {
+    let words = tokens.split(|it| matches!(it.token, Token::Whitespace(_) | Token::SemiColon));
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    let names_table = |word: &[TokenWithSpan]| {
+        use Keyword::{ANALYZE, COPY, DESCRIBE, FROM, INTO, JOIN};
+        matches!(word, [it] if matches!(keyword(it), FROM | JOIN | INTO | DESCRIBE | COPY | ANALYZE))
+    };
+    let pair = words
+        .windows(2)
+        .find(|pair| names_table(pair[0]) && pair[1].iter().any(|it| it.token == Token::Minus))?;
+    let name = pair[1].iter().take_while(|it| !matches!(it.token, Token::RParen | Token::Comma));
+    Some(name.map(|it| it.token.to_string()).collect())
+}
+
+/// Turns `ASOF [LEFT] JOIN t ON condition` into an ordinary join whose condition starts with a marker, because the
+/// parser does not know this syntax.
+fn mark_asof_joins(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, Failure> {
+    let is_asof = |pair: &[TokenWithSpan]| {
+        keyword(&pair[0]) == Keyword::ASOF
+            && matches!(keyword(&pair[1]), Keyword::JOIN | Keyword::LEFT | Keyword::INNER)
+    };
+    while let Some(at) = tokens.windows(2).position(is_asof) {
+        let mut depth = 0;
+        let constraint = tokens[at..].iter().position(|token| {
+            depth +=
+                i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
+            depth == 0 && matches!(keyword(token), Keyword::ON | Keyword::USING)
+        });
+        let on = constraint.map(|len| at + len).filter(|on| keyword(&tokens[*on]) == Keyword::ON);
+        let on = on.ok_or_else(|| Failure::usage("an ASOF JOIN needs an ON condition"))?;
+        let marker = [
+            Token::make_keyword("ON"),
+            Token::make_word(ASOF_MARKER, None),
+            Token::LParen,
+            Token::RParen,
+        ];
+        let marker = marker.into_iter().chain([Token::make_keyword("AND")]);
+        tokens.splice(on..=on, marker.map(TokenWithSpan::wrap));
+        tokens.remove(at);
+    }
+    Ok(tokens)
+}
+
+/// Protects two kinds of tokens that the planner would misread.
+struct PreserveMeaning;
+
+impl VisitorMut for PreserveMeaning {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            // `@timestamp` is a field, not a variable.
+            Expr::Identifier(name) if name.value.starts_with('@') => name.quote_style = Some('"'),
+            // An integer beyond 64 bits would be rounded to a double.
+            Expr::Value(literal) => {
+                if let Value::Number(digits, _) = &literal.value
+                    && digits.parse::<u64>().is_err()
+                    && digits.len() <= 38
+                    && digits.bytes().all(|digit| digit.is_ascii_digit())
+                {
+                    *expr = Expr::Cast {
+                        kind: CastKind::Cast,
+                        expr: Box::new(Expr::value(Value::SingleQuotedString(digits.clone()))),
+                        data_type: DataType::Decimal(ExactNumberInfo::PrecisionAndScale(38, 0)),
+                        array: false,
+                        format: None,
+                    };
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// The generic dialect, in which `->` and `->>` bind more tightly than comparisons and arithmetic.
+#[derive(Debug)]
+struct SqlDialect;
+
+/// Forwards methods to the generic dialect. The trait has no way to inherit them.
+macro_rules! forward {
+    ($($method:ident)*) => {
+        $(fn $method(&self) -> bool { GenericDialect.$method() })*
+    };
+}
+
+impl Dialect for SqlDialect {
+    fn dialect(&self) -> TypeId {
+        GenericDialect.dialect()
+    }
+
+    fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        let is_arrow = matches!(parser.peek_token_ref().token, Token::Arrow | Token::LongArrow);
+        is_arrow.then(|| Ok(self.prec_value(Precedence::AtTz) + 1))
+    }
+
+    fn is_identifier_start(&self, letter: char) -> bool {
+        GenericDialect.is_identifier_start(letter)
+    }
+
+    fn is_identifier_part(&self, letter: char) -> bool {
+        GenericDialect.is_identifier_part(letter)
+    }
+
+    forward! {
+        supports_unicode_string_literal supports_partition_by_after_order_by supports_array_join_syntax
+        supports_group_by_expr supports_group_by_with_modifier supports_left_associative_joins_without_parens
+        supports_connect_by supports_match_recognize supports_pipe_operator supports_start_transaction_modifier
+        supports_window_function_null_treatment_arg supports_dictionary_syntax
+        supports_window_clause_named_window_reference supports_parenthesized_set_variables
+        supports_select_wildcard_except support_map_literal_syntax allow_extract_custom
+        allow_extract_single_quotes supports_extract_comma_syntax supports_create_view_comment_syntax
+        supports_parens_around_table_factor supports_values_as_table_factor supports_create_index_with_clause
+        supports_explain_with_utility_options supports_limit_comma supports_update_order_by
+        supports_from_first_select supports_projection_trailing_commas supports_asc_desc_in_column_definition
+        supports_try_convert supports_bitwise_shift_operators supports_comment_on supports_load_extension
+        supports_named_fn_args_with_assignment_operator supports_struct_literal supports_empty_projections
+        supports_nested_comments supports_multiline_comment_hints supports_user_host_grantee
+        supports_string_escape_constant supports_array_typedef_with_brackets supports_match_against
+        supports_set_names supports_comma_separated_set_assignments supports_filter_during_aggregation
+        supports_select_wildcard_exclude supports_data_type_signed_suffix supports_interval_options
+        supports_quote_delimited_string supports_select_wildcard_replace supports_select_wildcard_ilike
+        supports_select_wildcard_rename supports_optimize_table supports_install supports_detach
+        supports_prewhere supports_with_fill supports_limit_by supports_interpolate supports_settings
+        supports_select_format supports_comment_optimizer_hint supports_constraint_keyword_without_name
+        supports_key_column_option supports_comma_separated_trim supports_cte_without_as
+        supports_select_item_multi_column_alias supports_xml_expressions
+    }
+}

@@ -1,0 +1,110 @@
+//! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
+
+mod asof;
+mod comparison;
+mod overflow;
+mod unnest;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, Result};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection, Window};
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+
+pub(crate) use asof::{ASOF_MARKER, asof_marker};
+pub(crate) use overflow::{LOSSLESS, lossless};
+
+/// Returns all analyzer rules, in order.
+pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
+    vec![
+        Arc::new(Rule("lateral_unnest", unnest::rewrite)),
+        Arc::new(ResolveGroupingFunction::new()),
+        // Coercion would cast a mixed column to the type of the number that it is compared with.
+        Arc::new(Rule("compare_by_key", comparison::rewrite)),
+        Arc::new(TypeCoercion::new()),
+        Arc::new(Rule("asof_join", asof::rewrite)),
+        Arc::new(Rule("check_overflow", overflow::rewrite)),
+    ]
+}
+
+/// A name, and a function that rewrites one node after its inputs. It must preserve the node's column names and types.
+#[derive(Debug)]
+struct Rule(&'static str, fn(LogicalPlan) -> Result<LogicalPlan>);
+
+impl AnalyzerRule for Rule {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        Ok(plan.transform_up_with_subqueries(|node| self.1(node).map(Transformed::yes))?.data)
+    }
+
+    fn name(&self) -> &str {
+        self.0
+    }
+}
+
+/// Rewrites every subexpression of a node, from the leaves up, and preserves the names of the node's columns.
+fn rewrite_expressions(
+    node: LogicalPlan,
+    rewrite: impl Fn(Expr) -> Result<Expr>,
+) -> Result<LogicalPlan> {
+    let names = NamePreserver::new(&node);
+    let rewrite = |expr: Expr| {
+        let name = names.save(&expr);
+        let rewritten = expr.transform_up(|expr| rewrite(expr).map(Transformed::yes))?;
+        Ok(rewritten.update_data(|expr| name.restore(expr)))
+    };
+    let rewritten = node.map_expressions(|expr| match expr {
+        Expr::GroupingSet(_) => expr.map_children(&rewrite),
+        expr => rewrite(expr),
+    });
+    Ok(rewritten?.data)
+}
+
+/// Converts the result of an aggregate function whose argument was converted.
+type ResultConversion = Box<dyn FnOnce(Expr) -> Expr>;
+
+/// Lets `convert` replace the argument of each unary aggregate or window function of a node. It gets the function's
+/// name, the argument and the result type. A projection above the node applies the conversions that it returns.
+fn convert_aggregates(
+    node: LogicalPlan,
+    convert: impl Fn(&str, &mut Expr, &DataType) -> Result<Option<ResultConversion>>,
+) -> Result<LogicalPlan> {
+    let (LogicalPlan::Aggregate(Aggregate { aggr_expr: calls, .. })
+    | LogicalPlan::Window(Window { window_expr: calls, .. })) = &node
+    else {
+        return Ok(node);
+    };
+    let (schema, mut calls, mut is_changed) = (Arc::clone(node.schema()), calls.clone(), false);
+    let mut outputs: Vec<Expr> = schema.columns().into_iter().map(Expr::Column).collect();
+    let first = outputs.len() - calls.len();
+    for (index, call) in (first..).zip(&mut calls) {
+        let (mut converted, field) = (call.clone().unalias_nested().data, schema.field(index));
+        let (name, arguments) = match &mut converted {
+            Expr::AggregateFunction(it) => (it.func.name(), &mut it.params.args),
+            Expr::WindowFunction(it) => (it.fun.name(), &mut it.params.args),
+            _ => continue,
+        };
+        if let [argument] = &mut arguments[..]
+            && let Some(conversion) = convert(name, argument, field.data_type())?
+        {
+            *call = converted.alias(field.name());
+            outputs[index] = conversion(Column::from_name(field.name()).into()).alias(field.name());
+            is_changed = true;
+        }
+    }
+    let node = match node {
+        LogicalPlan::Aggregate(it) if is_changed => {
+            LogicalPlan::Aggregate(Aggregate::try_new(it.input, it.group_expr, calls)?)
+        }
+        LogicalPlan::Window(it) if is_changed => {
+            LogicalPlan::Window(Window::try_new(calls, it.input)?)
+        }
+        node => return Ok(node),
+    };
+    Ok(LogicalPlan::Projection(Projection::try_new(outputs, Arc::new(node))?))
+}

@@ -1,0 +1,151 @@
+//! Makes integer overflow and lossy conversions errors. `DataFusion` wraps around or truncates instead.
+
+use std::sync::Arc;
+
+use datafusion::arrow::compute::kernels::{cmp, numeric};
+use datafusion::arrow::compute::{CastOptions, cast_with_options};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::common::{Result, exec_err};
+use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator, ReturnFieldArgs,
+    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast, lit,
+};
+use datafusion::physical_expr_common::datum::apply;
+
+use super::{convert_aggregates, rewrite_expressions};
+
+/// The name of the function that [`lossless`] returns.
+pub(crate) const LOSSLESS: &str = "lossless";
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    let integer_type = |expr: &Expr| expr.get_type(&schema).ok().filter(DataType::is_integer);
+    let node = rewrite_expressions(node, |expr| {
+        Ok(match expr {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: operator @ (Operator::Plus | Operator::Minus | Operator::Multiply),
+                right,
+            }) if integer_type(&left).is_some_and(|it| Some(it) == integer_type(&right)) => {
+                checked(operator, *left, *right)
+            }
+            Expr::Negative(value) => match integer_type(&value) {
+                Some(data_type) => checked(Operator::Minus, cast(lit(0), data_type), *value),
+                None => Expr::Negative(value),
+            },
+            expr => expr,
+        })
+    })?;
+    // The sum is computed in a type that cannot overflow, and the cast back fails if the result is too large.
+    convert_aggregates(node, |function, argument, result| {
+        let wide = match (function, result) {
+            ("sum", DataType::Int64 | DataType::UInt64) => DataType::Decimal128(20, 0),
+            ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
+            _ => return Ok(None),
+        };
+        *argument = cast(argument.clone(), wide);
+        let result = result.clone();
+        Ok(Some(Box::new(move |sum| cast(sum, result))))
+    })
+}
+
+fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {
+    let signature = Signature::any(2, Volatility::Immutable);
+    ScalarUDF::from(CheckedArithmetic { operator, signature }).call(vec![left, right])
+}
+
+/// An operation on two integers of the same type that fails on overflow.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct CheckedArithmetic {
+    operator: Operator,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for CheckedArithmetic {
+    fn name(&self) -> &'static str {
+        match self.operator {
+            Operator::Plus => "add",
+            Operator::Minus => "subtract",
+            _ => "multiply",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        Ok(arguments[0].clone())
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        let is_nullable = call.arg_fields.iter().any(|field| field.is_nullable());
+        Ok(Arc::new(Field::new(self.name(), call.arg_fields[0].data_type().clone(), is_nullable)))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let operation = match self.operator {
+            Operator::Plus => numeric::add,
+            Operator::Minus => numeric::sub,
+            _ => numeric::mul,
+        };
+        apply(&call.args[0], &call.args[1], operation)
+    }
+}
+
+/// Returns the function `lossless(converted, original)`. It returns `converted`, but fails if that is a different number
+/// than `original`.
+pub(crate) fn lossless() -> ScalarUDF {
+    Lossless(Signature::any(2, Volatility::Immutable)).into()
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Lossless(Signature);
+
+impl ScalarUDFImpl for Lossless {
+    fn name(&self) -> &'static str {
+        LOSSLESS
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        Ok(arguments[0].clone())
+    }
+
+    fn simplify(&self, mut call: Vec<Expr>, types: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        let (to, from) = (types.get_data_type(&call[0])?, types.get_data_type(&call[1])?);
+        // Rounding is inherent in a conversion between floating-point types.
+        let can_lose = to != from
+            && to.is_numeric()
+            && from.is_numeric()
+            && !(to.is_floating() && from.is_floating());
+        Ok(if can_lose {
+            ExprSimplifyResult::Original(call)
+        } else {
+            ExprSimplifyResult::Simplified(call.swap_remove(0))
+        })
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let converted = call.args[0].to_array(call.number_rows)?;
+        let original = call.args[1].to_array(call.number_rows)?;
+        let restored =
+            cast_with_options(&converted, original.data_type(), &CastOptions::default())?;
+        let differs = cmp::distinct(&restored, &original)?;
+        if let Some(row) = differs.values().set_indices().next() {
+            let (value, data_type) =
+                (array_value_to_string(&original, row)?, converted.data_type());
+            return exec_err!(
+                "the value {value} does not fit a column of the type {data_type}\n\
+                 declare a wider type, or convert the value explicitly: n BIGINT AS (round(n))"
+            );
+        }
+        Ok(ColumnarValue::Array(converted))
+    }
+}

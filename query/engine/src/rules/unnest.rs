@@ -1,0 +1,65 @@
+//! Plans `FROM t, unnest(t.list)`. `DataFusion` makes it a correlated subquery, which it cannot execute.
+
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, Result, UnnestOptions, plan_err};
+use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, LogicalPlanBuilder, lit, when};
+
+/// The name of the column that holds the list, and then its elements.
+const ELEMENT: &str = "__unnested";
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Join(join) = &node else { return Ok(node) };
+    let Some(list) = unnested_list(&join.right, false) else { return Ok(node) };
+    let is_unconditional = join.filter.as_ref().is_none_or(|it| *it == lit(true));
+    let is_left = join.join_type == JoinType::Left && is_unconditional;
+    if !(is_left || join.join_type == JoinType::Inner) || !join.on.is_empty() {
+        return plan_err!("unnest can be joined with a comma, JOIN … ON or LEFT JOIN … ON true");
+    }
+    let list = list.clone().unalias().transform_up(|expr| match expr {
+        Expr::OuterReferenceColumn(_, column) if join.left.schema().has_column(&column) => {
+            Ok(Transformed::yes(Expr::Column(column)))
+        }
+        expr => Ok(Transformed::no(expr)),
+    });
+    let mut list = list?.data;
+    if is_left {
+        // Only a null list yields a row with a null element.
+        let is_empty = datafusion::functions_nested::expr_fn::array_empty(list.clone());
+        list = when(!is_empty, list).end()?;
+    }
+    let left = || join.left.schema().columns().into_iter().map(Expr::Column);
+    let (table, field) = join.right.schema().qualified_field(0);
+    let element =
+        Expr::from(Column::from_name(ELEMENT)).alias_qualified(table.cloned(), field.name());
+    let joined = LogicalPlanBuilder::from(join.left.clone())
+        .project(left().chain([list.alias(ELEMENT)]))?
+        .unnest_column_with_options(ELEMENT, UnnestOptions::new().with_preserve_nulls(is_left))?
+        .project(left().chain([element]))?;
+    match join.filter.clone() {
+        Some(condition) => joined.filter(condition)?.build(),
+        None => joined.build(),
+    }
+}
+
+/// Returns the list, if a plan does nothing but unnest one list that depends on the outer query.
+fn unnested_list(plan: &LogicalPlan, is_below_unnest: bool) -> Option<&Expr> {
+    match plan {
+        LogicalPlan::SubqueryAlias(it) => unnested_list(&it.input, is_below_unnest),
+        LogicalPlan::Subquery(it) => unnested_list(&it.subquery, is_below_unnest),
+        LogicalPlan::Unnest(it) if !is_below_unnest && it.list_type_columns.len() == 1 => {
+            unnested_list(&it.input, true).filter(|_| it.list_type_columns[0].1.depth == 1)
+        }
+        LogicalPlan::Projection(it) => match (&it.expr[..], &*it.input) {
+            ([list], LogicalPlan::EmptyRelation(_)) => {
+                (is_below_unnest && list.contains_outer()).then_some(list)
+            }
+            ([renamed], input)
+                if matches!(renamed.clone().unalias_nested().data, Expr::Column(_)) =>
+            {
+                unnested_list(input, is_below_unnest)
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}

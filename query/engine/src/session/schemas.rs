@@ -1,0 +1,246 @@
+//! Determines the schemas of a statement's logs and files before the statement is planned.
+//!
+//! The schema of a log is the union of the one in the catalog, the one in this process, and that of the records which
+//! neither covers. The catalog is only an optimization for a single query: if it is unavailable, or the account may not
+//! use it, the query infers what it lacks.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::Schema;
+use datafusion::common::{DataFusionError, Result, TableReference};
+use datafusion::datasource::empty::EmptyTable;
+use datafusion::datasource::provider_as_source;
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, ExprWithAlias};
+use pyralog_client::Permission;
+
+use super::Session;
+use crate::bounds::ScanBounds;
+use crate::bridge::within;
+use crate::catalog::{Catalog, Change};
+use crate::error::external;
+use crate::failure::{Failure, explain};
+use crate::found::{ResolvedTable, Tables};
+use crate::inference::{LogSchema, Progress, infer};
+use crate::limits::{CATALOG_WAIT, LARGE_LOG_RECORDS, SAMPLE_RECORDS, UNSTORED_RECORDS_MAX};
+use crate::log::{Log, PartitionRange, identity};
+use crate::schema::RecordSchema;
+use crate::table::RecordSource as _;
+use crate::usage::{Extent, Usage};
+
+impl Session {
+    /// Widens the schemas of `tables` for a statement and for the views that it reads. `extent`, if given, replaces the
+    /// extents that follow from the statements. Returns whether the schemas cover all records.
+    pub(crate) async fn infer_schemas(
+        &mut self,
+        statement: &Statement,
+        tables: &mut Tables,
+        extent: Option<&Extent>,
+    ) -> Result<bool, Failure> {
+        let views = tables.values().filter_map(|table| match table {
+            ResolvedTable::View(view) => Some(view.definition.query.clone()),
+            _ => None,
+        });
+        let (statements, mut is_complete) = (views.collect::<Vec<_>>(), true);
+        for statement in statements.iter().chain([statement]) {
+            let usage = Usage::of(statement);
+            for (reference, name) in self.named(statement)? {
+                let extent = extent.cloned().unwrap_or_else(|| usage.extent(&name));
+                let (schema, inferred) = match tables.get_mut(&reference) {
+                    Some(ResolvedTable::Log(..)) if matches!(extent, Extent::Nothing) => continue,
+                    Some(ResolvedTable::Log(log, schema)) => {
+                        (schema, Box::pin(self.log_schema(log, &extent)).await)
+                    }
+                    Some(ResolvedTable::Files(files, schema)) => {
+                        let (streams, records_max) = match extent {
+                            Extent::First(rows) => (1, rows.max(LARGE_LOG_RECORDS)),
+                            _ => (self.settings.threads, u64::MAX),
+                        };
+                        let inferred = async {
+                            let tasks = files.tasks(&ScanBounds::default(), streams).await?;
+                            infer(tasks, records_max, Progress::default()).await
+                        };
+                        (schema, inferred.await.map(|it| (it, records_max == u64::MAX)))
+                    }
+                    _ => continue,
+                };
+                let (inferred, covers_all) = inferred.map_err(|error| explain(&error))?;
+                self.field_names.extend(inferred.fields.names().map(str::to_owned));
+                schema.widen(inferred);
+                is_complete &= covers_all;
+            }
+        }
+        Ok(is_complete)
+    }
+
+    /// Returns a schema that holds the records of `extent`, and whether it holds the log's whole snapshot.
+    async fn log_schema(&mut self, log: &Log, extent: &Extent) -> Result<(RecordSchema, bool)> {
+        let stored = within(CATALOG_WAIT, self.stored_schema(log)).await.flatten();
+        let mut schema = stored.clone().unwrap_or_default();
+        schema.merge(self.cache.schema(&log.identity));
+        if !log.has_stable_offsets {
+            schema.covered.clear();
+        }
+        let (all, needs_all) = (log.ranges(), matches!(extent, Extent::All));
+        let is_small = total(&schema.uncovered(&all)) <= LARGE_LOG_RECORDS;
+        let mut is_complete = needs_all || is_small;
+        if is_complete {
+            match self.extend_schema(log, &mut schema, &all).await {
+                // The failure may be corruption outside the range that the statement reads.
+                Err(_) if !needs_all => is_complete = false,
+                extended => extended?,
+            }
+        }
+        if !is_complete {
+            self.extend_schema_partly(log, &mut schema, extent).await?;
+        }
+        if !log.has_stable_offsets {
+            schema.covered.clear();
+        }
+        self.cache.change_schema(&log.identity, |cached| cached.merge(schema.clone()));
+        let is_outdated = |stored: &LogSchema| {
+            stored.records != schema.records
+                || schema.covered_len() > stored.covered_len().saturating_add(UNSTORED_RECORDS_MAX)
+        };
+        if stored.as_ref().is_some_and(is_outdated) {
+            let merge = |stored: &mut LogSchema| stored.merge(schema.clone());
+            within(CATALOG_WAIT, self.change_stored_schema(log, merge)).await;
+        }
+        Ok((schema.records, is_complete))
+    }
+
+    /// Makes `schema` cover `ranges`.
+    async fn extend_schema(
+        &self,
+        log: &Log,
+        schema: &mut LogSchema,
+        ranges: &[PartitionRange],
+    ) -> Result<()> {
+        let uncovered = schema.uncovered(ranges);
+        let progress = Progress::new(self.progress.clone(), &log.name, total(&uncovered));
+        let tasks = log.tasks_for(uncovered, self.settings.threads);
+        schema.records.widen(infer(tasks, u64::MAX, progress).await?);
+        for (partition, offsets) in ranges.iter().map(PartitionRange::numbers) {
+            schema.cover(partition, offsets);
+        }
+        Ok(())
+    }
+
+    /// Makes `schema` hold the records of `extent`, without reading the rest of a large log.
+    async fn extend_schema_partly(
+        &self,
+        log: &Log,
+        schema: &mut LogSchema,
+        extent: &Extent,
+    ) -> Result<()> {
+        match extent {
+            Extent::First(rows) => {
+                let tasks = log.tasks_for(log.ranges(), 1);
+                schema.records.widen(infer(tasks, *rows, Progress::default()).await?);
+            }
+            Extent::Where(alias, condition) => {
+                let bounds = self.bounds_of(alias, condition);
+                let ranges = log.ranges_within(&bounds).await.map_err(external)?;
+                self.extend_schema(log, schema, &ranges).await?;
+            }
+            Extent::Nothing | Extent::Newest | Extent::All => {}
+        }
+        // The extent may be empty, so the newest records supply the usual fields. They are not essential.
+        let all = log.ranges();
+        let share = SAMPLE_RECORDS.div_ceil(all.len().max(1) as u64);
+        let newest = all.iter().map(PartitionRange::numbers).map(|(partition, offsets)| {
+            let start = offsets.end.saturating_sub(share).max(offsets.start);
+            PartitionRange::new(partition, start..offsets.end)
+        });
+        self.extend_schema(log, schema, &newest.collect::<Vec<_>>()).await.ok();
+        Ok(())
+    }
+
+    /// Returns the bounds that the conjuncts of a condition put on partitions, offsets and times.
+    fn bounds_of(&self, alias: &str, condition: &SqlExpr) -> ScanBounds {
+        let (mut bounds, mut conjuncts) = (ScanBounds::default(), vec![condition]);
+        while let Some(conjunct) = conjuncts.pop() {
+            match conjunct {
+                SqlExpr::Nested(inner) => conjuncts.push(inner),
+                SqlExpr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                    conjuncts.extend([&**left, &**right]);
+                }
+                // A conjunct that needs another column cannot be planned here, and sets no bound.
+                _ => {
+                    if let Ok(LogicalPlan::Filter(filter)) = self.plan_filter(alias, conjunct) {
+                        for part in split_conjunction(&filter.predicate) {
+                            bounds.narrow(part);
+                        }
+                    }
+                }
+            }
+        }
+        bounds
+    }
+
+    /// Returns the optimized plan of a filter over the system columns.
+    fn plan_filter(&self, alias: &str, condition: &SqlExpr) -> Result<LogicalPlan> {
+        let columns = RecordSchema::default().log_columns(&|_| false, &self.time_zone());
+        let fields: Vec<_> = columns.into_iter().take(3).map(|column| column.field).collect();
+        let table = provider_as_source(Arc::new(EmptyTable::new(Arc::new(Schema::new(fields)))));
+        let scan = LogicalPlanBuilder::scan(TableReference::bare(alias), table, None)?;
+        let (state, expr) = (self.context.state(), condition.clone());
+        let condition = ExprWithAlias { expr, alias: None };
+        let condition = state.create_logical_expr_from_sql_expr(condition, scan.schema())?;
+        let plan = scan.filter(condition)?.build()?;
+        state.optimize(&plan.with_param_values(self.parameters.clone())?)
+    }
+
+    /// Forgets which offsets the schemas of these logs cover, because a record did not fit.
+    pub(super) async fn forget_coverage(&mut self, tables: &Tables, error: &DataFusionError) {
+        let mismatch = crate::error::cause::<crate::error::TypeMismatch>(error);
+        for table in tables.values() {
+            if let ResolvedTable::Log(log, _) = table
+                && mismatch.is_some_and(|it| it.table == log.name)
+            {
+                let forget = |schema: &mut LogSchema| schema.covered.clear();
+                self.cache.change_schema(&log.identity, forget);
+                within(CATALOG_WAIT, self.change_stored_schema(log, forget)).await;
+            }
+        }
+    }
+
+    /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it. The field names of an
+    /// encrypted log are part of its content, and are never stored.
+    async fn stored_schema(&mut self, log: &Log) -> Option<LogSchema> {
+        let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
+        let catalog = Catalog::read(&client).await.ok().filter(|_| !log.is_encrypted)?;
+        Some(catalog.schema(&log.identity))
+    }
+
+    /// Changes the log's schema in the catalog if possible, and removes the schemas of deleted logs.
+    async fn change_stored_schema(
+        &mut self,
+        log: &Log,
+        change: impl Fn(&mut LogSchema),
+    ) -> Option<()> {
+        let allowed = self.catalog_client(Permission::Write).await.ok()?;
+        let (client, rights) = allowed.filter(|_| !log.is_encrypted)?;
+        // Only an unrestricted account sees all logs.
+        let logs = if rights.are_unlimited() { client.list_logs("").await.ok() } else { None };
+        let cluster = client.server().cluster;
+        let is_deleted = |stored: &&str| {
+            logs.as_ref()
+                .is_some_and(|all| all.iter().all(|it| identity(cluster, it.id) != *stored))
+        };
+        let changed = Catalog::change(&client, |catalog| {
+            let mut schema = catalog.schema(&log.identity);
+            change(&mut schema);
+            let deleted = catalog.logs().filter(is_deleted);
+            let removals = deleted.map(|log| Change::Schema(log.to_owned(), None));
+            removals.chain([Change::Schema(log.identity.clone(), Some(schema))]).collect()
+        });
+        changed.await.ok()
+    }
+}
+
+fn total(ranges: &[PartitionRange]) -> u64 {
+    ranges.iter().map(PartitionRange::len).sum()
+}
