@@ -9,26 +9,42 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import duckdb
-from questions import TABLE, WORDS, Questions
+from questions import CODES, TABLE, WORDS, Questions, dialects
 
 RECORDS = 1000
+COLUMNS = {
+    **dict.fromkeys(["id", "small", "score", "big", "late"], "BIGINT"),
+    **dict.fromkeys(["name", "code"], "VARCHAR"),
+    "is_new": "BOOLEAN",
+    "place": "STRUCT(city VARCHAR)",
+    "tags": "BIGINT[][]",
+    "seen": "TIMESTAMPTZ",
+}
 Row = tuple[str, ...]
 
 
 def records(random: Random) -> Iterator[str]:
-    """Give JSON lines: fields are missing, null and nested."""
+    """Generate JSON lines with missing, null, nested, late and mixed fields, long integers and timestamps."""
     for number in range(RECORDS):
         record: dict[str, Any] = {"id": number, "small": random.randint(-5, 20), "is_new": random.random() < 0.5}
         if random.random() < 0.9:
             record["name"] = random.choice(WORDS)
         record["score"] = random.randint(0, 10**6) if random.random() < 0.8 else None
         record["place"] = {"city": random.choice(["Bern", "Oslo", "Zürich"])} if random.random() < 0.8 else {}
+        record["code"] = random.choice(CODES)
+        record["big"] = 2**62 + random.randint(0, 5)
+        record["tags"] = [[random.randint(0, 5) for _ in range(random.randint(0, 2))] for _ in range(number % 3)]
+        zone = timezone(timedelta(hours=random.choice([0, 2, -5])))
+        record["seen"] = datetime.fromtimestamp(1_772_323_200 + 1800 * random.randint(0, 96), zone).isoformat()
+        if 600 <= number < 620:
+            record["late"] = number % 7
         yield json.dumps(record, ensure_ascii=random.random() < 0.5)
 
 
@@ -78,8 +94,10 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
         file = Path(folder) / "events.ndjson"
         file.write_text("\n".join(records(random)) + "\n")
         duck = duckdb.connect()
-        duck.execute(f"CREATE TABLE {TABLE} AS SELECT * FROM read_json('{file}')")
+        duck.execute("SET TimeZone = 'UTC'")
+        duck.execute(f"CREATE TABLE {TABLE} AS SELECT * FROM read_json('{file}', columns = {COLUMNS})")
         serve = [program, "serve", "--log-level", "warn", "--listen", "127.0.0.1:0", "--http", "off"]
+        serve += ["--redis", "off", "--kafka", "off"]
         serve += ["--data-dir", f"{folder}/data"]
         with started(serve, "listening native") as server:
             subprocess.run([program, "log", "create", TABLE, "--partitions", "3", "--server", server], check=True)
@@ -93,15 +111,18 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
     """Ask and count differences."""
     differences = refused = 0
     for _ in range(count):
-        sql = questions.next()
+        sql, reference = dialects(questions.next())
         try:
-            right = rows(duck.execute(sql).fetchall())
+            right = rows(duck.execute(reference).fetchall())
         except duckdb.Error:
             refused += 1  # An overflow, for example: there is no right answer.
             continue
         try:
             found = pyralog.ask(sql)
         except ValueError as error:
+            if "overflow" in str(error).lower() or "out of range" in str(error):
+                refused += 1  # DuckDB sums in 128 bits.
+                continue
             found = [(str(error),)]
         if found != right:
             differences += 1

@@ -1,12 +1,26 @@
 """Questions with one right answer, in the SQL that both sides speak."""
 
+import re
 from collections.abc import Callable
 from random import Random
 
-NUMBERS = ["id", "small", "score"]
+NUMBERS = ["id", "small", "score", "late"]
 TEXTS = ["name", "place.city"]
 WORDS = ["alpha", "beta", "Gamma", "delta%", "it's", "", "Zoë"]
+CODES = [200, 404, 9, -3, 2.5, 1234567890123456789, 1234567890123456790, "timeout", "500", "", None]
 TABLE = "events"
+# DuckDB has no mixed type, so it gets the number in `code` spelled out.
+CODE_NUMBER = "TRY_CAST(code AS DECIMAL(38, 4))"
+
+
+def either(ours: str, theirs: str) -> str:
+    """Mark SQL that differs between Pyralog and DuckDB. Marks must not be nested."""
+    return f"«{ours}¦{theirs}»"
+
+
+def dialects(sql: str) -> tuple[str, str]:
+    """Return the query for Pyralog and the query for DuckDB."""
+    return re.sub("«(.*?)¦.*?»", r"\1", sql), re.sub("«.*?¦(.*?)»", r"\1", sql)
 
 
 class Questions:
@@ -62,6 +76,24 @@ class Questions:
                 f"({text} LIKE '%{self.random.choice('aeot')}%')",
                 f"({self.random.choice(NUMBERS + TEXTS)} IS {self.random.choice(['', 'NOT '])}NULL)",
                 "is_new",
+                self.messy_condition(compare),
+                self.messy_condition(compare),
+            ]
+        )
+
+    def messy_condition(self, compare: str) -> str:
+        """Compare a mixed field, a long integer or a timestamp string."""
+        number = self.random.choice([*(code for code in CODES if isinstance(code, int | float)), 500, "small"])
+        reference = f"{CODE_NUMBER} {compare} {number}"
+        if compare in ("=", "<>"):
+            reference = f"CASE WHEN code IS NOT NULL THEN coalesce({reference}, {compare == '<>'}) END"
+        time = f"2026-03-0{self.random.randint(1, 2)}{self.random.choice([' 10:00:00', 'T03:30:00+02:00', ''])}"
+        return self.random.choice(
+            [
+                either(f"(code {compare} {number})", f"({reference})"),
+                f"(code {compare} 'timeout')",
+                f"(big {compare} {2**62 + self.random.randint(0, 5)})",
+                f"(seen {compare} '{time}')",
             ]
         )
 
@@ -138,9 +170,30 @@ class Questions:
         )
         return f"SELECT e.id, e.name FROM {TABLE} e WHERE {test}"
 
+    def messy(self) -> str:
+        """Sort, aggregate, unnest or join the messy fields."""
+        order = self.random.choice(["", "DESC "]) + "NULLS LAST"
+        by_code = either("", f"code IS NULL, {CODE_NUMBER} IS NULL {order}, {CODE_NUMBER} {order}, ") + f"code {order}"
+        texts = f"max(code) FILTER (WHERE {CODE_NUMBER} IS NULL)"
+        largest = either("max(code)", f"coalesce({texts}, arg_max(code, {CODE_NUMBER}))")
+        source, kind = f"{TABLE}{self.where()}", self.random.choice(["JOIN", "LEFT JOIN"])
+        nearest = self.random.choice(["<", "<=", ">", ">="])
+        return self.random.choice(
+            [
+                f"SELECT id, code FROM {source} ORDER BY {by_code}, id LIMIT 150",
+                f"SELECT id FROM {source} ORDER BY seen {order}, id LIMIT 30",
+                f"SELECT max(big) - min(big) AS d, sum(big) AS s FROM {source} GROUP BY id % 990",
+                f"SELECT small, {largest} AS c, count(DISTINCT big) AS n FROM {source} GROUP BY 1",
+                f"SELECT id, n FROM (SELECT id, tags FROM {source}) e, unnest(e.tags) AS a(l), unnest(a.l) AS b(n)",
+                f"SELECT a.id, b.id AS b FROM (SELECT id, name, score % 1000 AS t FROM {source}) a ASOF {kind} "
+                f"(SELECT id, name FROM {TABLE} WHERE is_new) b ON a.name = b.name AND a.t {nearest} b.id",
+            ]
+        )
+
     def next(self) -> str:
         """Give any question."""
         kinds: list[Callable[[], str]] = [
-            self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested
+            self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
+            self.messy, self.messy,
         ]  # fmt: skip
         return self.random.choice(kinds)()

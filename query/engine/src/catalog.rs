@@ -103,12 +103,26 @@ impl Catalog {
     }
 
     pub(crate) fn schema(&self, log: &str) -> LogSchema {
-        let stored = self.0.get(&format!("{SCHEMA_PREFIX}{log}"));
-        stored.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+        decode_schema(self.0.get(&format!("{SCHEMA_PREFIX}{log}")).map(Vec::as_slice))
+    }
+
+    /// Reads the schema of one log through the key index, without the rest of the catalog.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn read_schema(client: &Client, log: &str) -> Result<LogSchema, ClientError> {
+        match client.latest(VIEWS_LOG, format!("{SCHEMA_PREFIX}{log}").as_bytes()).await {
+            Err(ClientError::UnknownLog { .. }) => Ok(LogSchema::default()),
+            latest => Ok(decode_schema(latest?.as_ref().and_then(|it| it.record().value))),
+        }
     }
 
     /// Returns the identities of the logs that have a schema.
     pub(crate) fn logs(&self) -> impl Iterator<Item = &str> {
         self.0.keys().filter_map(|key| key.strip_prefix(SCHEMA_PREFIX))
     }
+}
+
+fn decode_schema(json: Option<&[u8]>) -> LogSchema {
+    json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
 }

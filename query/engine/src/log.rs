@@ -36,8 +36,8 @@ pub(crate) struct Log {
     pub(crate) is_lasting: bool,
     /// Whether an offset never gets a different record. After a crash, a log that is not synced reuses offsets.
     pub(crate) has_stable_offsets: bool,
-    /// Whether it is encrypted at rest. Then nothing of it is written to a disk as it is.
-    pub(crate) is_encrypted: bool,
+    /// Whether the catalog stores its schema. The field names of an encrypted or in-memory log must not reach a disk.
+    pub(crate) is_in_catalog: bool,
     /// Its columnar copies; `None` if it is to have none.
     pub(crate) copies: Option<Copies>,
 }

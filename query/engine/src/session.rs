@@ -30,7 +30,7 @@ use pyralog_client::{Client, ClientError};
 
 use crate::bridge;
 use crate::cache::QueryCache;
-use crate::error::{Gone, cause};
+use crate::error::{Gone, cause, external};
 use crate::execution::execute;
 use crate::failure::{Failure, explain};
 use crate::follow::CollectedRows;
@@ -357,7 +357,7 @@ impl Session {
                 }
             }
         }
-        Err(explain(&crate::error::external(Gone)))
+        Err(explain(&external(Gone)))
     }
 
     /// The tables that a statement names, and what a log of each name would be called.

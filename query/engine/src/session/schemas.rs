@@ -20,7 +20,7 @@ use super::Session;
 use crate::bounds::ScanBounds;
 use crate::bridge::within;
 use crate::catalog::{Catalog, Change};
-use crate::error::external;
+use crate::error::{TypeMismatch, cause, external};
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
 use crate::inference::{LogSchema, Progress, infer};
@@ -195,7 +195,7 @@ impl Session {
 
     /// Forgets which offsets the schemas of these logs cover, because a record did not fit.
     pub(super) async fn forget_coverage(&mut self, tables: &Tables, error: &DataFusionError) {
-        let mismatch = crate::error::cause::<crate::error::TypeMismatch>(error);
+        let mismatch = cause::<TypeMismatch>(error);
         for table in tables.values() {
             if let ResolvedTable::Log(log, _) = table
                 && mismatch.is_some_and(|it| it.table == log.name)
@@ -207,12 +207,11 @@ impl Session {
         }
     }
 
-    /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it. The field names of an
-    /// encrypted log are part of its content, and are never stored.
+    /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it.
     async fn stored_schema(&mut self, log: &Log) -> Option<LogSchema> {
+        log.is_in_catalog().then_some(())?;
         let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
-        let catalog = Catalog::read(&client).await.ok().filter(|_| !log.is_encrypted)?;
-        Some(catalog.schema(&log.identity))
+        Catalog::read_schema(&client, &log.identity).await.ok()
     }
 
     /// Changes the log's schema in the catalog if possible, and removes the schemas of deleted logs.
@@ -222,7 +221,7 @@ impl Session {
         change: impl Fn(&mut LogSchema),
     ) -> Option<()> {
         let allowed = self.catalog_client(Permission::Write).await.ok()?;
-        let (client, rights) = allowed.filter(|_| !log.is_encrypted)?;
+        let (client, rights) = allowed.filter(|_| log.is_in_catalog())?;
         // Only an unrestricted account sees all logs.
         let logs = if rights.are_unlimited() { client.list_logs("").await.ok() } else { None };
         let cluster = client.server().cluster;

@@ -10,7 +10,9 @@ use crate::server::Served;
 /// Records that are two chunks and a rest.
 const RECORDS: u64 = (2 << 16) + 1000;
 
-const QUESTIONS: [&str; 15] = [
+const QUESTIONS: [&str; 17] = [
+    "SELECT count(meta.x), max(changing), count(*) FILTER (WHERE changing <> 1) FROM a",
+    "SELECT o, meta FROM a WHERE n IN (1, 2, 70000)",
     "SELECT count(*) FROM a",
     "SELECT count(*), sum(n), min(_offset), max(_time) FROM a",
     "SELECT o.k, count(*), count(o), sum(o.deep.x) FROM a GROUP BY 1 ORDER BY 1",
@@ -35,9 +37,10 @@ fn record(n: u64) -> String {
         kind => format!("{{\"k\":\"{kind}\",\"deep\":{{\"x\":{n}}}}}"),
     };
     let late = if n > 70_000 { format!(",\"late\":{}", n % 3) } else { String::new() };
+    let meta = if n == 70_000 { r#"{"x":1}"# } else { "{}" };
     let changing = if n > 100_000 { "\"x\"".to_owned() } else { (n % 4).to_string() };
     format!(
-        "{{\"n\":{n},\"id\":\"id-{n}\",\"o\":{object},\"l\":[{n}],\"changing\":{changing}{late}}}"
+        "{{\"n\":{n},\"id\":\"id-{n}\",\"o\":{object},\"l\":[{n}],\"meta\":{meta},\"changing\":{changing}{late}}}"
     )
 }
 

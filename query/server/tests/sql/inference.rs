@@ -29,7 +29,7 @@ fn types_are_inferred_once_from_all_records_and_only_widen() {
     let served = Served::start_with(DataConfig::Dir(folder.path().to_owned()));
     let record = |n| if n == 5000 { r#"{"n":0.5,"meta":{"x":1}}"# } else { r#"{"n":1,"meta":{}}"# };
     served.fill("a", 1, (0..10_000).map(record));
-    assert_eq!(run(&served, "SELECT count(*) AS n FROM a WHERE _offset > 0").1, 10_000);
+    assert_eq!(run(&served, "SELECT max(n) FROM a WHERE _offset > 9000").1, 10_000);
     assert_eq!(run(&served, "SELECT count(meta.x) AS x FROM a"), ("x\n1\n".into(), 0));
     served.fill("a", 1, [r#"{"n":2}"#]);
     served.truncate("a", 0, 10_000);
