@@ -89,6 +89,7 @@ impl Log {
         let has_stable_offsets =
             config.storage == LogStorage::Durable && config.durability == Durability::Synced;
         let is_lasting = has_stable_offsets && !config.compaction.is_on && !is_encrypted;
+        let is_in_catalog = config.storage == LogStorage::Durable && !is_encrypted;
         let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
         Ok(Self {
@@ -98,7 +99,7 @@ impl Log {
             snapshot,
             is_lasting,
             has_stable_offsets,
-            is_encrypted,
+            is_in_catalog,
             copies,
         })
     }

@@ -33,7 +33,14 @@ const ARROWS: [(&str, &[&str]); 24] = [
     ("pyralog-text", &[]),
     (
         "pyralog-engine",
-        &["pyralog-state", "pyralog-formats", "pyralog-client", "pyralog-text", "pyralog-schemas"],
+        &[
+            "pyralog-state",
+            "pyralog-formats",
+            "pyralog-client",
+            "pyralog-text",
+            "pyralog-schemas",
+            "pyralog-wire",
+        ],
     ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (

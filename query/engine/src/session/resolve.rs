@@ -11,7 +11,8 @@ use datafusion::datasource::listing::{
     ListingTable, ListingTableConfig, ListingTableConfigExt as _, ListingTableUrl,
 };
 use datafusion::sql::parser::Statement;
-use pyralog_client::{ErrorCode, Permission};
+use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
+use pyralog_wire::name::POSITIONS_LOG;
 
 use super::{CATALOG, SCHEMA, Session};
 use crate::copies;
@@ -118,6 +119,12 @@ impl Session {
         }
         let names: BTreeSet<_> = logs.iter().map(|log| log.name.as_str()).collect();
         let client = &logs[0].client;
+        // Without the coordinator's log there has been no transaction, and the request would create that log.
+        if self.rights().await?.show(Scope::Log, POSITIONS_LOG)
+            && let Err(ClientError::UnknownLog { .. }) = client.metadata(POSITIONS_LOG).await
+        {
+            return Ok(());
+        }
         let (cluster, found) =
             (client.server().cluster, client.snapshot_offsets(&Vec::from_iter(names)).await);
         let snapshots = match found {

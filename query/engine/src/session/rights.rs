@@ -130,7 +130,7 @@ impl Session {
     }
 
     /// What the account may do now.
-    async fn rights(&mut self) -> Result<Rights, Failure> {
+    pub(super) async fn rights(&mut self) -> Result<Rights, Failure> {
         rights(self.client().await.map_err(refused)?).await.map_err(refused)
     }
 }

@@ -209,7 +209,7 @@ impl Session {
 
     /// Returns the log's schema in the catalog, or `None` if the catalog cannot be used for it.
     async fn stored_schema(&mut self, log: &Log) -> Option<LogSchema> {
-        log.is_in_catalog().then_some(())?;
+        log.is_in_catalog.then_some(())?;
         let (client, _) = self.catalog_client(Permission::Read).await.ok()??;
         Catalog::read_schema(&client, &log.identity).await.ok()
     }
@@ -221,7 +221,7 @@ impl Session {
         change: impl Fn(&mut LogSchema),
     ) -> Option<()> {
         let allowed = self.catalog_client(Permission::Write).await.ok()?;
-        let (client, rights) = allowed.filter(|_| log.is_in_catalog())?;
+        let (client, rights) = allowed.filter(|_| log.is_in_catalog)?;
         // Only an unrestricted account sees all logs.
         let logs = if rights.are_unlimited() { client.list_logs("").await.ok() } else { None };
         let cluster = client.server().cluster;
