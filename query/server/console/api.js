@@ -1,28 +1,33 @@
-// Requests to the server that this page comes from.
+// Requests to the query server.
 
-/** Most rows of an answer that the page holds. */
-export const ROWS_MAX = 10_000;
+/** The maximum number of result rows that the page keeps. */
+const ROWS_MAX = 10_000;
 
-/** Most characters of an answer that the page holds. */
+/** The maximum number of result characters that the page keeps. */
 const TEXT_MAX = 64 << 20;
 
 /**
  * @typedef {{ name: string, type: string }} Column
- * @typedef {{ columns: Column[], rows: any[][], isCut: boolean }} Answer
- * @typedef {{ line: number, column: number, length: number }} Place
+ * @typedef {{ columns: Column[], rows: any[][], isTruncated: boolean }} Result
+ * @typedef {{ line: number, column: number, length: number }} SourcePosition
  */
 
-/** What the server says instead of an answer. */
-export class Refusal extends Error {
-  /** @param {any} document */
-  constructor(document) {
-    super(document?.error?.message ?? "the server gave an answer that is none");
+/** An error response of the server, or a failure to reach the server. */
+export class ApiError extends Error {
+  /** @param {any} body */
+  constructor(body) {
+    super(body?.error?.message ?? "the server sent an invalid response");
     /** @type {string | undefined} */
-    this.hint = document?.hint;
-    /** @type {Place | undefined} */
-    this.place = document?.place;
+    this.code = body?.error?.code;
+    /** @type {string | undefined} */
+    this.hint = body?.hint;
+    /** @type {SourcePosition | undefined} */
+    this.position = body?.place;
   }
 }
+
+/** Returns whether a request failed because the account lacks a grant. @param {unknown} error */
+export const isDenied = (error) => error instanceof ApiError && error.code === "Denied";
 
 /** @param {string} path @param {RequestInit} [options] */
 async function request(path, options) {
@@ -31,9 +36,9 @@ async function request(path, options) {
     response = await fetch(path, options);
   } catch (error) {
     if (options?.signal?.aborted) throw error;
-    throw new Refusal({ error: { message: "the server of this page does not answer" }, hint: "`pyralog sql --serve` starts it" });
+    throw new ApiError({ error: { message: "the query server is unreachable" }, hint: "start it with `pyralog sql --serve`" });
   }
-  if (!response.ok) throw new Refusal(await response.json().catch(() => null));
+  if (!response.ok) throw new ApiError(await response.json().catch(() => null));
   return response;
 }
 
@@ -42,60 +47,53 @@ export async function get(path, options) {
   return (await request(path, options)).json();
 }
 
-/** @param {string} sql @param {string} format @param {AbortSignal} [signal] */
-const question = (sql, format, signal) => ({
-  method: "POST",
-  headers: { "Content-Type": "application/json" },
-  body: JSON.stringify({ sql, format }),
-  signal,
-});
+/** @param {{ sql: string, format: string, args?: unknown[] }} body @param {AbortSignal} [signal] */
+const post = (body, signal) =>
+  request("/sql", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body), signal });
 
-/** The answer to a query as a file. @param {string} sql @param {string} format */
+/** Returns the complete result of a query as a file. @param {string} sql @param {string} format */
 export async function download(sql, format) {
-  return (await request("/sql", question(sql, format))).blob();
+  return (await post({ sql, format })).blob();
 }
 
 /**
- * The answer to a query, or as much of it as the page can hold. The query ends there.
+ * Runs a query. If the result exceeds the page's limits, cancels the query and returns the first rows.
  *
  * @param {string} sql
- * @param {AbortSignal} [signal]
- * @returns {Promise<Answer>}
+ * @param {AbortSignal} signal
+ * @param {unknown[]} [args] The values of `$1`, `$2` and so on.
+ * @returns {Promise<Result>}
  */
-export async function ask(sql, signal) {
-  const stop = new AbortController();
-  signal?.addEventListener("abort", () => stop.abort());
-  const response = await request("/sql", question(sql, "json", stop.signal));
+export async function query(sql, signal, args = []) {
+  const response = await post({ sql, args, format: "json" }, signal);
   const reader = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
-  /** @type {Answer} */
-  const answer = { columns: [], rows: [], isCut: false };
-  let [rest, seen, isFirst] = ["", 0, true];
+  /** @type {Result} */
+  const result = { columns: [], rows: [], isTruncated: false };
+  let [rest, received, isFirst] = ["", 0, true];
   for (let part = await reader.read(); !part.done; part = await reader.read()) {
-    seen += part.value.length;
+    received += part.value.length;
     const lines = (rest + part.value).split("\n");
     rest = lines.pop() ?? "";
     for (const line of lines) {
-      // The document has a line for its columns, one for each row, and one for its end.
-      if (isFirst) answer.columns = JSON.parse(`${line}]}`).columns;
-      else if (line.startsWith("[")) answer.rows.push(parse(line.replace(/,$/, "")));
-      else if (line.startsWith("]") && !line.startsWith('],"count"')) throw new Refusal(JSON.parse(`{"rows":[${line}`));
+      // The document has one line for the columns, one for each row, and a last line with the count or an error.
+      if (isFirst) result.columns = JSON.parse(`${line}]}`).columns;
+      else if (line.startsWith("[")) result.rows.push(parse(line.replace(/,$/, "")));
+      else if (line.startsWith("]") && !line.startsWith('],"count"')) throw new ApiError(JSON.parse(`{"rows":[${line}`));
       isFirst = false;
-      if (answer.rows.length > ROWS_MAX || seen > TEXT_MAX) {
-        stop.abort();
-        answer.rows.splice(ROWS_MAX);
-        answer.isCut = true;
-        return answer;
+      if (result.rows.length > ROWS_MAX || received > TEXT_MAX) {
+        await reader.cancel();
+        return { ...result, rows: result.rows.slice(0, ROWS_MAX), isTruncated: true };
       }
     }
   }
-  return answer;
+  return result;
 }
 
-/** Reads JSON. An integer with more digits than a number here can hold stays text. @param {string} text */
+/** Parses JSON. An integer that is too large for a JavaScript number becomes a string. @param {string} text */
 function parse(text) {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   /** @type {(this: any, key: string, value: any, context?: { source: string }) => any} */
-  const keep = (_, value, context) =>
+  const keepDigits = (_, value, context) =>
     typeof value === "number" && Number.isInteger(value) && !Number.isSafeInteger(value) && context ? context.source : value;
-  return JSON.parse(text, keep);
+  return JSON.parse(text, keepDigits);
 }

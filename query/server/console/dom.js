@@ -1,10 +1,10 @@
-// Elements and texts. Text of users becomes text nodes and never markup.
+// Creates elements and formats values. Strings always become text nodes, so user data is never parsed as markup.
 
 /** @typedef {Node | string | number | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => void)>} Attributes */
 
 /**
- * An element. An attribute that is a function listens to the event of that name.
+ * Creates an HTML element. An attribute whose value is a function becomes a listener for the event of that name.
  *
  * @template {keyof HTMLElementTagNameMap} K
  * @param {K} tag
@@ -13,38 +13,38 @@
  * @returns {HTMLElementTagNameMap[K]}
  */
 export function element(tag, attributes = {}, ...children) {
-  const made = document.createElement(tag);
-  dress(made, attributes);
-  made.append(...present(children));
-  return made;
+  const node = document.createElement(tag);
+  setAttributes(node, attributes);
+  node.append(...toNodes(children));
+  return node;
 }
 
 /**
- * The same for a picture.
+ * Creates an SVG element.
  *
  * @param {string} tag
  * @param {Attributes} [attributes]
  * @param {...Child} children
  * @returns {SVGElement}
  */
-export function picture(tag, attributes = {}, ...children) {
-  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  dress(made, attributes);
-  made.append(...present(children));
-  return /** @type {SVGElement} */ (made);
+export function svg(tag, attributes = {}, ...children) {
+  const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  setAttributes(node, attributes);
+  node.append(...toNodes(children));
+  return /** @type {SVGElement} */ (node);
 }
 
-/** @param {Element} made @param {Attributes} attributes */
-function dress(made, attributes) {
+/** @param {Element} node @param {Attributes} attributes */
+function setAttributes(node, attributes) {
   for (const [name, value] of Object.entries(attributes)) {
-    if (typeof value === "function") made.addEventListener(name, value);
-    else if (value === true) made.setAttribute(name, "");
-    else if (value !== false && value !== null && value !== undefined) made.setAttribute(name, String(value));
+    if (typeof value === "function") node.addEventListener(name, value);
+    else if (value === true) node.setAttribute(name, "");
+    else if (value !== false && value !== null && value !== undefined) node.setAttribute(name, String(value));
   }
 }
 
 /** @param {Child[]} children @returns {(Node | string)[]} */
-function present(children) {
+function toNodes(children) {
   return children
     .filter((child) => child !== false && child !== null && child !== undefined)
     .map((child) => (child instanceof Node ? child : String(child)));
@@ -56,7 +56,7 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notatio
 /** @param {number} number */
 export const count = (number) => whole.format(number);
 
-/** A number in little room. @param {number} number */
+/** Formats a number compactly, such as 1.2M. @param {number} number */
 export const brief = (number) => short.format(number);
 
 /** @param {number} number */
@@ -66,6 +66,9 @@ export function bytes(number) {
   for (; number >= 1000 && unit < units.length - 1; unit += 1) number /= 1024;
   return `${unit === 0 || number >= 100 ? Math.round(number) : number.toPrecision(3)} ${units[unit]}`;
 }
+
+/** Formats a time in UTC. @param {number | null} ms */
+export const timestamp = (ms) => (ms === null ? "" : `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`);
 
 /** @param {number} ms */
 export function duration(ms) {

@@ -1,11 +1,11 @@
-// A table of any length: only the rows in sight are in the page. Arrows move the selection, and Enter opens it.
+// A virtualized table: only the visible rows are in the DOM. Arrow keys move the selection, and Enter opens the selected row.
 
 import { element } from "./dom.js";
 
-/** Height of a row in pixels, as in the style sheet. */
+/** The height of a row in pixels. It must match the style sheet. */
 const ROW = 28;
 
-/** Rows that are drawn together, so that most steps of scrolling draw nothing. */
+/** Rows are rendered in blocks of this size, so that most scroll events render nothing. */
 const BLOCK = 10;
 
 /**
@@ -13,9 +13,9 @@ const BLOCK = 10;
  * @typedef {object} Column
  * @property {string} name
  * @property {(row: T) => import("./dom.js").Child} cell
- * @property {number} [width] Characters; without it, the column takes what is left.
+ * @property {number} [width] The width in characters. By default, the column fills the remaining space.
  * @property {boolean} [isNumber]
- * @property {(row: T) => string | number} [order] What rows are sorted by when the head is clicked.
+ * @property {(row: T) => string | number} [order] Returns the sort key, which a click on the column header uses.
  */
 
 /** @template T */
@@ -31,11 +31,11 @@ export class Grid {
     /** @type {T[]} */
     this.rows = [];
     this.selected = -1;
-    /** The first row that is in the page. */
+    /** The index of the first row in the DOM. */
     this.drawn = 0;
-    /** @type {{ column: Column<T>, isDown: boolean } | null} */
+    /** @type {{ column: Column<T>, isDescending: boolean } | null} */
     this.sorting = null;
-    // The row is found by its place, because it may have been drawn again between press and release.
+    // Find the row by its coordinates, because it may have been rendered again between mousedown and mouseup.
     this.body = element("tbody", {
       click: (/** @type {MouseEvent} */ event) => this.select(Math.floor((event.clientY - this.body.getBoundingClientRect().top) / ROW)),
     });
@@ -55,13 +55,13 @@ export class Grid {
       role: "region",
       "aria-label": label,
       scroll: () => this.first() !== this.drawn && this.draw(),
-      keydown: (/** @type {KeyboardEvent} */ event) => this.press(event),
+      keydown: (/** @type {KeyboardEvent} */ event) => this.onKey(event),
     }, this.table);
     new ResizeObserver(() => this.draw()).observe(this.element);
     this.drawHead();
   }
 
-  /** Shows these rows. The selection stays where it is. @param {T[]} rows */
+  /** Replaces the rows, and keeps the index of the selected row. @param {T[]} rows */
   show(rows) {
     this.rows = rows;
     this.sort();
@@ -72,7 +72,7 @@ export class Grid {
   sort() {
     const order = this.sorting?.column.order;
     if (!order) return;
-    const sign = this.sorting?.isDown ? -1 : 1;
+    const sign = this.sorting?.isDescending ? -1 : 1;
     this.rows = this.rows.toSorted((a, b) => {
       const [left, right] = [order(a), order(b)];
       return left === right ? 0 : left < right ? -sign : sign;
@@ -82,9 +82,9 @@ export class Grid {
   drawHead() {
     const cells = this.columns.map((column) => {
       const isSorted = this.sorting?.column === column;
-      const direction = this.sorting?.isDown ? "descending" : "ascending";
+      const direction = this.sorting?.isDescending ? "descending" : "ascending";
       const sort = () => {
-        this.sorting = { column, isDown: isSorted ? !this.sorting?.isDown : Boolean(column.isNumber) };
+        this.sorting = { column, isDescending: isSorted ? !this.sorting?.isDescending : Boolean(column.isNumber) };
         this.sort();
         this.drawHead();
         this.draw();
@@ -95,7 +95,7 @@ export class Grid {
     this.head.replaceChildren(...cells);
   }
 
-  /** The first row that has to be in the page. */
+  /** Returns the index of the first row that must be in the DOM. */
   first() {
     return Math.max(0, Math.floor(this.element.scrollTop / ROW / BLOCK - 0.5)) * BLOCK;
   }
@@ -135,7 +135,7 @@ export class Grid {
   }
 
   /** @param {KeyboardEvent} event */
-  press(event) {
+  onKey(event) {
     if (event.target !== this.element || event.ctrlKey || event.metaKey || event.altKey) return;
     const page = Math.max(1, Math.floor(this.element.clientHeight / ROW) - 2);
     /** @type {Record<string, number>} */

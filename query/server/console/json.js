@@ -1,4 +1,4 @@
-// JSON for people: indented and coloured. The text is only spaced out, so that all digits and double names stay.
+// Indents and highlights JSON. Only whitespace changes, so large integers and duplicate field names are preserved.
 
 import { element } from "./dom.js";
 
@@ -10,7 +10,7 @@ function kind(token, isName) {
   return /^[-\d]/.test(token) ? "number" : "word";
 }
 
-/** The document if `text` is one, and else the text. @param {string} text @returns {HTMLElement} */
+/** Returns `text` formatted as JSON, or unchanged if it is not valid JSON. @param {string} text @returns {HTMLElement} */
 export function pretty(text) {
   const shown = element("pre", { class: "json" });
   try {

@@ -1,12 +1,12 @@
-// All logs, with what they hold and how fast they grow.
+// The Logs page: all logs with their sizes and growth rates.
 
 import { get } from "./api.js";
-import { line } from "./chart.js";
+import { sparkline } from "./chart.js";
 import { brief, bytes, count, element } from "./dom.js";
 import { Grid } from "./grid.js";
-import { logPage, repeat } from "./page.js";
+import { emptyState, logPage, poll } from "./page.js";
 
-/** Rates that the small curves show. */
+/** The number of samples in a sparkline. */
 const HISTORY = 40;
 
 /**
@@ -29,7 +29,7 @@ export function showLogs(page, signal) {
     { name: "Partitions", width: 10, isNumber: true, cell: (log) => count(log.partitions), order: (log) => log.partitions },
     { name: "New records", width: 11, isNumber: true, cell: (log) => rate(log.records_per_second, brief), order: (log) => log.records_per_second ?? -1 },
     { name: "New bytes", width: 11, isNumber: true, cell: (log) => rate(log.bytes_per_second, bytes), order: (log) => log.bytes_per_second ?? -1 },
-    { name: "Trend", width: 14, cell: (log) => line(rates.get(log.name) ?? []) },
+    { name: "Trend", width: 14, cell: (log) => sparkline(rates.get(log.name) ?? []) },
   ], { open: (log) => (location.hash = logPage(log.name)) });
 
   const filter = element("input", {
@@ -42,10 +42,9 @@ export function showLogs(page, signal) {
     },
   });
   const summary = element("span", { class: "quiet" });
-  const empty = element("div", { class: "empty", hidden: true },
-    element("h2", {}, "There are no logs yet"),
-    element("p", {}, "A file with a JSON document on each line becomes one like this:"),
-    element("pre", {}, "pyralog log create access\npyralog produce access < access.ndjson"));
+  const empty = emptyState("No logs yet", "To create a log from a file with one JSON document per line, run:",
+    "pyralog log create access\npyralog produce access < access.ndjson");
+  empty.hidden = true;
   page.append(element("div", { class: "bar" }, element("h1", {}, "Logs"), filter, summary), empty, grid.element);
 
   function draw() {
@@ -58,13 +57,13 @@ export function showLogs(page, signal) {
     grid.show(shown);
   }
 
-  repeat(2000, signal, async () => {
+  poll(2000, signal, async () => {
     logs = (await get("/logs", { signal })).logs;
     for (const log of logs) {
-      const known = rates.get(log.name) ?? [];
-      known.push(log.records_per_second ?? 0);
-      if (known.length > HISTORY) known.shift();
-      rates.set(log.name, known);
+      const history = rates.get(log.name) ?? [];
+      history.push(log.records_per_second ?? 0);
+      if (history.length > HISTORY) history.shift();
+      rates.set(log.name, history);
     }
     draw();
   });

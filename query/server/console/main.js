@@ -1,54 +1,55 @@
-// The pages of the console and the keys that lead to them.
+// The console's router and its global keyboard shortcuts.
 
+import { showAccounts } from "./accounts.js";
 import { get } from "./api.js";
+import { showCluster } from "./cluster.js";
 import { showLog } from "./log.js";
 import { showLogs } from "./logs.js";
-import { say } from "./page.js";
+import { showStatus } from "./page.js";
+import { showSchemas } from "./schemas.js";
 import { showServer } from "./server.js";
 import { showSql } from "./sql.js";
 
-const page = /** @type {HTMLElement} */ (document.getElementById("page"));
-let left = new AbortController();
+/** @type {Map<string, (page: HTMLElement, signal: AbortSignal) => void>} */
+const PAGES = new Map([["logs", showLogs], ["sql", showSql], ["schemas", showSchemas], ["accounts", showAccounts],
+  ["cluster", showCluster], ["server", showServer]]);
 
-/** Shows the page of the address. */
-function open() {
-  left.abort();
-  left = new AbortController();
-  const { signal } = left;
-  const [path, rest = ""] = location.hash.slice(2).split("?", 2);
-  const [name, log] = path.split("/", 2);
+const page = /** @type {HTMLElement} */ (document.getElementById("page"));
+const links = [...document.querySelectorAll("a")].filter((link) => link.closest("nav"));
+let navigation = new AbortController();
+
+/** Shows the page that the URL names, and cancels the requests of the previous page. */
+function route() {
+  navigation.abort();
+  navigation = new AbortController();
+  const [first, second = ""] = location.hash.slice(2).split("?")[0].split("/");
+  const name = PAGES.has(first) ? first : "logs";
+  // Unlike decodeURIComponent, URLSearchParams accepts a malformed escape sequence.
+  const log = first === "logs" && new URLSearchParams(`log=${second}`).get("log");
   page.replaceChildren();
-  page.className = name || "logs";
-  say("");
-  if (name === "sql") showSql(page, new URLSearchParams(rest).get("q") ?? "", signal);
-  else if (name === "server") showServer(page, signal);
-  else if (log) showLog(page, decodeURIComponent(log), signal);
-  else showLogs(page, signal);
-  for (const link of document.querySelectorAll("nav a")) {
-    const isHere = link.getAttribute("href") === `#/${name || "logs"}`;
-    if (isHere) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
+  showStatus(null);
+  for (const link of links) {
+    link.ariaCurrent = link.hash === `#/${name}` ? "page" : null;
+    if (link.ariaCurrent) document.title = `${log || link.textContent} – Pyralog`;
   }
-  document.title = `${log ? decodeURIComponent(log) : { sql: "SQL", server: "Server" }[name] ?? "Logs"} – Pyralog`;
+  if (log) showLog(page, log, navigation.signal);
+  else PAGES.get(name)?.(page, navigation.signal);
 }
 
-/** Keys that lead somewhere, outside of texts: `g` and a letter, or `/` for the search of a page. */
-let isGoing = false;
+// Outside of input fields, `g` and a letter open a page, and `/` focuses the page's search box or editor.
+let followsG = false;
 addEventListener("keydown", (event) => {
-  const isWriting = event.target instanceof Element && event.target.matches("input, textarea, select");
-  if (event.key === "Escape" && isWriting) /** @type {HTMLElement} */ (event.target).blur();
-  if (isWriting || event.ctrlKey || event.metaKey || event.altKey) return;
-  const goal = isGoing && { l: "#/logs", s: "#/sql", v: "#/server" }[event.key];
-  isGoing = event.key === "g";
-  if (goal) {
-    event.preventDefault();
-    location.hash = goal;
-  } else if (event.key === "/") {
-    event.preventDefault();
-    /** @type {HTMLElement | null} */ (page.querySelector('[data-key="/"]'))?.focus();
-  }
+  const isTyping = event.target instanceof Element && event.target.matches("input, textarea, select");
+  if (event.key === "Escape" && isTyping) /** @type {HTMLElement} */ (event.target).blur();
+  if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+  const link = followsG && links.find(({ title }) => title === `g ${event.key}`);
+  followsG = event.key === "g";
+  if (link) location.hash = link.hash;
+  else if (event.key === "/") /** @type {HTMLElement | null} */ (page.querySelector('[data-key="/"]'))?.focus();
+  else return;
+  event.preventDefault();
 });
 
-addEventListener("hashchange", open);
-open();
-get("/whoami").then(({ account }) => document.getElementById("account")?.append(account), say);
+addEventListener("hashchange", route);
+route();
+get("/whoami").then(({ account }) => document.getElementById("account")?.append(account), showStatus);

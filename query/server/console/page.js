@@ -1,50 +1,76 @@
-// What all pages need: repeated questions, errors, and places.
+// Parts that all pages share: polling, error messages, tables and links.
 
+import { ApiError, isDenied } from "./api.js";
 import { element } from "./dom.js";
-import { Refusal } from "./api.js";
+
+/** @typedef {import("./dom.js").Child} Child */
 
 /**
- * Asks again and again until the page is left. A slow server is asked less often.
+ * Calls `refresh` periodically until the user leaves the page. The interval grows if the server is slow.
  *
- * @param {number} pause Milliseconds.
+ * @param {number} intervalMs
  * @param {AbortSignal} signal
- * @param {() => Promise<void>} question
+ * @param {() => Promise<void>} refresh
+ * @param {(error: unknown) => void} [report] Receives the error of each call, or null after a successful call.
  */
-export async function repeat(pause, signal, question) {
+export async function poll(intervalMs, signal, refresh, report = showStatus) {
   while (!signal.aborted) {
-    const began = performance.now();
-    if (!document.hidden) {
-      try {
-        await question();
-        say("");
-      } catch (error) {
-        if (!signal.aborted) say(error);
-      }
-    }
-    const took = performance.now() - began;
-    await new Promise((done) => setTimeout(done, Math.max(pause, 5 * took)));
+    const started = performance.now();
+    const error = document.hidden ? undefined : await refresh().then(() => null, (error) => error);
+    if (error !== undefined && !signal.aborted) report(error);
+    // Every denied request is audited, so do not repeat it.
+    if (isDenied(error)) return;
+    await new Promise((resolve) => setTimeout(resolve, Math.max(intervalMs, 5 * (performance.now() - started))));
   }
 }
 
-/** Shows what is wrong above the page, or that nothing is. @param {unknown} error */
-export function say(error) {
-  const state = /** @type {HTMLElement} */ (document.getElementById("state"));
-  const text = error instanceof Error ? error.message : String(error);
-  const hint = error instanceof Refusal && error.hint ? `: ${error.hint}` : "";
-  if (state.textContent !== text + hint) state.textContent = text + hint;
+/** Shows an error in the page header, or clears the header if `error` is null. @param {unknown} error */
+export function showStatus(error) {
+  const status = /** @type {HTMLElement} */ (document.getElementById("state"));
+  const hint = error instanceof ApiError && error.hint ? `: ${error.hint}` : "";
+  const text = (error instanceof Error ? error.message : String(error ?? "")) + hint;
+  if (status.textContent !== text) status.textContent = status.title = text;
 }
 
-/** An error in the page. @param {Error} error */
-export function complaint(error) {
-  const hint = error instanceof Refusal ? error.hint : undefined;
-  return element("div", { class: "complaint", role: "alert" }, element("strong", {}, error.message), hint && element("p", {}, hint));
+/** Returns a box with an error message and its hint. @param {unknown} error */
+export function errorBox(error) {
+  const message = error instanceof Error ? error.message : String(error);
+  const [title, detail] = isDenied(error) ? ["Permission denied", message] : [message, error instanceof ApiError && error.hint];
+  return element("div", { class: "error", role: "alert" }, element("strong", {}, title), detail && element("p", {}, detail));
 }
 
-/** The address of a log's page. @param {string} log */
+/** Returns a `report` function for `poll`, which shows a missing permission in `container`. @param {HTMLElement} container */
+export const reportIn = (container) => (/** @type {unknown} */ error) =>
+  isDenied(error) ? container.replaceChildren(errorBox(error)) : showStatus(error);
+
+/** Replaces the content of `container` only if it differs, so that polling keeps the selection. @param {HTMLElement} container @param {...Node} children */
+export function update(container, ...children) {
+  const old = container.childNodes;
+  if (old.length !== children.length || children.some((child, index) => !child.isEqualNode(old[index]))) container.replaceChildren(...children);
+}
+
+/** Returns a small table. @param {string[]} names @param {Child[][]} rows @param {string} [empty] The text of a table without rows. */
+export function table(names, rows, empty = "None.") {
+  const body = rows.map((cells) => element("tr", {}, ...cells.map((cell) => element("td", {}, cell))));
+  if (rows.length === 0) body.push(element("tr", {}, element("td", { colspan: names.length, class: "quiet" }, empty)));
+  return element("div", { class: "table" }, element("table", {},
+    element("thead", {}, element("tr", {}, ...names.map((name) => element("th", { scope: "col" }, name)))),
+    element("tbody", {}, ...body)));
+}
+
+/** Returns a row of labelled values. @param {[string, Child][]} pairs */
+export const facts = (pairs) => element("dl", { class: "facts" },
+  ...pairs.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value))));
+
+/** Returns the content of a page that has nothing to list. @param {string} title @param {string} text @param {string} commands */
+export const emptyState = (title, text, commands) =>
+  element("div", { class: "empty" }, element("h2", {}, title), element("p", {}, text), element("pre", {}, commands));
+
+/** Returns the URL of a log's page. @param {string} log */
 export const logPage = (log) => `#/logs/${encodeURIComponent(log)}`;
 
-/** The address of the editor with a query in it. @param {string} sql */
+/** Returns the URL that opens a query in the editor. @param {string} sql */
 export const sqlPage = (sql) => `#/sql?${new URLSearchParams({ q: sql })}`;
 
-/** A name as SQL has it. @param {string} name */
+/** Quotes an SQL identifier. @param {string} name */
 export const quoted = (name) => `"${name.replaceAll('"', '""')}"`;

@@ -1,175 +1,154 @@
-// The editor: a query, its answer as a table, and a chart where one fits.
+// The SQL page: the tree of tables, the editor, and the result as a table and a chart.
 
-import { ask, download, get, ROWS_MAX, Refusal } from "./api.js";
+import { ApiError, download, query } from "./api.js";
+import { Catalog, tableTree } from "./catalog.js";
 import { chart, isNumber } from "./chart.js";
 import { count, duration, element } from "./dom.js";
+import { Editor } from "./editor.js";
 import { Grid } from "./grid.js";
 import { pretty } from "./json.js";
-import { complaint, quoted, sqlPage } from "./page.js";
+import { errorBox, sqlPage } from "./page.js";
 
-/** Queries that are remembered. */
-const REMEMBERED = 30;
+/** The number of queries in the history. */
+const HISTORY_MAX = 30;
 
-/** Where the browser keeps them. */
-const STORE = "pyralog.queries";
+/** The key of the history in the browser's local storage. */
+const HISTORY_KEY = "pyralog.queries";
 
-let runs = false;
+let runsOnOpen = false;
 
-/** Runs the next query that a link of this console leads to. What comes from elsewhere waits for the user. */
+/** Makes the page run its query the next time it opens. A link from another site never runs a query by itself. */
 export function runNext() {
-  runs = true;
+  runsOnOpen = true;
 }
 
-/** @returns {string[]} */
-function remembered() {
-  try {
-    return JSON.parse(localStorage.getItem(STORE) ?? "[]");
-  } catch {
-    return [];
-  }
-}
-
-/** @param {HTMLElement} page @param {string} given @param {AbortSignal} signal */
-export function showSql(page, given, signal) {
+/** @param {HTMLElement} page @param {AbortSignal} signal */
+export function showSql(page, signal) {
   /** @type {AbortController | null} */
   let running = null;
-  const editor = element("textarea", {
-    "aria-label": "Query", spellcheck: "false", autocapitalize: "off", rows: 6, "data-key": "/",
-    placeholder: "SELECT status, count(*) AS n FROM access GROUP BY 1",
-    keydown: (/** @type {KeyboardEvent} */ event) => {
-      if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
-      event.preventDefault();
-      run();
-    },
-  });
-  editor.value = given || remembered()[0] || "";
+  const linked = new URLSearchParams(location.hash.replace(/^[^?]*/, "")).get("q");
+  const catalog = new Catalog(signal);
+  const editor = new Editor(catalog, run);
   const button = element("button", { class: "main", title: "Ctrl+Enter", click: () => (running ? running.abort() : run()) }, "Run");
-  const state = element("span", { class: "quiet", role: "status" });
-  const save = element("select", { "aria-label": "Save the whole answer", change: () => keep() },
-    element("option", { value: "" }, "Save as…"),
-    ...["csv", "ndjson", "parquet", "arrow"].map((format) => element("option", {}, format)));
-  const recent = element("select", { "aria-label": "Recent queries", change: () => { editor.value = recent.value; editor.focus(); } });
-  const names = element("div", { class: "names" });
-  const logs = element("select", { "aria-label": "Columns of a log", change: () => describe() });
+  const status = element("span", { class: "quiet", role: "status" }, "Ctrl+Enter runs, Ctrl+Space completes");
   const output = element("div", { class: "output" });
-  page.append(
-    element("h1", { class: "hidden" }, "SQL"),
-    editor,
-    element("div", { class: "bar" }, button, state, element("span", { class: "space" }), logs, recent, save),
-    names, output);
-  recall();
-  editor.focus();
-  get("/logs", { signal }).then((found) => {
-    const tables = [...found.views, ...found.logs.map((/** @type {{ name: string }} */ log) => log.name)];
-    const options = tables.slice(0, 1000).map((name) => element("option", {}, name));
-    logs.append(element("option", { value: "" }, "Columns of…"), ...options);
-  }).catch(() => undefined);
-  signal.addEventListener("abort", () => running?.abort());
-
-  function recall() {
-    const options = remembered().map((sql) => element("option", { value: sql }, sql.replace(/\s+/g, " ").slice(0, 80)));
-    recent.replaceChildren(element("option", { value: "" }, "Recent…"), ...options);
-  }
-
-  /** Shows the columns of the chosen log; a click puts one into the query. */
-  async function describe() {
-    names.replaceChildren();
-    if (!logs.value) return;
-    try {
-      const answer = await ask(`SELECT * FROM ${quoted(logs.value)} LIMIT 0`, signal);
-      const buttons = [{ name: logs.value, type: "log" }, ...answer.columns].map(({ name, type }) => {
-        const text = /^[A-Za-z_]\w*$/.test(name) ? name : quoted(name);
-        return element("button", { title: type.slice(0, 200), click: () => { editor.setRangeText(text, editor.selectionStart, editor.selectionEnd, "end"); editor.focus(); } }, name);
-      });
-      names.replaceChildren(...buttons);
-    } catch (error) {
-      if (!signal.aborted) names.replaceChildren(complaint(/** @type {Error} */ (error)));
-    }
-  }
-
-  async function keep() {
-    const format = save.value;
-    save.value = "";
-    try {
-      state.textContent = "Saving…";
-      const file = URL.createObjectURL(await download(editor.value, format));
-      element("a", { href: file, download: `answer.${format}` }).click();
-      setTimeout(() => URL.revokeObjectURL(file), 60_000);
-      state.textContent = "Saved";
-    } catch (error) {
-      state.textContent = "";
-      output.replaceChildren(complaint(/** @type {Error} */ (error)));
-    }
-  }
+  const recent = element("select", { "aria-label": "Recent queries", change: () => {
+    editor.value = recent.value;
+    recent.value = "";
+    editor.input.focus();
+  } });
+  page.append(element("h1", { class: "hidden" }, "SQL"), element("div", { class: "workbench" },
+    element("div", { class: "output" }, editor.element,
+      element("div", { class: "bar" }, button, status, element("span", { class: "space" }), recent, saveMenu(editor, status, output)), output),
+    tableTree(catalog, (text) => editor.insert(text))));
+  editor.value = linked || readHistory()[0] || "";
+  editor.input.focus();
+  drawHistory(recent);
 
   async function run() {
     const sql = editor.value.trim();
     if (!sql || running) return;
-    const stop = new AbortController();
-    running = stop;
-    button.textContent = "Stop";
-    const began = performance.now();
-    const watch = setInterval(() => (state.textContent = duration(performance.now() - began)), 200);
+    running = new AbortController();
+    button.textContent = "Cancel";
+    const started = performance.now();
+    const timer = setInterval(() => (status.textContent = duration(performance.now() - started)), 200);
     history.replaceState(null, "", sqlPage(sql));
+    addToHistory(sql);
+    drawHistory(recent);
     try {
-      localStorage.setItem(STORE, JSON.stringify([sql, ...remembered().filter((other) => other !== sql)].slice(0, REMEMBERED)));
-      recall();
-    } catch { /* The browser keeps nothing: then there is no history. */ }
-    try {
-      const answer = await ask(sql, stop.signal);
-      const rows = answer.isCut ? `The first ${count(ROWS_MAX)} rows` : answer.rows.length === 1 ? "1 row" : `${count(answer.rows.length)} rows`;
-      state.textContent = `${rows} in ${duration(performance.now() - began)}`;
-      output.replaceChildren(...show(answer, output.clientWidth - 34));
+      const result = await query(sql, AbortSignal.any([signal, running.signal]));
+      const rows = result.rows.length === 1 ? "1 row" : `${count(result.rows.length)} rows`;
+      status.textContent = `${result.isTruncated ? "The first " : ""}${rows} in ${duration(performance.now() - started)}`;
+      output.replaceChildren(...showResult(result));
     } catch (error) {
-      state.textContent = stop.signal.aborted ? "Stopped" : "";
-      if (!stop.signal.aborted) output.replaceChildren(...explain(/** @type {Error} */ (error), sql));
+      status.textContent = running.signal.aborted ? "Cancelled" : "";
+      if (!running.signal.aborted) output.replaceChildren(showError(error, sql));
     } finally {
-      clearInterval(watch);
+      clearInterval(timer);
       running = null;
       button.textContent = "Run";
     }
   }
 
-  /** What is wrong, with the place in the query. @param {Error} error @param {string} sql */
-  function explain(error, sql) {
-    const place = error instanceof Refusal ? error.place : undefined;
-    const line = place && sql.split("\n")[place.line - 1];
-    if (!place || line === undefined) return [complaint(error)];
-    const [start, end] = [place.column - 1, place.column - 1 + place.length];
-    const marked = element("pre", {}, line.slice(0, start), element("mark", {}, line.slice(start, end) || " "), line.slice(end));
-    const box = complaint(error);
-    box.append(marked);
-    return [box];
-  }
-
-  if (runs && given) run();
-  runs = false;
+  if (runsOnOpen && linked) run();
+  runsOnOpen = false;
 }
 
-/** The answer for people. @param {import("./api.js").Answer} answer @param {number} width */
-function show(answer, width) {
-  const { columns, rows } = answer;
-  if (columns.map(({ name }) => name).join() === "plan_type,plan") return [element("pre", {}, ...rows.map((row) => row[1]))];
-  const detail = element("aside", { class: "detail", "aria-label": "Row", hidden: true });
+/** @returns {string[]} */
+function readHistory() {
+  try {
+    return JSON.parse(localStorage.getItem(HISTORY_KEY) ?? "[]");
+  } catch {
+    return [];
+  }
+}
+
+/** @param {string} sql */
+function addToHistory(sql) {
+  try {
+    localStorage.setItem(HISTORY_KEY, JSON.stringify([sql, ...readHistory().filter((other) => other !== sql)].slice(0, HISTORY_MAX)));
+  } catch { /* The storage is full or disabled. The console works without a history. */ }
+}
+
+/** @param {HTMLSelectElement} menu */
+function drawHistory(menu) {
+  const options = readHistory().map((sql) => element("option", { value: sql }, sql.replace(/\s+/g, " ").slice(0, 80)));
+  menu.replaceChildren(element("option", { value: "" }, "Recent…"), ...options);
+}
+
+/** Returns a menu that downloads the complete result. @param {Editor} editor @param {HTMLElement} status @param {HTMLElement} output */
+function saveMenu(editor, status, output) {
+  const menu = element("select", { "aria-label": "Save the complete result", change: save }, element("option", { value: "" }, "Save as…"),
+    ...["csv", "ndjson", "parquet", "arrow"].map((format) => element("option", {}, format)));
+  async function save() {
+    const [sql, format] = [editor.value, menu.value];
+    menu.value = "";
+    try {
+      status.textContent = "Saving…";
+      const file = URL.createObjectURL(await download(sql, format));
+      element("a", { href: file, download: `result.${format}` }).click();
+      setTimeout(() => URL.revokeObjectURL(file), 60_000);
+      status.textContent = "Saved";
+    } catch (error) {
+      status.textContent = "";
+      output.replaceChildren(showError(error, sql));
+    }
+  }
+  return menu;
+}
+
+/** Returns an error box that marks the position of the error in the query. @param {unknown} error @param {string} sql */
+function showError(error, sql) {
+  const box = errorBox(error);
+  const position = error instanceof ApiError ? error.position : undefined;
+  const line = position && sql.split("\n")[position.line - 1];
+  if (!position || line === undefined) return box;
+  const [start, end] = [position.column - 1, position.column - 1 + position.length];
+  box.append(element("pre", {}, line.slice(0, start), element("mark", {}, line.slice(start, end) || " "), line.slice(end)));
+  return box;
+}
+
+/** @param {import("./api.js").Result} result */
+function showResult(result) {
+  const { columns, rows } = result;
+  if (columns.map(({ name }) => name).join() === "plan_type,plan") return rows.map((row) => element("pre", { class: "plan" }, row[1]));
+  const detail = element("aside", { class: "detail", "aria-label": "Row" });
   const sample = rows.slice(0, 200);
-  const text = (/** @type {any} */ value) => (typeof value === "object" && value !== null ? JSON.stringify(value) : value);
+  const text = (/** @type {any} */ value) => (typeof value === "string" ? value : JSON.stringify(value));
   /** @type {Grid<any[]>} */
-  const grid = new Grid("Answer", columns.map(({ name, type }, index) => {
-    const widest = sample.reduce((most, row) => Math.max(most, String(text(row[index]) ?? "").length), name.length);
+  const grid = new Grid("Result", columns.map(({ name, type }, index) => {
+    const widest = sample.reduce((most, row) => Math.max(most, text(row[index]).length), name.length);
     return {
       name,
       width: index === columns.length - 1 && !isNumber(type) ? undefined : Math.min(40, widest + 2),
       isNumber: isNumber(type),
-      cell: (row) => (row[index] === null ? element("span", { class: "quiet" }, "null") : String(text(row[index])).slice(0, 300)),
+      cell: (row) => (row[index] === null ? element("span", { class: "quiet" }, "null") : text(row[index]).slice(0, 300)),
       order: (row) => row[index] ?? "",
     };
   }), {
-    select: (row) => {
-      detail.hidden = false;
-      detail.replaceChildren(element("dl", {}, ...columns.flatMap(({ name }, index) =>
-        [element("dt", {}, name), element("dd", {}, typeof row[index] === "string" ? pretty(row[index]) : pretty(JSON.stringify(row[index])))])));
-    },
+    select: (row) => detail.replaceChildren(element("dl", {}, ...columns.flatMap(({ name }, index) =>
+      [element("dt", {}, name), element("dd", {}, pretty(text(row[index])))]))),
   });
   grid.show(rows);
-  return [chart(answer, width), element("div", { class: "split" }, grid.element, detail)].filter((part) => part !== null);
+  return [chart(result), element("div", { class: "split" }, grid.element, detail)].filter((part) => part !== null);
 }

@@ -1,11 +1,14 @@
-//! What logs hold, how fast they grow, and what the servers are busy with.
+//! The HTTP routes that describe logs, consumer groups, accounts, the cluster and the load of the servers.
 
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Response;
-use pyralog_client::{ClientError, CommittedPosition, Permission, Scope, StartFrom, Timestamp};
+use pyralog_client::{
+    AccountKind, ClientError, ClusterMember, CommittedPosition, ErrorCode, MemberCondition,
+    MemberHealth, MemberState, Permission, Scope, StartFrom, Timestamp,
+};
 use pyralog_formats::time_spec::TimeSpec;
 use pyralog_http::{ApiError, answer, json_line};
 use serde_json::{Value, json};
@@ -15,7 +18,7 @@ use super::user::User;
 use pyralog_engine::error::external;
 use pyralog_engine::failure::{Failure, explain};
 
-fn refused(error: ClientError) -> Failure {
+fn client_failure(error: ClientError) -> Failure {
     explain(&external(error))
 }
 
@@ -23,17 +26,17 @@ fn document(value: &Value) -> Response {
     answer(StatusCode::OK, "application/json", json_line(value))
 }
 
-/// `GET /logs`: all logs with their size and rates, by name, and the names of materialized views.
+/// `GET /logs`: all logs with their sizes and rates, sorted by name, and the names of materialized views.
 pub(super) async fn logs(user: User) -> Result<Response, HttpError> {
     Ok(document(&logs_json(&user).await?))
 }
 
 pub(super) async fn logs_json(user: &User) -> Result<Value, Failure> {
     let client = user.client();
-    let logs = client.list_logs("").await.map_err(refused)?;
+    let logs = client.list_logs("").await.map_err(client_failure)?;
     let names: Vec<&str> = logs.iter().map(|log| log.name.as_str()).collect();
     let mut usages = BTreeMap::<_, [u64; 5]>::new();
-    for usage in client.measure_logs(&names).await.map_err(refused)? {
+    for usage in client.measure_logs(&names).await.map_err(client_failure)? {
         let figures =
             [usage.records, usage.bytes, usage.records_per_second, usage.bytes_per_second, 1];
         let sums = usages.entry(usage.log).or_default();
@@ -59,7 +62,7 @@ pub(super) async fn logs_json(user: &User) -> Result<Value, Failure> {
     Ok(json!({ "logs": logs.collect::<Value>(), "views": views }))
 }
 
-/// `GET /logs/{log}`: its partitions; with `?time=`, each also with the offset of its first record since then.
+/// `GET /logs/{log}`: the partitions of a log. With `?time=`, each partition includes the first offset at or after that time.
 pub(super) async fn log(
     user: User,
     Path(name): Path<String>,
@@ -76,18 +79,18 @@ pub(super) async fn log(
             ("time", Err(error)) => return Err(ApiError::invalid(error).into()),
             _ => {
                 return Err(ApiError::invalid(format!(
-                    "unknown parameter {name:?}; there is time"
+                    "unknown parameter {name:?}; the only parameter is time"
                 ))
                 .into());
             }
         };
     }
-    let log = client.describe_log(&name).await.map_err(refused)?;
+    let log = client.describe_log(&name).await.map_err(client_failure)?;
     let mut offsets = vec![None; log.partitions.len()];
     if let Some(start) = start {
         for (offset, partition) in offsets.iter_mut().zip(&log.partitions) {
             let found = client.find_offset(&name, partition.partition, start).await;
-            *offset = Some(found.map_err(refused)?.offset.get());
+            *offset = Some(found.map_err(client_failure)?.offset.get());
         }
     }
     let partitions = log.partitions.iter().zip(offsets).map(|(partition, offset)| {
@@ -106,17 +109,18 @@ pub(super) async fn log(
     Ok(document(&json!({ "name": log.name, "partitions": partitions.collect::<Value>() })))
 }
 
-/// `GET /groups`: what consumer groups have read, and how many records they are behind.
+/// `GET /groups`: the consumer groups and their lag in records.
 pub(super) async fn groups(user: User) -> Result<Response, HttpError> {
     let client = user.client();
     user.rights.require(Permission::Read, Scope::Group, "*").map_err(Failure::from)?;
-    let (all, mut groups) = (client.groups().await.map_err(refused)?, Vec::new());
+    let (all, mut groups) = (client.groups().await.map_err(client_failure)?, Vec::new());
     for group in all.into_iter().filter(|group| user.rights.show(Scope::Log, &group.log)) {
         let log = client.describe_log(&group.log).await.ok().filter(|log| log.id == group.log_id);
         let behind = log.map(|log| {
             let left = log.partitions.iter().map(|partition| {
-                let is_here = |read: &&CommittedPosition| read.partition == partition.partition;
-                let next = group.positions.iter().find(is_here).map(|read| read.next);
+                let is_same_partition =
+                    |read: &&CommittedPosition| read.partition == partition.partition;
+                let next = group.positions.iter().find(is_same_partition).map(|read| read.next);
                 partition.high.since(next.unwrap_or_default().clamp(partition.low, partition.high))
             });
             left.sum::<u64>()
@@ -133,15 +137,15 @@ pub(super) async fn groups(user: User) -> Result<Response, HttpError> {
     Ok(document(&json!({ "groups": groups })))
 }
 
-/// `GET /status`: the log server, its cores, and the queries here.
+/// `GET /status`: the load of the log server and its cores, and the queries of this query server.
 pub(super) async fn status(user: User) -> Result<Response, HttpError> {
     Ok(document(&status_json(&user).await?))
 }
 
 pub(super) async fn status_json(user: &User) -> Result<Value, Failure> {
     let client = user.client();
-    let stats = client.stats().await.map_err(refused)?;
-    let health = client.health().await.map_err(refused)?;
+    let stats = client.stats().await.map_err(client_failure)?;
+    let health = client.health().await.map_err(client_failure)?;
     let cores = stats.shards.iter().map(|core| {
         json!({
             "core": core.shard,
@@ -175,11 +179,91 @@ pub(super) async fn whoami(user: User) -> Response {
     document(&json!({ "account": user.rights.account, "grants": grants }))
 }
 
-/// `DELETE /queries/{id}`: ends a query.
+/// `GET /accounts`: the users, roles and tokens that the log server shows to the caller. Only an administrator sees all of them.
+pub(super) async fn accounts(user: User) -> Result<Response, HttpError> {
+    let accounts = user.client().accounts().await.map_err(client_failure)?;
+    let accounts = accounts.iter().map(|account| {
+        let kind = match account.kind {
+            AccountKind::User => "user",
+            AccountKind::Role => "role",
+            AccountKind::Token => "token",
+        };
+        json!({
+            "name": account.name,
+            "kind": kind,
+            "roles": account.roles,
+            "grants": account.grants.iter().map(ToString::to_string).collect::<Value>(),
+            "expires_ms": account.expires.map(|time| time.get() / 1000),
+        })
+    });
+    let complete = user.rights.are_unlimited();
+    Ok(document(&json!({ "accounts": accounts.collect::<Value>(), "complete": complete })))
+}
+
+/// `GET /cluster`: the nodes and Raft groups. Both lists are empty on a standalone server.
+///
+/// Node ids are strings, because a JavaScript number cannot represent every 64-bit integer.
+pub(super) async fn cluster(user: User) -> Result<Response, HttpError> {
+    let client = user.client();
+    let cluster = match client.describe_cluster().await {
+        Err(error) if error.code() == Some(ErrorCode::NotClustered) => {
+            return Ok(document(&json!({ "nodes": [], "groups": [] })));
+        }
+        described => described.map_err(client_failure)?,
+    };
+    // A server of an earlier release rejects this request. Its nodes are listed without versions and problems.
+    let health = client.describe_health().await.unwrap_or_default();
+    let nodes = cluster.members.iter().map(|it| node_json(it, health.member(it.node.node)));
+    let groups = cluster.groups.iter().map(|group| {
+        json!({
+            "group": group.group,
+            "leader": group.leader.map(|node| node.to_string()),
+            "nodes": group.nodes.iter().map(ToString::to_string).collect::<Value>(),
+            "partitions": group.partitions,
+        })
+    });
+    Ok(document(&json!({ "nodes": nodes.collect::<Value>(), "groups": groups.collect::<Value>() })))
+}
+
+fn node_json(member: &ClusterMember, condition: Option<&MemberCondition>) -> Value {
+    let state = match (member.health, member.state) {
+        (MemberHealth::Gone, _) => "stopped",
+        (MemberHealth::Silent, _) => "unresponsive",
+        (MemberHealth::Unknown, _) => "unknown",
+        (MemberHealth::Alive, MemberState::Joining) => "joining",
+        (MemberHealth::Alive, MemberState::Draining) => "draining",
+        (MemberHealth::Alive, MemberState::Active) => "ok",
+    };
+    json!({
+        "id": member.node.node.to_string(),
+        "name": member.node.name,
+        "address": member.node.address,
+        "rack": member.node.rack,
+        "voter": member.is_voter,
+        "state": state,
+        "problem": condition.map(|it| &it.problem).filter(|it| !it.is_empty()),
+        "version": condition.map(|it| &it.version).filter(|it| !it.is_empty()),
+    })
+}
+
+/// `GET /logs/{log}/replicas`: the leader and the replicas of each partition in a cluster.
+pub(super) async fn replicas(user: User, Path(name): Path<String>) -> Result<Response, HttpError> {
+    let log = user.client().list_replicas(&name).await.map_err(client_failure)?;
+    let partitions = log.partitions.iter().map(|partition| {
+        json!({
+            "partition": partition.partition.get(),
+            "leader": partition.leader.map(|node| node.to_string()),
+            "nodes": partition.replicas.iter().map(|it| it.node.to_string()).collect::<Value>(),
+        })
+    });
+    Ok(document(&json!({ "partitions": partitions.collect::<Value>() })))
+}
+
+/// `DELETE /queries/{id}`: cancels a query.
 pub(super) async fn stop(user: User, Path(id): Path<String>) -> Result<Response, HttpError> {
     if id.parse().is_ok_and(|id| user.shared.queue.stop_for(&user.rights, id)) {
         return Ok(document(&json!({ "stopped": true })));
     }
-    let text = format!("there is no query {id} any more; /status lists them");
+    let text = format!("there is no query {id}; /status lists the running queries");
     Err(ApiError::new(StatusCode::NOT_FOUND, "UnknownQuery", text).into())
 }

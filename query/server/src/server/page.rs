@@ -1,4 +1,4 @@
-//! The console: files of this program, as they lie in `query/server/console`.
+//! Serves the console's files, which are embedded from `query/server/console`.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use super::HttpError;
 use super::Shared;
 use super::user::User;
 
-/// The page may load its own files and talk to this server, and to nothing else. No text of users can become a script.
+/// The Content-Security-Policy. The page may load files and send requests only to this server, and may not run inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
 base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Name, content type and text of each file.
+/// Lists the name, content type and text of each file.
 macro_rules! files {
     ($($name:literal: $kind:expr,)*) => {
         &[$(($name, $kind, include_str!(concat!("../../console/", $name)))),*]
@@ -29,20 +29,29 @@ const FILES: &[(&str, &str, &str)] = files! {
     "index.html": "text/html; charset=utf-8",
     "console.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
+    "accounts.js": SCRIPT,
     "api.js": SCRIPT,
+    "catalog.js": SCRIPT,
     "chart.js": SCRIPT,
+    "cluster.js": SCRIPT,
+    "completion.js": SCRIPT,
     "dom.js": SCRIPT,
+    "editor.js": SCRIPT,
     "grid.js": SCRIPT,
     "json.js": SCRIPT,
     "log.js": SCRIPT,
     "logs.js": SCRIPT,
     "main.js": SCRIPT,
     "page.js": SCRIPT,
+    "records.js": SCRIPT,
+    "schemas.js": SCRIPT,
     "server.js": SCRIPT,
     "sql.js": SCRIPT,
+    "tokens.js": SCRIPT,
 };
 
-/// The page makes the browser ask for a password. Links of other sites may lead to it, and it says itself if the log server is away.
+/// `GET /`: requires a login, so that the browser prompts for a password. Other sites may link to the page, so the origin is not
+/// checked. The page is also served while the log server is unavailable, and then displays that error itself.
 pub(super) async fn index(
     State(shared): State<Arc<Shared>>,
     request: Parts,
@@ -64,6 +73,6 @@ pub(super) async fn file(Path(name): Path<String>) -> Result<Response, ApiError>
 }
 
 pub(super) async fn unknown() -> ApiError {
-    let text = "no such path; there are / (the console), /sql, /logs and /status";
+    let text = "no such path; try / (the console), /sql, /logs or /status";
     ApiError::new(StatusCode::NOT_FOUND, "UnknownPath", text)
 }
