@@ -2,11 +2,14 @@
 
 import { get, query } from "./api.js";
 import { element } from "./dom.js";
-import { errorBox, quoted } from "./page.js";
+import { byName, errorBox, quoted } from "./page.js";
 import { identifier } from "./tokens.js";
 
 /** The maximum number of tables in the tree. The filter finds the others. */
 const TREE_TABLES_MAX = 500;
+
+/** The functions that completion offers first. */
+const COMMON_FUNCTIONS = ["count", "sum", "avg", "min", "max", "date_bin", "now", "round", "coalesce"];
 
 /** @typedef {{ name: string, type: string, fields: Field[] }} Field A column, or a nested field of one. */
 
@@ -44,7 +47,7 @@ export class Catalog extends EventTarget {
   /** @type {{ name: string, kind: string }[]} */
   tables = [];
   /** @type {string[]} */
-  functions = [];
+  functions = COMMON_FUNCTIONS;
   /** @type {Map<string, Field[]>} The columns by table. The list is empty while it is loading, and after a failure. */
   columns = new Map();
 
@@ -59,13 +62,13 @@ export class Catalog extends EventTarget {
     this.tables = [
       ...logs.map((/** @type {{ name: string }} */ { name }) => ({ name, kind: "log" })),
       ...views.map((/** @type {string} */ name) => ({ name, kind: "view" })),
-    ].sort((a, b) => Number(a.name.startsWith("_")) - Number(b.name.startsWith("_")) || a.name.localeCompare(b.name));
+    ].sort(byName);
     this.dispatchEvent(new Event("change"));
   }
 
   async loadFunctions() {
     const { rows } = await query("SELECT DISTINCT routine_name FROM information_schema.routines", this.signal);
-    this.functions = rows.map(([name]) => name).sort((a, b) => a.length - b.length || a.localeCompare(b));
+    this.functions = [...COMMON_FUNCTIONS, ...rows.map(([name]) => name).sort()];
     this.dispatchEvent(new Event("change"));
   }
 
@@ -104,7 +107,7 @@ export function tableTree(catalog, insert) {
     const columns = element("div", {}, element("span", { class: "quiet" }, "Loading…"));
     const load = async () => details.open && columns.replaceChildren(await catalog.loadColumns(table).then((fields) => list(fields, ""), errorBox));
     const details = element("details", { toggle: load }, element("summary", { title: table.name }, table.name),
-      entry({ name: `FROM ${identifier(table.name)}` }, table.kind, `FROM ${identifier(table.name)}`), columns);
+      entry(table, table.kind, identifier(table.name)), columns);
     return details;
   };
   const tables = element("div");

@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { count, element } from "./dom.js";
-import { emptyState, errorBox, facts, poll, reportIn, table, update } from "./page.js";
+import { byName, emptyState, errorBox, facts, poll, reportIn, table, update } from "./page.js";
 
 /**
  * @typedef {{ id: string, name: string, address: string, rack: string, voter: boolean, state: string,
@@ -36,7 +36,7 @@ export function showCluster(page, signal) {
       return;
     }
     update(overview, ...describe(cluster));
-    if (logs.length === 0) logs.append(...(await get("/logs", { signal })).logs.map((/** @type {{ name: string }} */ log) => element("option", {}, log.name)));
+    if (logs.length === 0) logs.append(...(await get("/logs", { signal })).logs.sort(byName).map((/** @type {{ name: string }} */ log) => element("option", {}, log.name)));
     leaders.hidden = logs.length === 0;
     if (logs.value) await showPartitions();
   }, reportIn(overview));

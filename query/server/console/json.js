@@ -2,6 +2,9 @@
 
 import { element } from "./dom.js";
 
+/** Longer text is shown unformatted, because an element for each token would freeze the page. */
+const FORMAT_LENGTH_MAX = 1 << 18;
+
 const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /** @param {string} token @param {boolean} isName */
@@ -12,6 +15,7 @@ function kind(token, isName) {
 
 /** Returns `text` formatted as JSON, or unchanged if it is not valid JSON. @param {string} text @returns {HTMLElement} */
 export function pretty(text) {
+  if (text.length > FORMAT_LENGTH_MAX) return element("pre", {}, text);
   const shown = element("pre", { class: "json" });
   try {
     JSON.parse(text);

@@ -73,20 +73,23 @@ class LogView {
     this.log = log;
     this.signal = signal;
     const cell = (/** @type {string | null} */ text, /** @type {number} */ lead) => excerpt(text ?? "", this.search?.text, lead);
-    /** @type {Grid<LogRecord>} */
-    this.grid = new Grid(`Records of ${log}`, [
+    /** @type {import("./grid.js").Column<LogRecord>[]} */
+    const columns = [
       { name: "Partition", width: 8, isNumber: true, cell: (record) => record.partition },
       { name: "Offset", width: 11, isNumber: true, cell: (record) => record.offset },
       { name: "Time (UTC)", width: 24, cell: (record) => record.time.replace("T", " ").replace("Z", "").slice(0, 23) },
-      { name: "Key", width: 12, cell: (record) => cell(record.key, 6) },
-      { name: "Value", cell: (record) => cell(record.value, 40) },
-    ], { select: (record) => showRecord(this.detail, record) });
+      { name: "Key", width: 12, cell: (record) => cell(record.key, 4) },
+      { name: "Value", cell: (record) => cell(record.value, 10) },
+    ];
+    // A narrow screen shows the other columns only in the details of the selected record.
+    const visible = matchMedia("(max-width: 800px)").matches ? [columns[1], columns[4]] : columns;
+    this.grid = new Grid(`Records of ${log}`, visible, { select: (record) => showRecord(this.detail, record) });
     /** @param {HTMLElement} input @param {string} label @param {() => void} submit */
     const form = (input, label, submit) =>
       element("form", { submit: (/** @type {Event} */ event) => { event.preventDefault(); submit(); } }, input, element("button", {}, label));
     this.elements = [
       element("div", { class: "bar" }, this.choice, form(this.text, "Search", () => this.startSearch()), form(this.from, "Go", () => this.go()),
-        this.older, this.newer, element("label", {}, this.follow, "Follow")),
+        element("div", { class: "bar" }, this.older, this.newer, element("label", {}, this.follow, "Follow"))),
       element("div", { class: "bar status" }, this.status, this.cancel),
       this.problem,
       element("div", { class: "split" }, this.grid.element, this.detail),
@@ -262,11 +265,11 @@ function countByMenu(view) {
   return menu;
 }
 
-/** Returns the start of `text`, or the first match with at most `lead` characters before it. @param {string} text @param {string | undefined} wanted @param {number} lead */
+/** Returns the start of `text`, or the first match preceded by about `lead` characters. @param {string} text @param {string | undefined} wanted @param {number} lead */
 function excerpt(text, wanted, lead) {
   const match = wanted && new RegExp(textPattern(wanted)).exec(text);
   if (!match) return text.slice(0, 300);
-  const [start, end] = [Math.max(0, match.index - lead), match.index + match[0].length];
+  const [start, end] = [match.index > 2 * lead ? match.index - lead : 0, match.index + match[0].length];
   return element("span", {}, start > 0 && "…", text.slice(start, match.index), element("mark", {}, match[0]), text.slice(end, end + 300));
 }
 

@@ -4,7 +4,7 @@ import { get } from "./api.js";
 import { sparkline } from "./chart.js";
 import { brief, bytes, count, element } from "./dom.js";
 import { Grid } from "./grid.js";
-import { emptyState, logPage, poll } from "./page.js";
+import { byName, emptyState, logPage, poll } from "./page.js";
 
 /** The number of samples in a sparkline. */
 const HISTORY = 40;
@@ -58,7 +58,7 @@ export function showLogs(page, signal) {
   }
 
   poll(2000, signal, async () => {
-    logs = (await get("/logs", { signal })).logs;
+    logs = (await get("/logs", { signal })).logs.sort(byName);
     for (const log of logs) {
       const history = rates.get(log.name) ?? [];
       history.push(log.records_per_second ?? 0);

@@ -36,8 +36,11 @@ export function showStatus(error) {
 export function errorBox(error) {
   const message = error instanceof Error ? error.message : String(error);
   const [title, detail] = isDenied(error) ? ["Permission denied", message] : [message, error instanceof ApiError && error.hint];
-  return element("div", { class: "error", role: "alert" }, element("strong", {}, title), detail && element("p", {}, detail));
+  return element("div", { class: "error", role: "alert" }, element("strong", {}, title), detail && element("p", {}, ...withCode(detail)));
 }
+
+/** Shows the commands that a message puts in backticks as code. @param {string} text */
+const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? element("code", {}, part) : part));
 
 /** Returns a `report` function for `poll`, which shows a missing permission in `container`. @param {HTMLElement} container */
 export const reportIn = (container) => (/** @type {unknown} */ error) =>
@@ -65,6 +68,9 @@ export const facts = (pairs) => element("dl", { class: "facts" },
 /** Returns the content of a page that has nothing to list. @param {string} title @param {string} text @param {string} commands */
 export const emptyState = (title, text, commands) =>
   element("div", { class: "empty" }, element("h2", {}, title), element("p", {}, text), element("pre", {}, commands));
+
+/** Orders logs by name, with internal logs last. @param {{ name: string }} a @param {{ name: string }} b */
+export const byName = (a, b) => Number(a.name.startsWith("_")) - Number(b.name.startsWith("_")) || a.name.localeCompare(b.name);
 
 /** Returns the URL of a log's page. @param {string} log */
 export const logPage = (log) => `#/logs/${encodeURIComponent(log)}`;

@@ -39,7 +39,8 @@ export function showSql(page, signal) {
   } });
   page.append(element("h1", { class: "hidden" }, "SQL"), element("div", { class: "workbench" },
     element("div", { class: "output" }, editor.element,
-      element("div", { class: "bar" }, button, status, element("span", { class: "space" }), recent, saveMenu(editor, status, output)), output),
+      element("div", { class: "bar" }, button, status, element("span", { class: "space" }),
+        element("div", { class: "bar" }, recent, saveMenu(editor, status, output))), output),
     tableTree(catalog, (text) => editor.insert(text))));
   editor.value = linked || readHistory()[0] || "";
   editor.input.focus();
