@@ -1,6 +1,9 @@
-// JSON for people: indented and coloured. The text is only spaced out, so that all digits and double names stay.
+// Indents and highlights JSON. Only whitespace changes, so large integers and duplicate field names are preserved.
 
 import { element } from "./dom.js";
+
+/** Longer text is shown unformatted, because an element for each token would freeze the page. */
+const FORMAT_LENGTH_MAX = 1 << 18;
 
 const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
@@ -10,8 +13,9 @@ function kind(token, isName) {
   return /^[-\d]/.test(token) ? "number" : "word";
 }
 
-/** The document if `text` is one, and else the text. @param {string} text @returns {HTMLElement} */
+/** Returns `text` formatted as JSON, or unchanged if it is not valid JSON. @param {string} text @returns {HTMLElement} */
 export function pretty(text) {
+  if (text.length > FORMAT_LENGTH_MAX) return element("pre", {}, text);
   const shown = element("pre", { class: "json" });
   try {
     JSON.parse(text);
