@@ -3,11 +3,14 @@
 //! The rules follow the section "Schema Resolution" of the Avro specification. The `apache-avro` crate is not used,
 //! because it reports some incompatible schemas as compatible (`docs/internals/decisions/0028-state-in-logs.md`).
 
+mod decode;
+
 use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
 use crate::pairs::ComparedPairs;
+use decode::Temporal;
 
 /// A parsed Avro schema with its named types.
 #[derive(Debug, Default)]
@@ -17,6 +20,8 @@ pub(crate) struct Schema {
     by_name: HashMap<String, usize>,
     /// The default value of each field that has one.
     defaults: Vec<(String, Type, Value)>,
+    /// Whether dates and times become [`Type::Temporal`]. Compatibility depends only on their underlying types.
+    has_temporal_types: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,6 +40,8 @@ enum Type {
     Union(Vec<Type>),
     /// A named type, as an index into [`Schema::named`].
     Named(usize),
+    /// An `int` or `long` with a logical type for dates or times.
+    Temporal(Temporal),
 }
 
 /// The precision and scale of a decimal.
@@ -46,6 +53,7 @@ struct NamedType {
     name: String,
     aliases: Vec<String>,
     shape: NamedTypeKind,
+    logical_type: Option<String>,
 }
 
 #[derive(Debug)]
@@ -66,12 +74,22 @@ struct Field {
 impl Schema {
     /// Parses the last text as the schema. The earlier texts define the types that it references.
     pub(crate) fn parse<'t>(texts: impl Iterator<Item = &'t str>) -> Result<Self, String> {
-        let mut schema = Self::default();
+        Self::default().read_texts(texts)
+    }
+
+    /// Parses a schema like [`Schema::parse`], and keeps the logical types that decoding needs.
+    pub(crate) fn parse_for_decoding<'t>(
+        texts: impl Iterator<Item = &'t str>,
+    ) -> Result<Self, String> {
+        Self { has_temporal_types: true, ..Self::default() }.read_texts(texts)
+    }
+
+    fn read_texts<'t>(mut self, texts: impl Iterator<Item = &'t str>) -> Result<Self, String> {
         for text in texts {
             let json: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-            schema.root = schema.read(&json, "")?;
+            self.root = self.read(&json, "")?;
         }
-        Ok(schema)
+        Ok(self)
     }
 
     /// Checks that each default value matches the type of its field. Schema registries have not always enforced this
@@ -160,7 +178,10 @@ impl Schema {
             Some("array") => Ok(Type::Array(Box::new(self.read(inner("items")?, space)?))),
             Some("map") => Ok(Type::Map(Box::new(self.read(inner("values")?, space)?))),
             Some("bytes") => Ok(Type::Bytes(decimal(object))),
-            _ => self.read(kind, space),
+            _ => match Temporal::of(object).filter(|_| self.has_temporal_types) {
+                Some(temporal) => Ok(Type::Temporal(temporal)),
+                None => self.read(kind, space),
+            },
         }
     }
 
@@ -212,7 +233,8 @@ impl Schema {
         if self.by_name.insert(name.clone(), index).is_some() {
             return Err(format!("type {name} is defined twice"));
         }
-        self.named.push(NamedType { name, aliases, shape });
+        let logical_type = object.get("logicalType").and_then(Value::as_str).map(str::to_owned);
+        self.named.push(NamedType { name, aliases, shape, logical_type });
         Ok((index, space))
     }
 
@@ -220,8 +242,8 @@ impl Schema {
         match kind {
             Type::Null => "null",
             Type::Boolean => "boolean",
-            Type::Int => "int",
-            Type::Long => "long",
+            Type::Int | Type::Temporal(Temporal::Date | Temporal::Time(1000)) => "int",
+            Type::Long | Type::Temporal(_) => "long",
             Type::Float => "float",
             Type::Double => "double",
             Type::Bytes(_) => "bytes",

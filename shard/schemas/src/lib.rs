@@ -2,11 +2,12 @@
 //!
 //! The registry has the same paths, responses and error codes as Confluent Schema Registry. Its [`State`] is built from
 //! the records of a log. [`evaluate_request`] evaluates a request against that state without I/O, and returns the
-//! response and the records to append.
+//! response and the records to append. A [`ValueDecoder`] converts the values of a registered schema to JSON.
 
 #![forbid(unsafe_code)]
 
 mod avro;
+mod decode;
 mod json_schema;
 pub mod limits;
 mod operations;
@@ -16,6 +17,7 @@ mod request;
 mod schema;
 mod state;
 
+pub use decode::{ValueDecoder, split_schema_id};
 pub use operations::{AfterCheck, Outcome, evaluate_request};
 pub use request::{RegistryError, RegistryRequest};
 pub use schema::CompatibilityCheck;

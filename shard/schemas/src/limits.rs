@@ -34,4 +34,14 @@ declare_limits! {
     /// Maximum number of type pairs examined when two schemas are compared. Examining that many takes a few tenths of a
     /// second.
     pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
+
+    /// Maximum size of a decoded value, in addition to `DECODED_EXPANSION_MAX`. It fits the names of thousands of
+    /// fields that are null.
+    pub const DECODED_BASE_BYTES_MAX: usize = 1 << 20, "bytes";
+
+    /// Maximum size of a decoded value per encoded byte. A null in Avro takes one byte, and its field name under 100.
+    pub const DECODED_EXPANSION_MAX: usize = 256, "bytes";
+
+    /// Maximum size of an encoded decimal. The widest decimals of databases have 76 digits, which take 32 bytes.
+    pub const DECIMAL_BYTES_MAX: usize = 128, "bytes";
 }

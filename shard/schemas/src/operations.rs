@@ -352,7 +352,7 @@ fn read_schema(body: &Value) -> Result<(Schema, SentSchema), RegistryError> {
 }
 
 /// Collects a schema and all the schemas that it references, directly or indirectly.
-fn resolve_references(
+pub(crate) fn resolve_references(
     state: &State,
     schema: &Arc<Schema>,
 ) -> Result<ResolvedSchema, RegistryError> {

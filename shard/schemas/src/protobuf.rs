@@ -5,6 +5,7 @@
 //! base64-encoded file descriptor, which is what Python clients send.
 
 mod built_in;
+mod decode;
 
 use std::fmt;
 

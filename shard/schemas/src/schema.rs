@@ -153,7 +153,7 @@ impl ResolvedSchema {
         })
     }
 
-    fn schema(&self) -> &Schema {
+    pub(crate) fn schema(&self) -> &Schema {
         &self.0.last().expect("the list contains at least the schema itself").1
     }
 
