@@ -26,6 +26,18 @@ pub(crate) async fn give_way() {
     tokio::task::yield_now().await;
 }
 
+/// Runs blocking work, such as file I/O, on a thread that runs no queries.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await.unwrap_or_else(|_| Err(io::Error::other(FAULT)))
+}
+
+/// Waits for a future from within the work of [`blocking`].
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    Handle::current().block_on(future)
+}
+
 /// Something that the queries of a program share.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCell<T>(watch::Sender<T>);

@@ -1,96 +1,151 @@
-//! Files of text as tables: JSON and CSV as people save them.
+//! Text files as tables: JSON, delimited text and plain lines, on a local disk or in an object store.
 //!
-//! Both are read as records with a JSON value, so that what is true of a log is true of a file: columns are found by looking, and a
-//! record that does not fit widens them.
+//! Each row of a file becomes a record with a JSON value, so files and logs share schema inference and scans.
 
+mod cells;
+mod dialect;
+mod location;
 mod rows;
 mod text;
+mod values;
 
+use std::collections::HashMap;
 use std::fmt;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::common::{DataFusionError, Result};
-use futures_util::StreamExt as _;
+use datafusion::common::Result;
+use datafusion::datasource::listing::{
+    ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
+};
+use datafusion::execution::SessionState;
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::sql::parser::Statement;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::bounds::ScanBounds;
+use crate::bridge::blocking;
+use crate::json::Kind;
 use crate::limits::SAMPLE_RECORDS;
 use crate::records::{Batch, ScanTask};
 use crate::shape::RecordSchema;
+use crate::stores::is_url;
 use crate::table::RecordSource;
+use location::{FileLocation, is_pattern};
 use text::TextFile;
 
-/// Files that are one table.
+/// The files that form one table.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     name: String,
-    paths: Vec<PathBuf>,
+    locations: Vec<FileLocation>,
 }
 
-/// Endings of files that are no text.
+/// The extensions of the formats that `DataFusion` reads.
 const BINARY: [&str; 6] = ["parquet", "parq", "arrow", "feather", "ipc", "arrows"];
 
-/// Endings of files with text.
+/// The extensions of text files.
 const TEXT: [&str; 9] = ["csv", "tsv", "tab", "txt", "json", "ndjson", "jsonl", "gz", "zst"];
 
-fn ending(name: &str) -> String {
-    let ending = Path::new(name).extension().unwrap_or_default();
-    ending.to_string_lossy().to_ascii_lowercase()
+/// Returns the last extension of a file name in lower case.
+pub(crate) fn extension(name: &str) -> String {
+    let extension = Path::new(name).extension().unwrap_or_default();
+    extension.to_string_lossy().to_ascii_lowercase()
 }
 
-/// Whether a table of this name is a file. Logs may have names with points too, but no slashes.
-pub(crate) fn is_file(name: &str) -> bool {
-    let is_text =
-        || TEXT.contains(&&*ending(name)) && (name.contains('*') || Path::new(name).exists());
-    name.contains('/') || is_binary(name) || is_text()
+/// Returns the extension that names the format of a file, which precedes `.gz` or `.zst`.
+pub(crate) fn format_extension(name: &str) -> String {
+    match extension(name) {
+        last if last == "gz" || last == "zst" => extension(&name[..name.len() - last.len() - 1]),
+        last => last,
+    }
 }
 
-/// Whether the file is read by `DataFusion` itself.
-pub(crate) fn is_binary(name: &str) -> bool {
-    BINARY.contains(&&*ending(name))
+/// Returns whether a table name in `statement` refers to files. Log names can contain dots, but no slashes.
+pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
+    // `access.log` is a likely name for a log too, so it means a file only in single quotes.
+    let is_text = TEXT.contains(&&*extension(name))
+        || name.contains(".log") && statement.to_string().contains(&format!("'{name}'"));
+    name.contains('/')
+        || BINARY.contains(&&*extension(name))
+        || is_text && (name.contains('*') || Path::new(name).exists())
 }
 
 impl Files {
-    /// The files that a name or a pattern stands for, in the order of their names.
+    /// Finds the files that a path, URL, directory or pattern refers to, sorted by name.
     ///
     /// # Errors
-    /// If there is none.
-    pub(crate) fn find(name: &str) -> io::Result<Self> {
-        let mut paths = vec![PathBuf::from(name)];
-        if !paths[0].exists() && name.contains(['*', '?', '[']) {
-            let found = glob::glob(name).map_err(|error| io::Error::other(error.msg))?;
-            paths = found.collect::<Result<_, _>>().map_err(io::Error::from)?;
-            paths.retain(|path| path.is_file());
+    /// Fails if there is no such file, or if the directory cannot be listed.
+    pub(crate) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Self> {
+        let mut locations = location::find(name, runtime).await?;
+        let is_table = |file: &FileLocation| {
+            let extension = format_extension(&file.to_string());
+            extension != "txt" && (TEXT.contains(&&*extension) || BINARY.contains(&&*extension))
+        };
+        // A directory of tables can also contain other files, such as a README.
+        if !is_pattern(name) && locations.iter().any(is_table) {
+            locations.retain(is_table);
         }
-        match paths.first() {
-            Some(path) if path.is_file() => Ok(Self { name: name.to_owned(), paths }),
-            Some(path) if path.is_dir() => {
-                Err(io::Error::other(format!("{name} is a directory; '{name}/*.json' names files")))
-            }
-            _ => Err(io::Error::new(io::ErrorKind::NotFound, format!("there is no file {name}"))),
-        }
+        Ok(Self { name: name.to_owned(), locations })
     }
 
-    /// What the first records are like.
+    /// Returns the table if the files are in a binary format, which `DataFusion` reads.
     ///
     /// # Errors
-    /// If a file cannot be read.
+    /// Fails if the schema of the files cannot be read.
+    pub(crate) async fn binary_table(&self, state: &SessionState) -> Result<Option<ListingTable>> {
+        let names = || self.locations.iter().map(ToString::to_string);
+        let Some(binary) = names().find(|name| BINARY.contains(&&*extension(name))) else {
+            return Ok(None);
+        };
+        let suffix = binary.rsplit('.').next().unwrap_or_default();
+        let format = if extension(&binary).starts_with("parq") { "parquet" } else { "arrow" };
+        let schema = if format == "arrow" { self.locations[0].arrow_schema().await? } else { None };
+        let format = state.get_file_format_factory(format).expect("both formats are built in");
+        let options = ListingOptions::new(format.create(state, &HashMap::new())?);
+        // DataFusion expands patterns only in local paths.
+        let is_expanded = is_url(&self.name) && is_pattern(&self.name);
+        let paths = if is_expanded { names().collect() } else { vec![self.name.clone()] };
+        let urls = paths.iter().map(ListingTableUrl::parse).collect::<Result<_>>()?;
+        let config = ListingTableConfig::new_with_multi_paths(urls)
+            .with_listing_options(options.with_file_extension(suffix));
+        ListingTable::try_new(match schema {
+            Some(schema) => config.with_schema(Arc::new(schema)),
+            None => config.infer_schema(state).await?,
+        })
+        .map(Some)
+    }
+
+    /// Returns the column names in the header of the first file. A header without rows yields no record to infer them from.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read.
+    pub(crate) async fn header_names(&self) -> Result<Vec<String>> {
+        let location = self.locations[0].clone();
+        Ok(blocking(move || TextFile::open(&location).map(|file| file.header_names())).await?)
+    }
+
+    /// Infers the schema from the first records.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read.
     pub(crate) async fn look(&self) -> Result<RecordSchema> {
         let (mut shape, mut seen) = (RecordSchema::default(), 0);
-        for path in &self.paths {
-            let mut records = Named { paths: vec![path.clone()] }.start();
-            while seen < SAMPLE_RECORDS
-                && let Some(batch) = records.next().await.transpose()?
-            {
-                batch.each(|record| {
-                    shape.see(record);
-                    seen += 1;
-                    seen < SAMPLE_RECORDS
-                });
-            }
+        let mut records = FileScanTask(self.locations.clone()).start();
+        while seen < SAMPLE_RECORDS
+            && let Some(batch) = records.next().await.transpose()?
+        {
+            batch.each(|record| {
+                shape.see(record);
+                seen += 1;
+                seen < SAMPLE_RECORDS
+            });
+        }
+        if seen == 0 {
+            let names = self.header_names().await?;
+            shape.fields.named = names.into_iter().map(|name| (name, Kind::Null)).collect();
         }
         Ok(shape)
     }
@@ -107,53 +162,30 @@ impl RecordSource for Files {
     }
 
     async fn tasks(&self, _: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
-        let share = self.paths.len().div_ceil(streams.max(1)).max(1);
-        let task =
-            |paths: &[PathBuf]| -> Arc<dyn ScanTask> { Arc::new(Named { paths: paths.to_vec() }) };
-        Ok(self.paths.chunks(share).map(task).collect())
+        let share = self.locations.len().div_ceil(streams.max(1)).max(1);
+        let task = |files: &[_]| -> Arc<dyn ScanTask> { Arc::new(FileScanTask(files.to_vec())) };
+        Ok(self.locations.chunks(share).map(task).collect())
     }
 }
 
-/// Files that are read one after the other.
+/// A scan that reads its files in order.
 #[derive(Debug)]
-struct Named {
-    paths: Vec<PathBuf>,
-}
+struct FileScanTask(Vec<FileLocation>);
 
-impl fmt::Display for Named {
+impl fmt::Display for FileScanTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, path) in self.paths.iter().enumerate() {
-            write!(f, "{}{}", if index == 0 { "" } else { ", " }, path.display())?;
-        }
-        Ok(())
+        f.write_str(&self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
     }
 }
 
-impl ScanTask for Named {
+impl ScanTask for FileScanTask {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
-        let paths: Vec<PathBuf> = self.paths.iter().rev().cloned().collect();
-        let state = (paths, None::<(PathBuf, TextFile)>);
-        Box::pin(stream::try_unfold(state, async |(mut paths, mut open)| {
-            loop {
-                let (path, mut file) = match open.take() {
-                    Some(file) => file,
-                    None => match paths.pop() {
-                        Some(path) => {
-                            let file =
-                                TextFile::open(&path).map_err(|error| named(&path, &error))?;
-                            (path, file)
-                        }
-                        None => return Ok::<_, DataFusionError>(None),
-                    },
-                };
-                if let Some(lines) = file.next().map_err(|error| named(&path, &error))? {
-                    return Ok(Some((Batch::Lines(lines), (paths, Some((path, file))))));
-                }
-            }
-        }))
+        let open = |location| blocking(move || TextFile::open(&location));
+        let batches = |file| {
+            stream::try_unfold(file, |mut file: TextFile| {
+                blocking(move || Ok(file.next()?.map(|lines| (Batch::Lines(lines), file))))
+            })
+        };
+        stream::iter(self.0.clone()).then(open).map_ok(batches).try_flatten().err_into().boxed()
     }
-}
-
-fn named(path: &Path, error: &io::Error) -> DataFusionError {
-    DataFusionError::IoError(io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }

@@ -105,8 +105,8 @@ impl BatchBuilder {
     /// Adds a record. `false` if the shape does not hold it: then the batch is of no use.
     pub(crate) fn push(&mut self, record: &Record<'_>) -> bool {
         self.rows += 1;
-        self.bytes += record.value.map_or(0, <[u8]>::len) + record.key.map_or(0, <[u8]>::len);
-        self.slots.iter_mut().all(|slot| slot.push(record)) && self.fields.push(record.value)
+        self.bytes += record.document().map_or(0, <[u8]>::len) + record.key.map_or(0, <[u8]>::len);
+        self.slots.iter_mut().all(|slot| slot.push(record)) && self.fields.push(record.document())
     }
 
     /// Records in the batch.

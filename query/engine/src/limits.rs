@@ -44,8 +44,27 @@ pub const HEAD_BYTES: u64 = 64 << 10;
 /// Bytes of a file that are read at a time.
 pub const READ_BYTES: usize = 1 << 20;
 
-/// Bytes of a JSON document that is not written in lines, or of one line: it has to be in memory as a whole.
+/// Maximum size in bytes of one row or JSON value of a file, and of a decoded batch of a log. Each must fit in memory.
 pub const DOCUMENT_BYTES_MAX: u64 = 1 << 30;
+
+/// Number of rows from which the format, the delimiter and the header of a file are detected. Splitting them with each
+/// candidate delimiter takes about a millisecond.
+pub const SNIFFED_ROWS: usize = 1000;
+
+/// Maximum number of rows that are searched for the header. Titles and comments take a few dozen lines at most.
+pub const TITLE_ROWS_MAX: usize = 100;
+
+/// Maximum number of cells in a row of delimited text: four times the columns of an Excel sheet.
+pub const ROW_CELLS_MAX: usize = 1 << 16;
+
+/// Size in bytes of the blocks that `COPY` compresses and uploads. It is above the 5 MiB that S3 requires of a part.
+pub const EXPORT_BLOCK_BYTES: usize = 8 << 20;
+
+/// Maximum size in bytes of a file that `COPY` moves within an object store by copying it there. S3 allows 5 GB.
+pub const RENAME_BYTES_MAX: u64 = 4 << 30;
+
+/// Maximum length in bytes of an id in syslog's structured data, which every key repeats. RFC 5424 allows 32.
+pub const SYSLOG_ID_BYTES_MAX: usize = 256;
 
 /// Bytes of what is kept about the records of a log: a thousand times what a log of 500 fields needs.
 pub const RECALL_BYTES_MAX: u64 = 16 << 20;

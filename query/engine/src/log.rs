@@ -21,6 +21,7 @@ use crate::failure::{Failure, explain};
 use crate::limits::{CHUNK_RECORDS, REQUESTS_MAX, STREAM_RECORDS_MIN};
 use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
+use crate::registry::Registry;
 use crate::table::RecordSource;
 
 /// A log and what a query sees of it.
@@ -38,6 +39,7 @@ pub(crate) struct Log {
     pub(crate) is_encrypted: bool,
     /// Its columnar copies; `None` if it is to have none.
     pub(crate) copies: Option<Copies>,
+    pub(crate) registry: Registry,
 }
 
 /// What tells a log from all others, also as the name of a folder.
@@ -87,7 +89,8 @@ impl Log {
             && !is_encrypted;
         let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
-        Ok(Self { client, name, identity, snapshot, is_lasting, is_encrypted, copies })
+        let registry = Registry::new(client.clone(), None);
+        Ok(Self { client, name, identity, snapshot, is_lasting, is_encrypted, copies, registry })
     }
 
     /// The log with its copies in this folder.
@@ -188,6 +191,7 @@ impl RecordSource for Log {
             identity: self.is_lasting.then(|| self.identity.clone()),
             pieces: Vec::new(),
             copies: self.copies.clone().unwrap_or_default(),
+            registry: self.registry.clone(),
         };
         let task =
             |pieces| -> Arc<dyn ScanTask> { Arc::new(LogScanTask { pieces, ..ranges.clone() }) };
@@ -234,6 +238,7 @@ pub(crate) struct LogScanTask {
     pub(crate) identity: Option<String>,
     pub(crate) pieces: Vec<PartitionRange>,
     copies: Copies,
+    registry: Registry,
 }
 
 impl fmt::Display for LogScanTask {
@@ -256,9 +261,11 @@ impl ScanTask for LogScanTask {
         let (client, log) = (self.client.clone(), self.log.clone());
         let pieces = self.pieces.iter().rev().cloned().collect();
         let reading = Reading { client, log, pieces, source: None };
-        let batches = stream::try_unfold(reading, async |mut reading| {
-            let batch = reading.next().await.map_err(external)?;
-            Ok::<_, DataFusionError>(batch.map(|batch| (batch, reading)))
+        let state = (reading, self.registry.decoder());
+        let batches = stream::try_unfold(state, async |(mut reading, mut decoder)| {
+            let Some(mut batch) = reading.next().await.map_err(external)? else { return Ok(None) };
+            decoder.decode(&mut batch).await?;
+            Ok::<_, DataFusionError>(Some((batch, (reading, decoder))))
         });
         Box::pin(batches)
     }
@@ -274,7 +281,8 @@ impl ScanTask for LogScanTask {
             let copy = copy.map(|path| Copy { path, piece: piece.clone(), footers });
             let (client, log, identity) = (self.client.clone(), self.log.clone(), None);
             let (pieces, copies) = (vec![piece], Copies::default());
-            let records = Self { client, log, identity, pieces, copies };
+            let registry = self.registry.clone();
+            let records = Self { client, log, identity, pieces, copies, registry };
             Part { copy, records: Box::new(records) }
         });
         if self.copies.is_empty() { Vec::new() } else { parts.collect() }
@@ -332,7 +340,7 @@ impl Reading {
                 self.pieces.pop();
             }
             if let Some(batch) = batch.filter(|batch| batch.offsets().start < end) {
-                return Ok(Some(Batch::Fetched { batch, end }));
+                return Ok(Some(Batch::fetched(batch, end)));
             }
         }
         Ok(None)

@@ -34,7 +34,7 @@ pub(crate) async fn look(log: &Log, cache: &QueryCache) -> Result<RecordSchema, 
     for (_, shape) in &seen {
         all.widen(shape.clone());
     }
-    if log.is_lasting && seen != known {
+    if log.is_lasting && seen != known && log.registry.missed_schema().is_none() {
         cache.keep_looks(&log.identity, seen);
     }
     Ok(all)
@@ -55,7 +55,7 @@ pub(crate) async fn look_for(
     let mut records = stream::select_all(tasks.iter().map(|task| task.start()));
     while let Some(batch) = records.next().await.transpose()? {
         batch.each(|record| {
-            if record.value.is_some_and(|value| finder.find(value).is_some()) {
+            if record.document().is_some_and(|value| finder.find(value).is_some()) {
                 shape.see(record);
                 found = true;
             }
@@ -88,7 +88,9 @@ async fn look_at(log: &Log, place: &PartitionRange) -> Result<RecordSchema, Clie
     let mut consumer = read(&log.client, &log.name, place, Some(SAMPLE_FETCH_BYTES)).await?;
     match consumer.next().await {
         Ok(Some(batch)) => {
-            let batch = Batch::Fetched { batch, end: place.offsets.end };
+            let mut batch = Batch::fetched(batch, place.offsets.end);
+            // The scan reports a registry that cannot be read.
+            log.registry.decoder().decode(&mut batch).await.ok();
             batch.each(|record| {
                 shape.see(record);
                 true

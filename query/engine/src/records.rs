@@ -1,51 +1,89 @@
-//! Records on their way to a query, in the memory that they were received in.
+//! Batches of records from logs and files, in the buffers that they were read into.
 
 use std::fmt::{Debug, Display};
+use std::ops::Range;
+use std::sync::Arc;
 
-use datafusion::common::Result;
+use datafusion::common::{Result, exec_err};
 use futures_util::stream::BoxStream;
 use pyralog_client::{FetchedBatch, Offset};
 
+use crate::bounds::ScanBounds;
 use crate::copied::Copy;
 use crate::log::LogScanTask;
 
-/// One record.
+/// A record of a log, or a row of a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Record<'a> {
-    /// Its partition.
     pub(crate) partition: i32,
-    /// Its offset.
     pub(crate) offset: i64,
-    /// When it was created, in microseconds since 1970.
+    /// The create time, in microseconds since 1970.
     pub(crate) time: i64,
-    /// Its key.
     pub(crate) key: Option<&'a [u8]>,
-    /// Its headers.
     pub(crate) headers: pyralog_client::Headers<'a>,
-    /// Its value.
+    /// The value as it is stored.
     pub(crate) value: Option<&'a [u8]>,
+    /// For a value in the schema registry's wire format: its JSON form, or the reason why its schema is unavailable.
+    pub(crate) decoded: Option<Result<&'a [u8], &'a str>>,
 }
 
-/// Some records.
+/// A batch of records.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "there are few at a time, and they are not copied")]
+#[expect(clippy::large_enum_variant, reason = "few batches exist at a time, and none is copied")]
 pub(crate) enum Batch {
-    /// Those of a log before `end`.
-    Fetched { batch: FetchedBatch, end: Offset },
-    /// Those of a file.
+    /// The records of a log before the offset `end`.
+    Fetched {
+        batch: FetchedBatch,
+        end: Offset,
+        /// One entry per record, or none if no value is in the schema registry's wire format.
+        decoded: Vec<Decoded>,
+        documents: Vec<u8>,
+    },
+    /// The rows of a file.
     Lines(Lines),
 }
 
-/// Texts one behind the other.
+/// The result of decoding a value with the schema registry.
+#[derive(Debug)]
+pub(crate) enum Decoded {
+    /// The value is not in the registry's wire format.
+    Unchanged,
+    /// The position of the value's JSON form in the documents of the batch.
+    Document(Range<usize>),
+    /// The reason why the value's schema is unavailable.
+    Unavailable(Arc<str>),
+}
+
+/// Values that are stored consecutively in one buffer.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     pub(crate) text: Vec<u8>,
-    /// Where each ends; the next one begins there.
+    /// The end of each value, which is also the start of the next one.
     pub(crate) ends: Vec<usize>,
 }
 
+impl<'a> Record<'a> {
+    /// Returns the text that the record's fields are read from.
+    pub(crate) fn document(&self) -> Option<&'a [u8]> {
+        self.decoded.and_then(Result::ok).or(self.value)
+    }
+}
+
+impl Lines {
+    /// Appends `text` to the current value, and ends that value.
+    pub(crate) fn push(&mut self, text: &[u8]) {
+        self.text.extend_from_slice(text);
+        self.ends.push(self.text.len());
+    }
+}
+
 impl Batch {
-    /// How many there are, with those behind the end.
+    /// Returns the records of `batch` before `end`, not yet decoded.
+    pub(crate) fn fetched(batch: FetchedBatch, end: Offset) -> Self {
+        Self::Fetched { batch, end, decoded: Vec::new(), documents: Vec::new() }
+    }
+
+    /// Returns the number of records, including those at or after the end offset.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Fetched { batch, .. } => batch.len(),
@@ -53,7 +91,7 @@ impl Batch {
         }
     }
 
-    /// Bytes that were read for them.
+    /// Returns the number of bytes that were read for the batch.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Fetched { batch, .. } => batch.stored_bytes(),
@@ -61,11 +99,12 @@ impl Batch {
         }
     }
 
-    /// Hands the records over one by one, for as long as `take` wants more.
+    /// Calls `take` for each record in order, until it returns `false`.
     pub(crate) fn each(&self, mut take: impl FnMut(&Record<'_>) -> bool) {
         match self {
-            Self::Fetched { batch, end } => {
+            Self::Fetched { batch, end, decoded, documents } => {
                 let partition = i32::try_from(batch.partition().get()).unwrap_or(i32::MAX);
+                let mut decoded = decoded.iter();
                 for record in batch.records().take_while(|record| record.offset < *end) {
                     let record = Record {
                         partition,
@@ -74,6 +113,11 @@ impl Batch {
                         key: record.key,
                         headers: record.headers,
                         value: record.value,
+                        decoded: match decoded.next() {
+                            None | Some(Decoded::Unchanged) => None,
+                            Some(Decoded::Document(range)) => Some(Ok(&documents[range.clone()])),
+                            Some(Decoded::Unavailable(reason)) => Some(Err(reason)),
+                        },
                     };
                     if !take(&record) {
                         break;
@@ -92,28 +136,45 @@ impl Batch {
             }
         }
     }
+
+    /// Fails if the schema of a record within `bounds` is unavailable, so that its fields cannot be read.
+    pub(crate) fn require_schemas(&self, log: &str, bounds: &ScanBounds) -> Result<()> {
+        let mut checked = Ok(());
+        if matches!(self, Self::Fetched { decoded, .. } if !decoded.is_empty()) {
+            self.each(|record @ Record { partition, offset, .. }| {
+                if let Some(Err(reason)) = record.decoded.filter(|_| bounds.have(record)) {
+                    checked = exec_err!(
+                        "cannot decode the record at offset {offset} of partition {partition} of `{log}`: {reason}\n\
+                         the column `value` has the raw bytes; `WHERE _offset > {offset}` skips the record"
+                    );
+                }
+                checked.is_ok()
+            });
+        }
+        checked
+    }
 }
 
-/// One stream of records. Its text says what it reads.
+/// A part of a scan that yields one stream of records. Its `Display` output describes what it reads.
 pub(crate) trait ScanTask: Debug + Display + Send + Sync {
-    /// Starts to read.
+    /// Starts reading.
     fn start(&self) -> BoxStream<'static, Result<Batch>>;
 
-    /// What it reads, if that is a log.
+    /// Returns the offset ranges if the task reads a log.
     fn ranges(&self) -> Option<&LogScanTask> {
         None
     }
 
-    /// The same in parts, if some of them have copies.
+    /// Splits the task at the boundaries of its columnar copies. Returns nothing if it has no copies.
     fn parts(&self) -> Vec<Part> {
         Vec::new()
     }
 }
 
-/// A part of a stream.
+/// A range of a scan task, with its columnar copy if there is one.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) copy: Option<Copy>,
-    /// The records themselves.
+    /// Reads the same range from the log.
     pub(crate) records: Box<dyn ScanTask>,
 }

@@ -376,6 +376,9 @@ impl Reading {
             let Some(batch) = self.records.next().await.transpose()? else { break };
             self.metrics.records.add(batch.len());
             self.metrics.bytes.add(batch.bytes());
+            if self.output.columns.iter().any(|it| matches!(it.source, Source::Field(..))) {
+                batch.require_schemas(&self.name, &self.bounds)?;
+            }
             if !self.take(&batch) {
                 return Err(self.misfit(batch).await?);
             }
@@ -391,7 +394,7 @@ impl Reading {
         let mut fits = true;
         batch.each(|record| {
             *seen += 1;
-            if !bounds.have(record) || !has(words, record.value) {
+            if !bounds.have(record) || !has(words, record.document()) {
                 return true;
             }
             fits = gather.push(record);

@@ -35,6 +35,7 @@ use crate::cache::QueryCache;
 use crate::coercion::CompareMixed;
 use crate::declared::name_external;
 use crate::error::{Gone, Misfit, cause};
+use crate::export::ExportFormat;
 use crate::failure::{Failure, Status, explain};
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
@@ -149,6 +150,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>, Failure> {
     let mut statements = Vec::from(statements.map_err(|error| explain(&error))?);
     for statement in &mut statements {
         visit(statement, &mut NameAfterLog);
+        visit(statement, &mut crate::parsers::QuoteFieldsOfCalls);
     }
     Ok(statements)
 }
@@ -183,6 +185,9 @@ impl Session {
             .with_default_features()
             .build();
         let context = SessionContext::new_with_state(state);
+        for function in crate::parsers::functions() {
+            context.register_udf(function);
+        }
         let cache = QueryCache::new(settings.cache.clone());
         Ok(Self {
             context,
@@ -332,7 +337,15 @@ impl Session {
                 {
                     continue;
                 }
-                return Err(self.explain(&error).await);
+                let failure = self.explain(&error).await;
+                let missed = tables.values().find_map(|table| match table {
+                    ResolvedTable::Log(log, _) => log.registry.missed_schema(),
+                    _ => None,
+                });
+                return Err(match missed.filter(|_| missing_field(&error).is_some()) {
+                    Some(reason) => failure.hint(reason),
+                    None => failure,
+                });
             };
             let known = self.shapes.entry(misfit.table.clone()).or_default();
             known.widen(misfit.shape.clone());
@@ -405,11 +418,23 @@ impl Session {
                 |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.is_said_by_fields()),
             )
         });
+        let format = ExportFormat::prepare(&mut statement)?;
         let plan = Box::pin(self.plan(statement)).await?;
         if !inspect(&plan)? {
             return Ok(0);
         }
-        let plan = plan.with_param_values(self.parameters.clone())?;
+        let mut plan = plan.with_param_values(self.parameters.clone())?;
+        let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
+        let export = export.transpose()?.flatten();
+        let read = self.execute(plan, sink).await;
+        if let Some(export) = export {
+            Box::pin(export.finish(read.is_ok())).await?;
+        }
+        read
+    }
+
+    /// Executes a plan and writes its result to `sink`. Returns the number of records that were read from logs.
+    async fn execute(&self, plan: LogicalPlan, sink: &mut impl Sink) -> Result<usize, Stopped> {
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
         let mut answer = execute_stream(Arc::clone(&plan), context)?;

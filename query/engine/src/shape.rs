@@ -59,7 +59,7 @@ impl RecordSchema {
         self.binary_headers |= !record.headers.iter().all(|(_, value)| is_text(value));
         let Some(value) = record.value else { return };
         self.binary_values |= !is_text(Some(value));
-        let mut cursor = Cursor::new(value);
+        let mut cursor = Cursor::new(record.document().unwrap_or(value));
         match Fields::of(&mut cursor, 0) {
             Ok(fields) if cursor.is_at_end() => self.fields.widen(fields),
             _ => self.has_other_values = true,

@@ -1,7 +1,7 @@
-//! Temporary files of queries, encrypted with a key that is only in memory: they may hold records of logs that are encrypted at rest.
+//! Encrypts spill files with a key that exists only in memory, because they may contain records of encrypted logs.
 //!
-//! `DataFusion`'s own files hold the bytes, so it goes on limiting and deleting them. Each frame is `length u32 | ciphertext | tag`, and
-//! its number is its nonce.
+//! The ciphertext is stored in `DataFusion`'s own temporary files, so `DataFusion` still limits and deletes them. Each frame is
+//! `length u32 | ciphertext | tag`, and the frame number is the nonce.
 
 use std::fs::OpenOptions;
 use std::io::{self, BufReader, Read, Write};
@@ -17,18 +17,18 @@ use datafusion::execution::{SpillFile, SpillWriter, TempFileFactory};
 use futures_util::{Stream, stream};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-/// Bytes that are encrypted at once: as many as `DataFusion` reads at once.
+/// The plaintext size of a frame in bytes, which equals the size of `DataFusion`'s reads.
 const FRAME_BYTES: usize = 128 << 10;
 
-/// Makes encrypted files.
+/// A factory for encrypted spill files.
 pub(crate) struct Encrypting(Arc<DiskManager>);
 
-/// A temporary file.
+/// An encrypted spill file.
 #[derive(Clone)]
 struct File {
     stored: Arc<dyn SpillFile>,
     key: Arc<LessSafeKey>,
-    /// Frames of all its writers, which append one after the other.
+    /// The number of frames in the file. Its writers append one at a time.
     frames: Arc<AtomicU64>,
 }
 
@@ -48,8 +48,9 @@ impl TempFileFactory for Encrypting {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(|error| io::Error::other(error.to_string()))?;
-        let key =
-            LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("32 bytes are its key"));
+        let key = LessSafeKey::new(
+            UnboundKey::new(&AES_256_GCM, &key).expect("an AES-256 key has 32 bytes"),
+        );
         let stored = self.0.create_tmp_file(description)?;
         Ok(Arc::new(File { stored, key: Arc::new(key), frames: Arc::default() }))
     }
@@ -60,14 +61,14 @@ impl SpillFile for File {
         self.stored.size()
     }
 
-    /// It may be read while it is written: a frame is there as a whole once its writer was flushed.
+    /// Reads the frames that have been flushed. The file may still be open for writing.
     fn read_stream(&self) -> Result<Pin<Box<dyn Stream<Item = Result<Bytes>> + Send>>> {
         let path: &Path = self.stored.path().expect("DataFusion's own files are on disk");
         let mut stored = BufReader::new(OpenOptions::new().read(true).open(path)?);
         let file = self.clone();
         let frames = (0..).map_while(move |number| {
-            let is_there = number < file.frames.load(Ordering::Acquire);
-            is_there.then(|| Ok(file.read_frame(&mut stored, number)?))
+            let is_written = number < file.frames.load(Ordering::Acquire);
+            is_written.then(|| Ok(file.read_frame(&mut stored, number)?))
         });
         Ok(Box::pin(stream::iter(frames)))
     }
@@ -88,7 +89,7 @@ impl File {
         let mut frame = vec![0; (u32::from_le_bytes(len) as usize).min(2 * FRAME_BYTES)];
         stored.read_exact(&mut frame)?;
         let opened = self.key.open_in_place(nonce(number), Aad::empty(), &mut frame);
-        let len = opened.map_err(|_| io::Error::other("a temporary file was changed"))?.len();
+        let len = opened.map_err(|_| io::Error::other("a spill file is corrupt"))?.len();
         frame.truncate(len);
         Ok(frame.into())
     }
@@ -112,11 +113,11 @@ impl Write for Writer {
         let number = self.file.frames.load(Ordering::Acquire);
         let sealed =
             self.file.key.seal_in_place_append_tag(nonce(number), Aad::empty(), &mut frame);
-        sealed.expect("far below the 64 GiB that GCM takes");
+        sealed.expect("a frame is far below the 64 GiB limit of GCM");
         let len = u32::try_from(frame.len()).expect("a frame is short");
         let written = self.stored.write_all(&[&len.to_le_bytes(), &frame[..]].concat());
         let written = written.and_then(|()| self.stored.flush());
-        // Also after an error: no number is used twice.
+        // Advance the frame number even after an error, because a nonce must never be reused.
         self.file.frames.store(number + 1, Ordering::Release);
         written
     }
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_what_was_written_and_the_disk_has_none_of_it() {
+    fn a_spill_file_round_trips_and_stores_no_plaintext() {
         let factory = Encrypting::new().unwrap();
         let file = factory.create_temp_file("a test").unwrap();
         let text = "a secret ".repeat(FRAME_BYTES / 4);

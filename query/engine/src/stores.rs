@@ -1,6 +1,6 @@
-//! Object stores that statements name by URL: `s3://bucket/…`, `gs://bucket/…`, `az://container/…`.
+//! Object stores that statements refer to by URL: `s3://bucket/…`, `gs://bucket/…`, `az://container/…`.
 //!
-//! Each is made when it is named first. The environment has what it needs, under the names that the tools of its provider use.
+//! A store's client is created on first use, and configured by the environment variables that its provider's tools use.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use datafusion::execution::object_store::{DefaultObjectStoreRegistry, ObjectStor
 use object_store::{ObjectStore, parse_url_opts};
 use url::Url;
 
-/// What the names of variables begin with that are for object stores.
+/// The prefixes of the environment variables that configure object stores.
 const PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 
-/// The stores by their URLs.
+/// The object store clients of a session, by URL.
 #[derive(Debug, Default)]
 pub(crate) struct Stores(DefaultObjectStoreRegistry);
 
@@ -31,8 +31,8 @@ impl ObjectStoreRegistry for Stores {
         }
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok()?;
-            let is_ours = PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-            is_ours.then(|| Some((name.to_lowercase(), value.into_string().ok()?)))?
+            let is_relevant = PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            is_relevant.then(|| Some((name.to_lowercase(), value.into_string().ok()?)))?
         });
         let (store, _) = parse_url_opts(url, variables)
             .map_err(|error| DataFusionError::ObjectStore(Box::new(error)))?;
@@ -42,7 +42,7 @@ impl ObjectStoreRegistry for Stores {
     }
 }
 
-/// Whether a name is the URL of something in an object store.
+/// Returns whether a table name is an object store URL.
 pub(crate) fn is_url(name: &str) -> bool {
     name.contains("://")
 }

@@ -1,218 +1,119 @@
-//! Rows with separators, as spreadsheets and databases save them.
-//!
-//! A row becomes a JSON object. A cell is a number only if it is written as one and keeps its digits, so `007`, `1,5` and `12E4` stay
-//! text.
+//! Converts the rows of delimited text to JSON objects.
 
-use std::io;
+use std::collections::HashSet;
 
-use csv::{ByteRecord, ReaderBuilder};
-
-use super::text::Chunks;
+use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_error};
+use super::dialect::Dialect;
+use super::text::{SyntaxError, Window, write_string};
 use crate::json::free_name;
+use crate::limits::READ_BYTES;
 use crate::records::Lines;
 
-/// Rows that decide about separator and names.
-const LOOKED_ROWS: usize = 50;
-
-/// An open file of rows.
-pub(super) struct Rows {
-    chunks: Chunks,
-    separator: u8,
+/// The state of converting one file.
+pub(super) struct RowParser {
+    dialect: Dialect,
+    /// The unique name of each column.
     names: Vec<String>,
-    /// Rows that are left out at the start: a title, empty ones, and the names.
-    skipped: usize,
+    taken_names: HashSet<String>,
+    /// Each name as a JSON string, followed by a colon.
+    keys: Vec<Vec<u8>>,
+    /// The number of empty rows since the last row with a value. They are emitted only if such a row follows, because
+    /// spreadsheets pad the end of a file with empty rows.
+    empty_rows: usize,
+    has_records: bool,
 }
 
-/// The rows of a text.
-fn rows(text: &[u8], separator: u8) -> impl Iterator<Item = csv::Result<ByteRecord>> {
-    let mut builder = ReaderBuilder::new();
-    builder.delimiter(separator).has_headers(false).flexible(true);
-    builder.from_reader(text).into_byte_records()
-}
-
-impl Rows {
-    /// Looks at the beginning of a file.
-    pub(super) fn new(head: &[u8], chunks: Chunks) -> Self {
-        let look = |separator| -> (usize, usize, Vec<ByteRecord>) {
-            let rows: Vec<_> =
-                rows(head, separator).take(LOOKED_ROWS).map_while(Result::ok).collect();
-            let widest = rows.iter().map(ByteRecord::len).filter(|cells| *cells > 1);
-            let widths: Vec<usize> = widest.collect();
-            let same = |width: usize| widths.iter().filter(|other| **other == width).count();
-            let usual = widths.iter().copied().max_by_key(|width| (same(*width), *width));
-            (usual.map_or(0, same), usual.unwrap_or(1), rows)
-        };
-        let looks = [b',', b';', b'\t', b'|'].map(|separator| (look(separator), separator));
-        let best = looks
-            .into_iter()
-            .max_by_key(|((rows, width, _), separator)| (*rows, *width, u8::MAX - separator));
-        let ((_, width, rows), separator) = best.expect("there are separators");
-        let filled = |row: &ByteRecord| row.iter().filter(|cell| !cell.is_empty()).count();
-        // Above the names there may be a title.
-        let is_title =
-            |row: &ByteRecord| width > 1 && (row.len() == 1 || filled(row) * 2 < row.len());
-        let first = rows.iter().position(|row| !is_title(row)).unwrap_or(0);
-        let row = rows.get(first).cloned().unwrap_or_default();
-        let has_names = row.iter().all(|cell| number(cell).is_none());
-        let mut names: Vec<String> = Vec::new();
-        for (index, cell) in row.iter().enumerate() {
-            let name = match String::from_utf8_lossy(cell).trim() {
-                name if has_names && !name.is_empty() => name.to_owned(),
-                _ => format!("column{}", index + 1),
-            };
-            names.push(free_name(&name, |name| names.iter().any(|known| known == name)));
+impl RowParser {
+    pub(super) fn new(dialect: Dialect) -> Self {
+        let mut header = dialect.header.clone();
+        header.pop_if(|_| dialect.has_trailing_delimiter);
+        let (names, taken_names, keys) = Default::default();
+        let mut parser =
+            Self { dialect, names, taken_names, keys, empty_rows: 0, has_records: false };
+        for name in &header {
+            parser.add_column(name);
         }
-        let skipped = if has_names { first + 1 } else { 0 };
-        Self { chunks, separator, names, skipped }
+        parser
     }
 
-    /// The next rows, as objects.
-    pub(super) fn next(&mut self) -> io::Result<Option<Lines>> {
-        let mut text = Vec::new();
-        loop {
-            let chunk = self.chunks.next()?;
-            let is_last = chunk.is_none();
-            text.extend_from_slice(&chunk.unwrap_or_default());
-            // Within quotes a line end does not end the row.
-            if !is_last && memchr::memchr_iter(b'"', &text).count() % 2 == 1 {
+    pub(super) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Appends complete rows in the window to `records`. Returns the number of bytes consumed.
+    pub(super) fn parse(
+        &mut self,
+        window: Window<'_>,
+        records: &mut Lines,
+    ) -> Result<usize, SyntaxError> {
+        let mut at = std::mem::take(&mut self.dialect.data_start);
+        // Each record repeats the column names, so the records can be much larger than the window.
+        while records.text.len() < READ_BYTES
+            && let Some(row) = self.dialect.syntax.row(window, at)?
+        {
+            if row.has_stray_quote && row.cells.len() != self.dialect.header.len() {
+                return Err(quote_error(at));
+            }
+            if row.filled() > 0 || window.text[at..row.end].contains('"') {
+                while self.empty_rows > 0 && records.text.len() < READ_BYTES {
+                    self.empty_rows -= 1;
+                    self.write(&Row { cells: Vec::new(), ..row }, records);
+                }
+                if self.empty_rows > 0 {
+                    break;
+                }
+                self.write(&row, records);
+            } else if row.cells.len() > 1 || self.dialect.syntax.delimiter == NO_DELIMITER {
+                self.empty_rows += 1;
+            }
+            at = row.end;
+        }
+        Ok(at)
+    }
+
+    fn add_column(&mut self, name: &str) {
+        let numbered = format!("column{}", self.names.len() + 1);
+        let name = if name.is_empty() { &numbered } else { name };
+        let name = free_name(name, |name| self.taken_names.contains(name));
+        let mut key = Vec::new();
+        write_string(&name, &mut key);
+        key.push(b':');
+        self.keys.push(key);
+        self.taken_names.insert(name.clone());
+        self.names.push(name);
+    }
+
+    fn write(&mut self, row: &Row<'_>, records: &mut Lines) {
+        let filled = row.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
+        while self.names.len() < filled {
+            self.add_column("");
+        }
+        // The first record lists all columns, which fixes their order.
+        let is_first = !std::mem::replace(&mut self.has_records, true);
+        let json = &mut records.text;
+        json.push(b'{');
+        for (column, key) in
+            self.keys.iter().enumerate().take(if is_first { usize::MAX } else { filled })
+        {
+            let is_numeric = self.dialect.is_numeric.get(column) == Some(&true);
+            let cell = row.cells.get(column).map_or("", |cell| cell);
+            let is_null = cell.is_empty() || is_numeric && cell.trim().is_empty();
+            if is_null && !is_first {
                 continue;
             }
-            let mut lines = Lines::default();
-            for row in rows(&text, self.separator) {
-                let row = row.map_err(io::Error::other)?;
-                if self.skipped > 0 {
-                    self.skipped -= 1;
-                } else if row.iter().any(|cell| !cell.is_empty()) {
-                    self.write(&row, &mut lines);
-                }
+            json.extend_from_slice(key);
+            if is_null {
+                json.extend_from_slice(b"null");
+            } else if is_plain_number(cell) || matches!(cell, "true" | "false") {
+                json.extend_from_slice(cell.as_bytes());
+            } else if is_numeric && let Some(number) = lenient_number(cell) {
+                json.extend_from_slice(number.as_bytes());
+            } else {
+                write_string(cell, json);
             }
-            if is_last || !lines.ends.is_empty() {
-                return Ok((!lines.ends.is_empty()).then_some(lines));
-            }
-            text.clear();
+            json.push(b',');
         }
-    }
-
-    fn write(&mut self, row: &ByteRecord, lines: &mut Lines) {
-        while self.names.len() < row.len() {
-            let name = format!("column{}", self.names.len() + 1);
-            self.names.push(free_name(&name, |name| self.names.iter().any(|known| known == name)));
-        }
-        let mut gap = b'{';
-        for (name, cell) in self.names.iter().zip(row) {
-            if cell.is_empty() {
-                continue; // Null.
-            }
-            lines.text.push(gap);
-            gap = b',';
-            string(name, &mut lines.text);
-            lines.text.push(b':');
-            match number(cell) {
-                Some(number) => lines.text.extend_from_slice(number),
-                None => string(&String::from_utf8_lossy(cell), &mut lines.text),
-            }
-        }
-        lines.text.push(b'}');
-        lines.ends.push(lines.text.len());
-    }
-}
-
-/// Appends a JSON string.
-fn string(text: &str, to: &mut Vec<u8>) {
-    serde_json::to_writer(to, text).expect("a string and a buffer take everything");
-}
-
-/// The number or truth value that a cell is, if it is written as JSON writes it.
-fn number(cell: &[u8]) -> Option<&[u8]> {
-    if matches!(cell, b"true" | b"false") {
-        return Some(cell);
-    }
-    let digits = cell.strip_prefix(b"-").unwrap_or(cell);
-    let (whole, fraction) = match memchr::memchr(b'.', digits) {
-        Some(at) => (&digits[..at], Some(&digits[at + 1..])),
-        None => (digits, None),
-    };
-    let is_digits = |digits: &[u8]| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
-    let is_number = is_digits(whole)
-        && (whole.len() == 1 || whole[0] != b'0')
-        && fraction.is_none_or(is_digits);
-    is_number.then_some(cell)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::super::text::TextFile;
-
-    /// The records of a file with this content.
-    fn records(text: &[u8]) -> Vec<String> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), text).unwrap();
-        all(file.path())
-    }
-
-    fn all(path: &Path) -> Vec<String> {
-        let mut file = TextFile::open(path).unwrap();
-        let mut records = Vec::new();
-        while let Some(lines) = file.next().unwrap() {
-            let mut start = 0;
-            for end in lines.ends {
-                let line = String::from_utf8(lines.text[start..end].to_vec()).unwrap();
-                records.push(line.trim().to_owned());
-                start = end;
-            }
-        }
-        records
-    }
-
-    #[test]
-    fn a_table_is_the_same_however_it_was_saved() {
-        let expected = [r#"{"id":1,"name":"Zoë, A.","code":"007"}"#, r#"{"id":2,"code":"1,5"}"#];
-        let plain = "id,name,code\n1,\"Zoë, A.\",007\n2,,\"1,5\"\n";
-        let semicolons = "id;name;code\r\n1;Zoë, A.;007\r\n2;;1,5\r\n";
-        let titled = format!("Report\n\n{plain}\n,,\n");
-        let utf16: Vec<u8> =
-            format!("\u{feff}{semicolons}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let tabs = "id\tname\tcode\n1\tZoë, A.\t007\n2\t\t1,5";
-        let marked = format!("\u{feff}{plain}");
-        for text in [plain, semicolons, &titled, tabs, &marked].map(str::as_bytes) {
-            assert_eq!(records(text), expected, "{}", String::from_utf8_lossy(text));
-        }
-        assert_eq!(records(&utf16), expected);
-    }
-
-    #[test]
-    fn nothing_of_a_row_is_lost() {
-        assert_eq!(
-            records(b"1,2\n3,4,5\n"),
-            [r#"{"column1":1,"column2":2}"#, r#"{"column1":3,"column2":4,"column3":5}"#]
-        );
-        assert_eq!(records(b"a,a\nx,\"y\nz\"\n"), [r#"{"a":"x","a_":"y\nz"}"#]);
-        assert_eq!(records(b",a\n0,x\n"), [r#"{"column1":0,"a":"x"}"#]);
-        assert_eq!(records(b"name\nx\n"), [r#"{"name":"x"}"#]);
-    }
-
-    #[test]
-    fn json_comes_in_lines_lists_and_documents() {
-        let expected = [r#"{"a":1}"#, r#"{"a":[2]}"#];
-        for text in [
-            "{\"a\":1}\n\n{\"a\":[2]}",
-            "\u{feff}{\"a\":1}\r\n{\"a\":[2]}\r\n",
-            "[{\"a\":1},\n{\"a\":[2]}]\n",
-            " [ {\"a\":1} , {\"a\":[2]} ] ",
-        ] {
-            assert_eq!(records(text.as_bytes()), expected, "{text}");
-        }
-        assert_eq!(records(b"{\n\"a\":1\n}\n{\n\"a\":2}"), ["{\n\"a\":1\n}", "{\n\"a\":2}"]);
-    }
-
-    #[test]
-    fn old_encodings_are_named_and_not_guessed() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), b"a,b\n1,2\nZo\xeb,3\n").unwrap();
-        let mut opened = TextFile::open(file.path()).unwrap();
-        let error = opened.next().unwrap_err().to_string();
-        assert!(error.starts_with("line 3: it is not UTF-8; `iconv"), "{error}");
+        json.pop_if(|last| *last == b',');
+        records.push(b"}");
     }
 }

@@ -1,164 +1,225 @@
-//! A file of text, as records with JSON values.
+//! Decompresses and decodes a text file, detects its format, and converts it to records with JSON values.
 
-use std::fs::OpenOptions;
 use std::io::{self, Cursor, Read};
-use std::path::Path;
 
 use pyralog_text::charset::{Converted, detect};
 use pyralog_text::{Stream, decompress};
 
-use super::rows::Rows;
-use crate::json;
+use super::dialect::Dialect;
+use super::format_extension;
+use super::location::FileLocation;
+use super::rows::RowParser;
+use super::values::JsonSplitter;
 use crate::limits::{DOCUMENT_BYTES_MAX, HEAD_BYTES, READ_BYTES};
 use crate::records::Lines;
 
-/// An open file.
-pub(super) enum TextFile {
-    /// A JSON value a line.
-    Lines(Chunks),
-    /// JSON values over several lines, or in a list.
-    Document { text: Vec<u8>, at: usize },
-    /// Rows with separators.
-    Rows(Box<Rows>),
+/// An open text file. All its methods block.
+pub(super) struct TextFile {
+    name: String,
+    buffer: TextBuffer,
+    format: TextFormat,
 }
 
-/// Text in pieces that end with a line.
-pub(super) struct Chunks {
+/// The unread text of a file, as far as it has been loaded.
+#[derive(Clone, Copy)]
+pub(super) struct Window<'a> {
+    pub(super) text: &'a str,
+    /// Whether the file ends after `text`.
+    pub(super) is_last: bool,
+}
+
+/// A syntax error at a byte offset in a [`Window`].
+pub(super) struct SyntaxError {
+    pub(super) at: usize,
+    pub(super) message: String,
+}
+
+enum TextFormat {
+    Json(JsonSplitter),
+    Delimited(RowParser),
+    Plain,
+}
+
+struct TextBuffer {
     input: Stream,
-    rest: Vec<u8>,
-    lines: u64,
+    text: String,
+    /// The first bytes of a character that the last read has split.
+    partial: Vec<u8>,
+    is_last: bool,
+    lines_before: usize,
 }
 
 impl TextFile {
-    /// Opens a file, and finds out how it is written.
+    /// Opens a file and detects its format.
     ///
     /// # Errors
-    /// If it cannot be read, or is no text that is understood.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut input: Stream = Box::new(OpenOptions::new().read(true).open(path)?);
-        let head = peek(&mut input)?;
-        refuse_foreign(&head)?;
-        input = decompress::unpack(&head, input)?;
-        let mut head = peek(&mut input)?;
-        refuse_foreign(&head)?;
-        if let Some((encoding, _)) = detect(&head)? {
-            input = Box::new(Converted::new(input, encoding));
-            head = peek(&mut input)?;
+    /// Fails if the file cannot be read, or if its compression or encoding is not supported.
+    pub(super) fn open(location: &FileLocation) -> io::Result<Self> {
+        let name = location.to_string();
+        let buffer = location.open().and_then(TextBuffer::new).map_err(|it| in_file(&name, &it))?;
+        let extension = format_extension(&name);
+        let format = if let Some(splitter) = JsonSplitter::detect(&buffer.text, &extension) {
+            TextFormat::Json(splitter)
+        } else if let Some(dialect) = Dialect::detect(buffer.window(), &extension) {
+            TextFormat::Delimited(RowParser::new(dialect))
+        } else {
+            TextFormat::Plain
+        };
+        if buffer.text.starts_with("```") && !matches!(format, TextFormat::Plain) {
+            let message = "the data is in a Markdown code block; remove the lines with ```";
+            return Err(in_file(&name, &buffer.error(0, message)));
         }
-        let start = head.trim_ascii_start();
-        if !start.starts_with(b"{") && !start.starts_with(b"[") {
-            return Ok(Self::Rows(Box::new(Rows::new(&head, Chunks::new(input)))));
-        }
-        let first = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        let is_lines = start.starts_with(b"{") && json::Cursor::new(first).raw().is_ok();
-        if is_lines {
-            return Ok(Self::Lines(Chunks::new(input)));
-        }
-        let mut text = Vec::new();
-        input.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut text)?;
-        if text.len() as u64 > DOCUMENT_BYTES_MAX {
-            return Err(io::Error::other(format!(
-                "it is one JSON document of more than {} MiB; `jq -c '.[]' FILE` makes lines of it",
-                DOCUMENT_BYTES_MAX >> 20
-            )));
-        }
-        check(&text, 0)?;
-        Ok(Self::Document { text, at: 0 })
+        Ok(Self { name, buffer, format })
     }
 
-    /// The next records.
+    /// Returns the column names of delimited text, and nothing for other formats.
+    pub(super) fn header_names(&self) -> Vec<String> {
+        match &self.format {
+            TextFormat::Delimited(parser) => parser.names().to_vec(),
+            TextFormat::Json(_) | TextFormat::Plain => Vec::new(),
+        }
+    }
+
+    /// Returns the next records, or `None` at the end of the file.
     ///
     /// # Errors
-    /// If the file cannot be read on.
+    /// Fails if the file cannot be read or is malformed. The message names the file and the line.
     pub(super) fn next(&mut self) -> io::Result<Option<Lines>> {
-        match self {
-            Self::Lines(chunks) => Ok(chunks.next()?.map(|text| {
-                let mut lines = Lines { text, ends: Vec::new() };
-                let mut start = 0;
-                for end in memchr::memchr_iter(b'\n', &lines.text)
-                    .map(|at| at + 1)
-                    .chain([lines.text.len()])
-                {
-                    // White space goes to the next line.
-                    if !lines.text[start..end].trim_ascii().is_empty() {
-                        lines.ends.push(end);
-                        start = end;
-                    }
-                }
-                lines
-            })),
-            Self::Document { text, at } => next_values(text, at),
-            Self::Rows(rows) => rows.next(),
-        }
-    }
-}
-
-/// The next values of a document.
-fn next_values(text: &[u8], at: &mut usize) -> io::Result<Option<Lines>> {
-    let mut lines = Lines::default();
-    let mut cursor = json::Cursor::new(&text[*at..]);
-    if *at == 0 {
-        cursor.take(b'[');
-    }
-    while lines.text.len() < READ_BYTES {
-        if cursor.is_at_end() || cursor.peek() == b']' {
-            *at = text.len();
-            break;
-        }
-        let value = cursor.raw().map_err(|_| {
-            let line = memchr::memchr_iter(b'\n', &text[..text.len() - cursor.left()]).count() + 1;
-            io::Error::other(format!("line {line}: it is no JSON from here on"))
-        })?;
-        cursor.take(b',');
-        lines.text.extend_from_slice(value);
-        lines.ends.push(lines.text.len());
-        *at = text.len() - cursor.left();
-    }
-    Ok((!lines.ends.is_empty()).then_some(lines))
-}
-
-impl Chunks {
-    fn new(input: Stream) -> Self {
-        Self { input, rest: Vec::new(), lines: 0 }
+        self.read().map_err(|error| in_file(&self.name, &error))
     }
 
-    /// The next whole lines.
-    pub(super) fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let mut text = std::mem::take(&mut self.rest);
+    fn read(&mut self) -> io::Result<Option<Lines>> {
+        let mut records = Lines::default();
         loop {
-            let count = (&mut self.input).take(READ_BYTES as u64).read_to_end(&mut text)?;
-            let end = match memchr::memrchr(b'\n', &text) {
-                Some(at) if count > 0 => at + 1,
-                None if count > 0 && (text.len() as u64) < DOCUMENT_BYTES_MAX => continue,
-                _ => text.len(),
+            let window = self.buffer.window();
+            let parsed = match &mut self.format {
+                TextFormat::Json(splitter) => splitter.parse(window, &mut records),
+                TextFormat::Delimited(parser) => parser.parse(window, &mut records),
+                TextFormat::Plain => Ok(parse_lines(window, &mut records)),
             };
-            self.rest = text.split_off(end);
-            check(&text, self.lines)?;
-            self.lines += memchr::memchr_iter(b'\n', &text).count() as u64;
-            return Ok((!text.is_empty()).then_some(text));
+            let len = parsed.map_err(|error| self.buffer.error(error.at, &error.message))?;
+            self.buffer.consume(len);
+            if !records.ends.is_empty() {
+                return Ok(Some(records));
+            }
+            if self.buffer.is_last {
+                return Ok(None);
+            }
+            self.buffer.fill()?;
         }
     }
 }
 
-/// Refuses text in an encoding that was not recognised: to guess would change letters.
-fn check(text: &[u8], lines_before: u64) -> io::Result<()> {
-    let Err(error) = std::str::from_utf8(text) else { return Ok(()) };
-    let line =
-        lines_before + memchr::memchr_iter(b'\n', &text[..error.valid_up_to()]).count() as u64 + 1;
-    Err(io::Error::other(format!(
-        "line {line}: it is not UTF-8; `iconv -f WINDOWS-1252 -t UTF-8 FILE` converts what Windows saves"
-    )))
+impl<'a> Window<'a> {
+    /// Returns the line at `at` with its line ending, or `None` if no complete line is loaded.
+    pub(super) fn line(self, at: usize) -> Option<&'a str> {
+        let rest = &self.text[at..];
+        let Some(end) = memchr::memchr2(b'\n', b'\r', rest.as_bytes()) else {
+            return (self.is_last && !rest.is_empty()).then_some(rest);
+        };
+        Some(&rest[..self.skip_line_ending(at + end)? - at])
+    }
+
+    /// Returns the offset after the line ending at `at`, or `None` if the ending may be incomplete. Text that was
+    /// converted to Windows line endings twice has `\r\r\n`.
+    pub(super) fn skip_line_ending(self, at: usize) -> Option<usize> {
+        match &self.text.as_bytes()[at..] {
+            [] | [b'\r'] | [b'\r', b'\r'] if !self.is_last => None,
+            [] => Some(at),
+            [b'\r', b'\r', b'\n', ..] => Some(at + 3),
+            [b'\r', b'\n', ..] => Some(at + 2),
+            _ => Some(at + 1),
+        }
+    }
 }
 
-fn refuse_foreign(head: &[u8]) -> io::Result<()> {
-    let Some((what, command)) = decompress::foreign(head) else { return Ok(()) };
-    Err(io::Error::other(format!("it is {what}; unpack it first: `{command} FILE > UNPACKED`")))
+impl TextBuffer {
+    fn new(mut input: Stream) -> io::Result<Self> {
+        input = decompress::unpack(&peek(&mut input)?, input)?;
+        if let Some((encoding, _)) = detect(&peek(&mut input)?)? {
+            input = Box::new(Converted::new(input, encoding));
+        }
+        let (text, partial) = (String::new(), Vec::new());
+        let mut buffer = Self { input, text, partial, is_last: false, lines_before: 0 };
+        buffer.fill()?;
+        Ok(buffer)
+    }
+
+    fn window(&self) -> Window<'_> {
+        Window { text: &self.text, is_last: self.is_last }
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.lines_before += count_lines(&self.text[..len]);
+        self.text.drain(..len);
+    }
+
+    /// Loads more text. The buffer at least doubles, so that parsing a long value repeatedly takes linear time.
+    fn fill(&mut self) -> io::Result<()> {
+        if self.text.len() as u64 >= DOCUMENT_BYTES_MAX {
+            let limit = DOCUMENT_BYTES_MAX >> 20;
+            return Err(self.error(0, &format!("the row or value is larger than {limit} MiB")));
+        }
+        let (mut bytes, wanted) =
+            (std::mem::take(&mut self.partial), READ_BYTES.max(self.text.len()));
+        self.is_last = self.input.by_ref().take(wanted as u64).read_to_end(&mut bytes)? < wanted;
+        if self.is_last {
+            bytes.pop_if(|last| *last == 0x1a); // The end-of-file mark of DOS.
+        }
+        match str::from_utf8(&bytes) {
+            Ok(text) => self.text.push_str(text),
+            Err(error) => {
+                self.partial = bytes.split_off(error.valid_up_to());
+                self.text.push_str(&String::from_utf8_lossy(&bytes));
+                if self.is_last || error.error_len().is_some() {
+                    // Guessing a legacy encoding would silently change letters.
+                    let message = "the text is not UTF-8; convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8 FILE`";
+                    return Err(self.error(self.text.len(), message));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn error(&self, at: usize, message: &str) -> io::Error {
+        let line = self.lines_before + count_lines(&self.text[..at]) + 1;
+        io::Error::other(format!("line {line}: {message}"))
+    }
 }
 
-/// The beginning of `input`, which stays in it.
+/// Converts each complete line to a record with the field `value`. Returns the number of bytes consumed.
+fn parse_lines(window: Window<'_>, records: &mut Lines) -> usize {
+    let mut at = 0;
+    while let Some(line) = window.line(at) {
+        at += line.len();
+        records.text.extend_from_slice(br#"{"value":"#);
+        write_string(line.trim_end_matches(['\r', '\n']), &mut records.text);
+        records.push(b"}");
+    }
+    at
+}
+
+/// Appends `text` as a JSON string.
+pub(super) fn write_string(text: &str, json: &mut Vec<u8>) {
+    serde_json::to_writer(json, text).expect("writing to a vector cannot fail");
+}
+
+fn count_lines(text: &str) -> usize {
+    memchr::memchr_iter(b'\n', text.as_bytes()).count()
+}
+
+fn in_file(name: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{name}: {error}"))
+}
+
+/// Returns the first bytes of `input` without consuming them. Fails if they show an unsupported archive format.
 fn peek(input: &mut Stream) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    if let Some((format, command)) = decompress::foreign(&head) {
+        let message = format!("the file is {format}; unpack it with `{command} FILE > UNPACKED`");
+        return Err(io::Error::other(message));
+    }
     let rest = std::mem::replace(input, Box::new(io::empty()));
     *input = Box::new(Cursor::new(head.clone()).chain(rest));
     Ok(head)

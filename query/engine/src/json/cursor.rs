@@ -102,11 +102,6 @@ impl<'a> Cursor<'a> {
         self.rest.first().copied().unwrap_or_default()
     }
 
-    /// Bytes that are left.
-    pub(crate) fn left(&self) -> usize {
-        self.rest.len()
-    }
-
     /// Whether only white space is left.
     pub(crate) fn is_at_end(&mut self) -> bool {
         self.skip_space();

@@ -1,14 +1,10 @@
 //! The tables that a statement names, found where they are: logs, now or at a moment, and files.
 
-use std::io;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::{DataFusionError, Result, TableReference};
 use datafusion::datasource::empty::EmptyTable;
-use datafusion::datasource::listing::{
-    ListingTable, ListingTableConfig, ListingTableConfigExt as _, ListingTableUrl,
-};
 use datafusion::sql::parser::Statement;
 use pyralog_client::Permission;
 
@@ -16,12 +12,11 @@ use super::{CATALOG, SCHEMA, Session};
 use crate::copies;
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::file::{Files, is_binary, is_file};
+use crate::file::{Files, is_file};
 use crate::found::{ResolvedTable, Tables};
 use crate::look::look;
 use crate::moment::{self, Moment};
 use crate::statement::{lists_tables, made};
-use crate::stores::is_url;
 
 impl Session {
     /// The logs and files that a statement names.
@@ -48,7 +43,7 @@ impl Session {
             }
             let found = match moment::split(&name) {
                 (log, moment @ Some(_)) => self.find_log(log, moment).await?,
-                _ if is_file(&name) => {
+                _ if is_file(&name, statement) => {
                     self.find_file(&name).await.map(Some).map_err(|error| explain(&error))?
                 }
                 _ => self.find_log(&name, None).await?,
@@ -69,24 +64,14 @@ impl Session {
             let text = "this server reads logs, and no files: `pyralog sql` reads them";
             return Err(DataFusionError::Plan(text.to_owned()));
         }
-        if !is_url(name) {
-            let files = Files::find(name).map_err(DataFusionError::IoError)?;
-            if !is_binary(name) {
-                let seen = files.look().await?;
-                let shape = self.shapes.entry(name.to_owned()).or_default();
-                shape.widen(seen);
-                return Ok(ResolvedTable::Files(files, shape.clone()));
-            }
+        let files = Files::find(name, &self.context.runtime_env()).await?;
+        if let Some(table) = files.binary_table(&self.context.state()).await? {
+            return Ok(ResolvedTable::Binary(Arc::new(table)));
         }
-        let (url, state) = (ListingTableUrl::parse(name)?, self.context.state());
-        let config = ListingTableConfig::new(url).infer(&state).await.map_err(|error| {
-            if error.to_string().contains("No files for table") {
-                let text = format!("there is no file {name}");
-                return io::Error::new(io::ErrorKind::NotFound, text).into();
-            }
-            error
-        })?;
-        Ok(ResolvedTable::Binary(Arc::new(ListingTable::try_new(config)?)))
+        let seen = files.look().await?;
+        let shape = self.shapes.entry(name.to_owned()).or_default();
+        shape.widen(seen);
+        Ok(ResolvedTable::Files(files, shape.clone()))
     }
 
     /// A log, now or at a moment.

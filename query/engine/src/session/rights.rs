@@ -15,6 +15,7 @@ use crate::failure::refused;
 use crate::log::Log;
 use crate::materialized::definitions::{self, Definition};
 use crate::moment;
+use crate::registry::Registry;
 
 /// The account of a query server, which reads the catalog on behalf of users who may not read all of it.
 #[async_trait]
@@ -69,7 +70,8 @@ impl Session {
             Log::open(client, &log.name).await.map_err(refused)?
         };
         rights.require(permission, Scope::Log, &log.name)?;
-        Ok(Some(log))
+        let registry = Registry::new(log.client.clone(), self.server_account.clone());
+        Ok(Some(Log { registry, ..log }))
     }
 
     /// Refuses a log that was not found, unless the account has this permission on its name and so may know that it is not there.

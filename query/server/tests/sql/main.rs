@@ -5,10 +5,15 @@
 mod accounts;
 mod cases;
 mod copies;
+mod export;
+mod files;
 mod http;
 mod manual;
 mod materialized;
+mod parsers;
 mod postgres;
 mod program;
+mod prql;
+mod registry;
 mod rpc;
 mod server;

@@ -1,0 +1,250 @@
+//! `COPY … TO`: writes a result to a staging directory, and replaces the target only once the result is complete.
+//!
+//! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
+
+mod columns;
+mod staging;
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+
+use datafusion::common::{Result, plan_err};
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::dml::CopyTo;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::Value;
+use futures_util::TryStreamExt as _;
+use object_store::path::Path as ObjectPath;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
+
+use crate::bridge::blocking;
+use crate::file::{extension, format_extension};
+use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
+use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
+
+/// The file format of a `COPY` statement.
+pub(crate) struct ExportFormat {
+    /// The extension of the files in a target directory, without that of the compression.
+    extension: String,
+    compression: Option<Compression>,
+}
+
+#[derive(Clone, Copy)]
+enum Compression {
+    Gzip,
+    Zstd,
+}
+
+/// A `COPY` in progress. Dropping it leaves the target unchanged.
+pub(crate) struct Export {
+    format: ExportFormat,
+    store: Arc<dyn ObjectStore>,
+    is_directory: bool,
+    /// The directory that `DataFusion` writes to.
+    encoded: ObjectPath,
+    /// The path of the finished file or directory: in the staging directory if it is local, otherwise the target.
+    finished: ObjectPath,
+    local: Option<LocalStaging>,
+}
+
+impl ExportFormat {
+    /// Determines the format of a `COPY` statement, and rewrites the statement to a format that `DataFusion` knows.
+    /// Returns `None` for other statements.
+    pub(crate) fn prepare(statement: &mut Statement) -> Result<Option<Self>> {
+        let copy = match statement {
+            Statement::CopyTo(copy) => copy,
+            Statement::Explain(explain) => return Self::prepare(&mut explain.statement),
+            _ => return Ok(None),
+        };
+        let is = |key: &str, name| key.to_lowercase().trim_start_matches("format.") == name;
+        let named = copy.stored_as.iter().map(|name| name.to_lowercase());
+        let Some((format, encoder)) =
+            named.chain([format_extension(&copy.target)]).find_map(|name| {
+                let encoder = match &*name {
+                    "parquet" | "parq" => "PARQUET",
+                    "arrow" | "feather" | "ipc" => "ARROW",
+                    "csv" | "tsv" | "tab" => "CSV",
+                    "json" | "jsonl" | "ndjson" => "JSON",
+                    _ => return None,
+                };
+                Some((name, encoder))
+            })
+        else {
+            return plan_err!(
+                "cannot determine the format of {}\nuse a file extension or STORED AS with one of: parquet, arrow, csv, tsv, json, jsonl",
+                copy.target
+            );
+        };
+        copy.stored_as = Some(encoder.to_owned());
+        if matches!(&*format, "tsv" | "tab")
+            && !copy.options.iter().any(|it| is(&it.0, "delimiter"))
+        {
+            copy.options.push(("delimiter".to_owned(), Value::SingleQuotedString("\t".to_owned())));
+        }
+        let mut compression = Compression::named(&extension(&copy.target));
+        if !matches!(encoder, "CSV" | "JSON") {
+            if compression.is_some() {
+                return plan_err!("only CSV, TSV and JSON files can be compressed as a whole");
+            }
+        } else if let Some(at) = copy.options.iter().position(|it| is(&it.0, "compression")) {
+            let name = copy.options.remove(at).1.to_string().trim_matches('\'').to_lowercase();
+            compression = Compression::named(&name);
+            if compression.is_none() && !matches!(&*name, "" | "uncompressed") {
+                return plan_err!("the compression {name} is not supported\nuse gzip or zstd");
+            }
+        }
+        Ok(Some(Self { extension: format, compression }))
+    }
+
+    /// Redirects the `COPY` in a plan to a staging directory. Returns `None` if the plan does not execute the `COPY`.
+    pub(crate) fn stage(
+        self,
+        plan: &mut LogicalPlan,
+        runtime: &RuntimeEnv,
+    ) -> Result<Option<Export>> {
+        match plan {
+            LogicalPlan::Copy(copy) => Export::new(self, copy, runtime).map(Some),
+            LogicalPlan::Analyze(analyze) => self.stage(Arc::make_mut(&mut analyze.input), runtime),
+            _ => Ok(None),
+        }
+    }
+}
+
+impl Compression {
+    fn named(name: &str) -> Option<Self> {
+        match name {
+            "gz" | "gzip" => Some(Self::Gzip),
+            "zst" | "zstd" => Some(Self::Zstd),
+            _ => None,
+        }
+    }
+
+    /// Compresses a block as an independent member. Both formats define a file as a sequence of members.
+    fn compress(self, block: &[u8]) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Gzip => {
+                let mut encoder =
+                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+                encoder.write_all(block)?;
+                encoder.finish()
+            }
+            Self::Zstd => zstd::encode_all(block, zstd::DEFAULT_COMPRESSION_LEVEL),
+        }
+    }
+}
+
+impl Export {
+    fn new(format: ExportFormat, copy: &mut CopyTo, runtime: &RuntimeEnv) -> Result<Self> {
+        let target = ListingTableUrl::parse(&copy.output_url)?;
+        if target.get_glob().is_some() {
+            return plan_err!("the target of COPY cannot contain *, ? or [");
+        }
+        let is_directory = target.is_collection()
+            || target.file_extension().is_none()
+            || !copy.partition_by.is_empty();
+        let local = target.get_url().to_file_path().ok().filter(|_| target.scheme() == "file");
+        let local = local.map(|path| LocalStaging::create(&path)).transpose()?;
+        let (encoded, finished) = if let Some(local) = &local {
+            let [encoded, finished] = local.paths().map(ObjectPath::from_absolute_path);
+            (encoded?, finished?)
+        } else {
+            let mut parts: Vec<_> = target.prefix().parts().collect();
+            parts.truncate(parts.len().saturating_sub(usize::from(!is_directory)));
+            (ObjectPath::from_iter(parts).join(staging_name()?), target.prefix().clone())
+        };
+        let mut url = target.get_url().clone();
+        let file_name = if is_directory { "" } else { "result.tmp" };
+        let escaped = encoded.as_ref().replace('%', "%25");
+        url.set_path(&format!("/{escaped}/{file_name}"));
+        copy.output_url = url.into();
+        if copy.file_type.get_ext() == "csv" {
+            copy.input = Arc::new(columns::nested_as_json(Arc::clone(&copy.input))?);
+        }
+        let store = runtime.object_store(&target)?;
+        Ok(Self { format, store, is_directory, encoded, finished, local })
+    }
+
+    /// Replaces the target if the query has succeeded, and removes the staged files in any case.
+    pub(crate) async fn finish(mut self, has_succeeded: bool) -> Result<()> {
+        let published = if has_succeeded { self.publish().await } else { Ok(()) };
+        if let Ok(left) = self.list(&self.encoded).await {
+            // Readers ignore staged files, so a failure to remove them does not fail the statement.
+            self.delete(&left).await.ok();
+        }
+        published
+    }
+
+    async fn publish(&mut self) -> Result<()> {
+        let is_replaced_here = self.is_directory && self.local.is_none();
+        let mut old = if is_replaced_here { self.list(&self.finished).await? } else { Vec::new() };
+        old.retain(|file| is_exported(relative(&file.location, &self.finished)));
+        let files = self.list(&self.encoded).await?;
+        for file in &files {
+            self.move_file(file, &self.finished_path(file)?).await?;
+        }
+        if files.is_empty() && !self.is_directory {
+            self.store.put(&self.finished, Vec::new().into()).await?;
+        }
+        self.delete(&old).await?;
+        let Some(local) = self.local.take() else { return Ok(()) };
+        Ok(blocking(move || local.publish()).await?)
+    }
+
+    fn finished_path(&self, file: &ObjectMeta) -> Result<ObjectPath> {
+        if !self.is_directory {
+            return Ok(self.finished.clone());
+        }
+        let path = relative(&file.location, &self.encoded);
+        let (partitions, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let id = name.split('.').next().unwrap_or(name);
+        let compression = match self.format.compression {
+            Some(Compression::Gzip) => ".gz",
+            Some(Compression::Zstd) => ".zst",
+            None => "",
+        };
+        let (directory, extension) = (&self.finished, &self.format.extension);
+        let path = format!("{directory}/{partitions}{FILE_PREFIX}{id}.{extension}{compression}");
+        Ok(ObjectPath::parse(path)?)
+    }
+
+    async fn move_file(&self, file: &ObjectMeta, to: &ObjectPath) -> Result<()> {
+        let compression = self.format.compression;
+        if compression.is_none() && (self.local.is_some() || file.size <= RENAME_BYTES_MAX) {
+            return Ok(self.store.rename(&file.location, to).await?);
+        }
+        let mut upload = WriteMultipart::new(self.store.put_multipart(to).await?);
+        // An empty file has one empty block, because zero bytes are not a valid compressed file.
+        for start in (0..file.size.max(1)).step_by(EXPORT_BLOCK_BYTES) {
+            let range = start..file.size.min(start + EXPORT_BLOCK_BYTES as u64);
+            let mut block = bytes::Bytes::new();
+            if !range.is_empty() {
+                block = self.store.get_range(&file.location, range).await?;
+            }
+            if let Some(compression) = compression {
+                block = blocking(move || compression.compress(&block)).await?.into();
+            }
+            upload.wait_for_capacity(2).await?;
+            upload.put(block);
+        }
+        upload.finish().await?;
+        Ok(())
+    }
+
+    async fn list(&self, directory: &ObjectPath) -> Result<Vec<ObjectMeta>> {
+        Ok(self.store.list(Some(directory)).try_collect().await?)
+    }
+
+    async fn delete(&self, files: &[ObjectMeta]) -> Result<()> {
+        for file in files {
+            self.store.delete(&file.location).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the path of a file relative to a directory that contains it.
+fn relative<'a>(file: &'a ObjectPath, directory: &ObjectPath) -> &'a str {
+    file.as_ref()[directory.as_ref().len()..].trim_start_matches('/')
+}

@@ -1,0 +1,176 @@
+//! The staging directory of a `COPY` to a local path, and the atomic replacement of that path.
+//!
+//! The staging directory is on the target's file system, so that a rename can publish it. Its owner holds a lock on it.
+//! The lock ends with the process, which lets a later `COPY` remove the directory of a killed one.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+/// The prefix of the files that `COPY` writes into a directory.
+pub(super) const FILE_PREFIX: &str = "pyralog-";
+
+const STAGING_PREFIX: &str = ".pyralog-copy-";
+
+/// A locked staging directory, which is removed when this value is dropped.
+pub(super) struct LocalStaging {
+    target: PathBuf,
+    directory: PathBuf,
+    lock: File,
+}
+
+impl LocalStaging {
+    /// Creates a staging directory beside `target`. If that is impossible, for example because the target is a mount
+    /// point, creates it inside the target.
+    pub(super) fn create(target: &Path) -> io::Result<Self> {
+        // Replace what a symbolic link points to, not the link.
+        let target = target.canonicalize().unwrap_or_else(|_| target.components().collect());
+        let parent = target.parent().unwrap_or(&target);
+        let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
+        let created = if target.is_dir() && device(&target) != device(parent) {
+            Self::create_in(&target, &target)
+        } else {
+            Self::create_in(parent, &target).or_else(|error| {
+                if target.is_dir() { Self::create_in(&target, &target) } else { Err(error) }
+            })
+        };
+        created.map_err(|error| cannot_write(&target, &error))
+    }
+
+    fn create_in(parent: &Path, target: &Path) -> io::Result<Self> {
+        let directory = parent.join(staging_name()?);
+        fs::create_dir_all(&directory)?;
+        let lock = open(&directory)?;
+        // Some network file systems cannot lock directories. No other process can then take the lock either.
+        lock.try_lock().ok();
+        remove_abandoned(parent, &directory);
+        Ok(Self { target: target.to_owned(), directory, lock })
+    }
+
+    /// Returns the directory for the encoded files, and the path of the finished file or directory.
+    pub(super) fn paths(&self) -> [PathBuf; 2] {
+        ["encoded", "finished"].map(|name| self.directory.join(name))
+    }
+
+    /// Syncs the finished file or directory, and replaces the target with it.
+    pub(super) fn publish(self) -> io::Result<()> {
+        self.replace_target().map_err(|error| cannot_write(&self.target, &error))
+    }
+
+    fn replace_target(&self) -> io::Result<()> {
+        let ([_, finished], target) = (self.paths(), &self.target);
+        if !finished.exists() {
+            fs::create_dir(&finished)?; // A result without rows has no files.
+        }
+        let new = tree(&finished)?;
+        new.iter().try_for_each(|path| open(&finished.join(path))?.sync_all())?;
+        open(&finished)?.sync_all()?;
+        if let Ok(old) = target.metadata()
+            && old.file_type() == finished.metadata()?.file_type()
+        {
+            fs::set_permissions(&finished, old.permissions())?;
+        }
+        if finished.is_dir() && target.is_dir() {
+            self.replace_directory(&finished, &new)?;
+        } else {
+            fs::rename(&finished, target)?;
+        }
+        self.lock.sync_all()?;
+        open(self.directory.parent().unwrap_or(target))?.sync_all()
+    }
+
+    /// Exchanges the directories in one step if the target contains only the files of an earlier `COPY`. Otherwise
+    /// moves the new files in and deletes the earlier ones, so that all other files stay in place.
+    fn replace_directory(&self, finished: &Path, new: &[PathBuf]) -> io::Result<()> {
+        let target = &self.target;
+        let old = tree(target)?;
+        let is_ours = |path: &&PathBuf| is_exported(&path.to_string_lossy());
+        let is_partition = |path: &PathBuf| is_partition_directory(target, path);
+        // Exchanging the working directory would leave the user's shell in a deleted directory.
+        if old.iter().all(|path| is_ours(&path) || is_partition(path))
+            && !std::env::current_dir().is_ok_and(|current| current.starts_with(target))
+            && renameat_with(CWD, finished, CWD, target, RenameFlags::EXCHANGE).is_ok()
+        {
+            return Ok(());
+        }
+        for path in new {
+            if finished.join(path).is_dir() {
+                fs::create_dir_all(target.join(path))?;
+            } else {
+                fs::rename(finished.join(path), target.join(path))?;
+            }
+        }
+        old.iter().filter(is_ours).try_for_each(|path| fs::remove_file(target.join(path)))?;
+        let mut directories = new.iter().map(|path| target.join(path)).filter(|it| it.is_dir());
+        directories.try_for_each(|path| open(&path)?.sync_all())?;
+        open(target)?.sync_all()
+    }
+}
+
+impl Drop for LocalStaging {
+    fn drop(&mut self) {
+        // If this fails, the next `COPY` to this place removes the directory.
+        fs::remove_dir_all(&self.directory).ok();
+    }
+}
+
+/// Returns a new name for a staging directory.
+pub(super) fn staging_name() -> io::Result<String> {
+    let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(format!("{STAGING_PREFIX}{id:016x}"))
+}
+
+/// Returns whether `COPY` has written the file at this path within its target: `[column=value/…]pyralog-ID[_N].EXT`.
+pub(super) fn is_exported(path: &str) -> bool {
+    let mut parts = path.rsplit('/');
+    let name = parts.next().and_then(|name| name.strip_prefix(FILE_PREFIX)?.split_once('.'));
+    let id = name.and_then(|(stem, _)| stem.split('_').next());
+    id.is_some_and(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+        && parts.all(|directory| directory.contains('='))
+}
+
+/// Lists the entries of a directory and of its partition directories, as relative paths with parents first.
+fn tree(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    let mut pending = if root.is_dir() { vec![PathBuf::new()] } else { Vec::new() };
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(root.join(&directory))? {
+            let path = directory.join(entry?.file_name());
+            if is_partition_directory(root, &path) {
+                pending.push(path.clone());
+            }
+            found.push(path);
+        }
+    }
+    Ok(found)
+}
+
+fn is_partition_directory(root: &Path, path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().contains(&b'='))
+        && root.join(path).symlink_metadata().is_ok_and(|it| it.is_dir())
+}
+
+/// Removes the staging directories of killed processes. An empty one may belong to a process that is about to lock it.
+fn remove_abandoned(parent: &Path, own: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX)
+            && path != own
+            && path.join("encoded").exists()
+            && open(&path).is_ok_and(|directory| directory.try_lock().is_ok())
+        {
+            fs::remove_dir_all(path).ok(); // It may belong to another user.
+        }
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).open(path)
+}
+
+fn cannot_write(target: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot write {}: {error}", target.display()))
+}

@@ -1,0 +1,139 @@
+//! Splits delimited text into cells, and recognizes the cells that are numbers.
+//!
+//! The `csv` crate is not used, because it accepts a quote that is never closed and returns all later rows as one cell.
+
+use std::borrow::Cow;
+
+use super::text::{SyntaxError, Window};
+use crate::limits::ROW_CELLS_MAX;
+
+/// The delimiter of a file with a single column.
+pub(super) const NO_DELIMITER: u8 = b'\n';
+
+/// The rules for splitting rows into cells.
+#[derive(Clone, Copy)]
+pub(super) struct RowSyntax {
+    pub(super) delimiter: u8,
+    /// Whether `\"` and `\\` are escapes in quoted cells. A doubled quote always is.
+    pub(super) has_backslash_escapes: bool,
+}
+
+/// A parsed row.
+pub(super) struct Row<'a> {
+    /// The cells, of which there is at least one.
+    pub(super) cells: Vec<Cow<'a, str>>,
+    /// The offset of the next row.
+    pub(super) end: usize,
+    /// Whether a cell begins with a quote but continues after the closing quote. Such a cell is taken literally.
+    pub(super) has_stray_quote: bool,
+}
+
+impl Row<'_> {
+    /// Returns the number of cells that contain more than whitespace.
+    pub(super) fn filled(&self) -> usize {
+        self.cells.iter().filter(|cell| !cell.trim().is_empty()).count()
+    }
+}
+
+impl RowSyntax {
+    /// Parses the row at `start`. Returns `None` if no complete row is loaded.
+    pub(super) fn row(
+        self,
+        window: Window<'_>,
+        start: usize,
+    ) -> Result<Option<Row<'_>>, SyntaxError> {
+        let (text, bytes) = (window.text, window.text.as_bytes());
+        if start == text.len() {
+            return Ok(None);
+        }
+        let after_spaces = |at: usize| text.len() - text[at..].trim_start_matches(' ').len();
+        let cell_end = |at: usize| {
+            memchr::memchr3(self.delimiter, b'\n', b'\r', &bytes[at..])
+                .map_or(text.len(), |n| at + n)
+        };
+        let (mut row, mut at) = (Row { cells: Vec::new(), end: 0, has_stray_quote: false }, start);
+        while row.cells.len() < ROW_CELLS_MAX {
+            let (open, mut end) = (after_spaces(at), cell_end(at));
+            let mut cell = Cow::Borrowed(&text[at..end]);
+            if open < end && bytes[open] == b'"' {
+                match self.quoted(&text[open + 1..]).map(|(it, len)| (it, open + 1 + len)) {
+                    None if !window.is_last => return Ok(None),
+                    Some((content, close)) if text[close..cell_end(close)].trim().is_empty() => {
+                        (cell, end) = (content, cell_end(close));
+                    }
+                    Some((content, _)) if !content.contains(['\n', '\r']) => {
+                        row.has_stray_quote = true;
+                    }
+                    _ => return Err(quote_error(open)),
+                }
+            }
+            row.cells.push(cell);
+            if self.delimiter == NO_DELIMITER || bytes.get(end) != Some(&self.delimiter) {
+                return Ok(window.skip_line_ending(end).map(|end| Row { end, ..row }));
+            }
+            at = end + 1;
+        }
+        let message = format!("the row has more than {ROW_CELLS_MAX} cells");
+        Err(SyntaxError { at: start, message })
+    }
+
+    /// Parses the text after an opening quote. Returns the content and its length including the closing quote.
+    fn quoted(self, text: &str) -> Option<(Cow<'_, str>, usize)> {
+        let (bytes, mut content) = (text.as_bytes(), Cow::Borrowed(""));
+        let escape = if self.has_backslash_escapes { b'\\' } else { b'"' };
+        let (mut copied, mut at) = (0, 0);
+        loop {
+            at += memchr::memchr2(b'"', escape, &bytes[at..])?;
+            match (bytes[at], bytes.get(at + 1)) {
+                (b'"', Some(b'"')) | (b'\\', Some(b'"' | b'\\')) => {
+                    content += &text[copied..at];
+                    (copied, at) = (at + 1, at + 2);
+                }
+                (b'"', _) => return Some((content + &text[copied..at], at + 1)),
+                _ => at += 1,
+            }
+        }
+    }
+}
+
+pub(super) fn quote_error(at: usize) -> SyntaxError {
+    let message = "a quoted cell is not closed properly; write a quote inside a cell as \"\", and put that cell in quotes";
+    SyntaxError { at, message: message.to_owned() }
+}
+
+/// Returns whether a cell is a JSON number that is unlikely to be a code, unlike `007`, `+49` and `12E4`.
+pub(super) fn is_plain_number(cell: &str) -> bool {
+    is_json_number(cell) && (!cell.contains(['e', 'E']) || cell[1..].contains(['.', '+', '-']))
+}
+
+/// Returns a cell of a numeric column as a JSON number. It accepts padding, `.5`, `5.`, `1e5`, `NaN` and `inf`.
+pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
+    let cell = cell.trim();
+    if is_json_number(cell) {
+        return Some(cell.into());
+    }
+    let (sign, digits) = cell.split_at(usize::from(cell.starts_with('-')));
+    let completed = match &*digits.to_ascii_lowercase() {
+        "nan" => return Some("NaN".into()),
+        "inf" | "infinity" => return Some(format!("{sign}Infinity").into()),
+        _ if digits.starts_with('.') => format!("{sign}0{digits}"),
+        _ if digits.ends_with('.') => format!("{cell}0"),
+        _ => return None,
+    };
+    is_json_number(&completed).then(|| completed.into())
+}
+
+fn is_json_number(cell: &str) -> bool {
+    let is_digits =
+        |digits: &str| !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit());
+    let unsigned = cell.strip_prefix('-').unwrap_or(cell);
+    if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
+        return false;
+    }
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
+    is_digits(whole)
+        && (whole.len() == 1 || !whole.starts_with('0'))
+        && is_digits(fraction)
+        && is_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent))
+}

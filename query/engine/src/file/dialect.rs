@@ -1,0 +1,173 @@
+//! Detects the delimiter, the header and the numeric columns of delimited text from its first rows.
+
+use std::collections::BTreeMap;
+
+use super::cells::{NO_DELIMITER, Row, RowSyntax, lenient_number};
+use super::text::Window;
+use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
+
+/// The usual placeholders for a missing number. They stay text, but do not make their column a text column.
+const PLACEHOLDERS: [&str; 6] = ["", "-", "n/a", "na", "null", "none"];
+
+/// The layout of a file of delimited text.
+pub(super) struct Dialect {
+    pub(super) syntax: RowSyntax,
+    /// The cells of the header, which are empty if the file has no header.
+    pub(super) header: Vec<String>,
+    /// Whether every line ends with a delimiter, which does not begin a column.
+    pub(super) has_trailing_delimiter: bool,
+    /// The offset of the first data row.
+    pub(super) data_start: usize,
+    /// For each column, whether its first rows contain numbers and no other text.
+    pub(super) is_numeric: Vec<bool>,
+}
+
+/// The first rows of a file, as one syntax splits them.
+struct Sample<'a> {
+    syntax: RowSyntax,
+    rows: Vec<Row<'a>>,
+    /// The most common number of cells among the rows that have several, or 1.
+    width: usize,
+    /// The number of well-formed rows that have this many cells.
+    matches: usize,
+}
+
+impl Dialect {
+    /// Returns the dialect of a file, or `None` for plain text.
+    pub(super) fn detect(window: Window<'_>, extension: &str) -> Option<Self> {
+        let (declared, start) = preamble(window);
+        let preferred = if matches!(extension, "tsv" | "tab") { b'\t' } else { b',' };
+        let delimiters = declared.map_or(b"|\t;,".to_vec(), |delimiter| vec![delimiter]);
+        let escapes: &[bool] = if window.text.contains("\\\"") { &[true, false] } else { &[false] };
+        let sample = |delimiter, has_backslash_escapes| {
+            Sample::new(RowSyntax { delimiter, has_backslash_escapes }, window, start)
+        };
+        let samples = delimiters.iter().flat_map(|it| escapes.iter().map(|has| sample(*it, *has)));
+        let mut best = samples.max_by_key(|it| {
+            let is_preferred = it.syntax.delimiter == preferred;
+            (it.matches, is_preferred && preferred == b'\t', it.width, is_preferred)
+        })?;
+        let mut first = best.title_rows();
+        if best.rows.get(first).is_some_and(|row| row.cells.len() == 1 && !has_number(row)) {
+            // The header has one name, so any delimiter in the rows is part of a value.
+            (best, first) = (sample(NO_DELIMITER, best.syntax.has_backslash_escapes), 0);
+        }
+        let has_header = best.rows.get(first).is_some_and(|row| !has_number(row));
+        let (skipped, data) = best.rows.split_at(first + usize::from(has_header));
+        let cells = best.rows.get(first).map_or(&[][..], |row| &row.cells);
+        let dialect = Self {
+            syntax: best.syntax,
+            header: cells.iter().map(|it| if has_header { it.trim() } else { "" }.into()).collect(),
+            has_trailing_delimiter: cells.len() > 1
+                && best.rows[first..]
+                    .iter()
+                    .all(|row| row.cells.get(cells.len() - 1).is_none_or(|it| it.is_empty())),
+            data_start: skipped.last().map_or(start, |row| row.end),
+            is_numeric: (0..cells.len()).map(|column| is_numeric(data, column)).collect(),
+        };
+        let is_delimited = matches!(extension, "csv" | "tsv" | "tab") || declared.is_some();
+        (is_delimited || dialect.is_evident(data, extension)).then_some(dialect)
+    }
+
+    /// Returns whether a file is a table although its extension does not say so. Log lines often contain delimiters.
+    fn is_evident(&self, data: &[Row<'_>], extension: &str) -> bool {
+        let data = || data.iter().filter(|row| row.filled() > 0);
+        let regular = data().filter(|row| row.cells.len() == self.header.len()).count();
+        let is_name = |name: &String| {
+            !name.starts_with(|first: char| first.is_ascii_digit())
+                && !name.contains([':', '=', '"'])
+                && name.split(' ').count() <= 5
+        };
+        let has_names = self.header.iter().any(|name| !name.is_empty());
+        let has_numbers = self.is_numeric.contains(&true);
+        regular > 0
+            && 10 * regular >= 9 * data().count()
+            && if has_names {
+                self.header.iter().all(is_name) && (self.header.len() > 1 || has_numbers)
+            } else {
+                has_numbers && extension != "log"
+            }
+    }
+}
+
+impl<'a> Sample<'a> {
+    fn new(syntax: RowSyntax, window: Window<'a>, start: usize) -> Self {
+        let (mut rows, mut widths) = (Vec::<Row<'_>>::new(), BTreeMap::new());
+        while rows.len() < SNIFFED_ROWS
+            && let Ok(Some(row)) = syntax.row(window, rows.last().map_or(start, |row| row.end))
+        {
+            if row.cells.len() > 1 && !row.has_stray_quote {
+                *widths.entry(row.cells.len()).or_insert(0) += 1;
+            }
+            rows.push(row);
+        }
+        let (width, matches) = widths.into_iter().max_by_key(|(_, rows)| *rows).unwrap_or((1, 0));
+        Self { syntax, rows, width, matches }
+    }
+
+    /// Returns the number of rows above the header. Skipping data would be worse than keeping a title, so this
+    /// requires evidence.
+    fn title_rows(&self) -> usize {
+        let is_comment = |row: &Row<'_>| row.cells[0].starts_with("# ");
+        let is_full = |row: &Row<'_>| {
+            row.cells.len() >= self.width
+                && (row.filled() > 1 || row.filled() == 1 && row.cells[0].is_empty())
+        };
+        let mut candidates = self.rows.iter().take(TITLE_ROWS_MAX);
+        let Some(index) = candidates.position(|row| is_full(row) && !is_comment(row)) else {
+            return 0;
+        };
+        let (titles, [header, data @ ..]) = self.rows.split_at(index) else { return 0 };
+        let Some(last) = titles.last() else { return 0 };
+        if has_number(header) {
+            // A comment with as many cells as the data is the header, as NumPy writes it.
+            let is_remark = |row: &Row<'_>| is_comment(row) && row.cells.len() != self.width;
+            return if titles.iter().all(is_remark) { index } else { 0 };
+        }
+        let is_set_apart = last.filled() == 0 || is_comment(last);
+        let are_short = titles.iter().all(|row| 2 * row.filled() <= self.width || is_comment(row));
+        let data_rows = || data.iter().filter(|row| row.filled() > 0);
+        let is_table =
+            2 * data_rows().filter(|row| row.cells.len() > 1).count() > data_rows().count();
+        // In a single column such as `name`, `Doe, John`, `Roe, Jane`, the first line is the header.
+        let may_be_one_column = titles[0].cells.len() == 1
+            && (!titles[0].cells[0].contains(' ') || header.cells[1].starts_with(' '))
+            && !data.iter().any(has_number);
+        let is_title = if is_set_apart {
+            is_table || data_rows().count() == 0
+        } else {
+            is_table && are_short && !may_be_one_column
+        };
+        if is_title { index } else { 0 }
+    }
+}
+
+/// Skips leading blank lines and Excel's `sep=;` line. Returns the declared delimiter and the offset of the rest.
+fn preamble(window: Window<'_>) -> (Option<u8>, usize) {
+    let (mut declared, mut at) = (None, 0);
+    while let Some(line) = window.line(at) {
+        match line.trim_end_matches(['\r', '\n']).trim_matches('"').as_bytes() {
+            [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', delimiter] => declared = Some(*delimiter),
+            _ if line.trim_matches([' ', '\r', '\n']).is_empty() => {}
+            _ => break,
+        }
+        at += line.len();
+    }
+    (declared, at)
+}
+
+/// Returns whether a row contains a number or a boolean, which a header does not.
+fn has_number(row: &Row<'_>) -> bool {
+    row.cells.iter().any(|cell| is_finite_number(cell) || matches!(&**cell, "true" | "false"))
+}
+
+fn is_finite_number(cell: &str) -> bool {
+    cell.contains(|it: char| it.is_ascii_digit()) && lenient_number(cell).is_some()
+}
+
+fn is_numeric(rows: &[Row<'_>], column: usize) -> bool {
+    let cells = || rows.iter().filter_map(|row| row.cells.get(column));
+    let is_placeholder = |cell: &str| PLACEHOLDERS.iter().any(|it| it.eq_ignore_ascii_case(cell));
+    cells().any(|cell| is_finite_number(cell))
+        && cells().all(|cell| lenient_number(cell).is_some() || is_placeholder(cell.trim()))
+}

@@ -1,0 +1,161 @@
+//! Finds and opens files on a local disk or in an object store.
+
+use std::fmt;
+use std::fs::OpenOptions;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use datafusion::arrow::datatypes::Schema;
+use datafusion::arrow::ipc::{convert::fb_to_schema, reader::read_footer_length, root_as_footer};
+use datafusion::common::Result;
+use datafusion::datasource::listing::ListingTableUrl;
+use datafusion::execution::runtime_env::RuntimeEnv;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use glob::{MatchOptions, Pattern};
+use object_store::path::Path as ObjectPath;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use pyralog_text::Stream;
+
+use crate::bridge::{block_on, blocking};
+use crate::error::external;
+use crate::stores::is_url;
+
+const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The location of one file.
+#[derive(Clone, Debug)]
+pub(super) enum FileLocation {
+    Local(PathBuf),
+    Remote { store: Arc<dyn ObjectStore>, path: ObjectPath, url: String },
+}
+
+/// A blocking reader for an object in a store.
+struct Download {
+    chunks: BoxStream<'static, object_store::Result<Bytes>>,
+    chunk: Bytes,
+}
+
+impl FileLocation {
+    /// Returns the schema in the footer of a remote Arrow file, or `None` for any other file. `DataFusion` looks for it at
+    /// the start of a remote file, where it does not expect the padding that its own writer adds.
+    pub(super) async fn arrow_schema(&self) -> Result<Option<Schema>> {
+        let Self::Remote { store, path, .. } = self else { return Ok(None) };
+        let size = store.head(path).await?.size;
+        let end = size.saturating_sub(10);
+        let trailer = store.get_range(path, end..size).await?;
+        let Ok(Ok(len)) = trailer[..].try_into().map(read_footer_length) else { return Ok(None) };
+        let footer = store.get_range(path, end.saturating_sub(len as u64)..end).await?;
+        Ok(root_as_footer(&footer).ok().and_then(|footer| footer.schema()).map(fb_to_schema))
+    }
+
+    /// Opens the file. This call and the reads block.
+    pub(super) fn open(&self) -> io::Result<Stream> {
+        Ok(match self {
+            Self::Local(path) => Box::new(OpenOptions::new().read(true).open(path)?),
+            Self::Remote { store, path, .. } => {
+                let chunks = block_on(store.get(path))?.into_stream().fuse().boxed();
+                Box::new(Download { chunks, chunk: Bytes::new() })
+            }
+        })
+    }
+}
+
+impl fmt::Display for FileLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Local(path) => path.display().fmt(f),
+            Self::Remote { url, .. } => url.fmt(f),
+        }
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            let Some(chunk) = block_on(self.chunks.next()) else { return Ok(0) };
+            self.chunk = chunk?;
+        }
+        (&self.chunk.split_to(into.len().min(self.chunk.len()))[..]).read(into)
+    }
+}
+
+pub(super) fn is_pattern(name: &str) -> bool {
+    name.contains(WILDCARDS)
+}
+
+/// Returns the files that a name refers to, sorted by name. There is at least one.
+pub(super) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocation>> {
+    let found = if is_url(name) {
+        find_remote(name, runtime).await?
+    } else {
+        let name = name.to_owned();
+        blocking(move || find_local(&name)).await?.into_iter().map(FileLocation::Local).collect()
+    };
+    if found.is_empty() {
+        let message = format!("there is no file {name}");
+        return Err(io::Error::new(io::ErrorKind::NotFound, message).into());
+    }
+    Ok(found)
+}
+
+fn find_local(name: &str) -> io::Result<Vec<PathBuf>> {
+    let path = Path::new(name);
+    if path.is_file() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let is_directory = path.is_dir();
+    let pattern = if is_directory { format!("{}/*", Pattern::escape(name)) } else { name.into() };
+    let mut files = Vec::new();
+    for found in glob::glob(&pattern).map_err(|error| io::Error::other(error.msg))? {
+        let found = found?;
+        let file_name = found.file_name().unwrap_or_default().to_string_lossy();
+        if found.is_file() && (!is_directory || is_data_file(&file_name)) {
+            files.push(found);
+        } else if is_directory && found.is_dir() && is_partition_directory(&file_name) {
+            files.extend(find_local(&found.to_string_lossy())?);
+        }
+    }
+    Ok(files)
+}
+
+async fn find_remote(name: &str, runtime: &RuntimeEnv) -> Result<Vec<FileLocation>> {
+    let wildcard = name.find(WILDCARDS).and_then(|at| name[..at].rfind('/'));
+    let (base, pattern) = name.split_at(wildcard.map_or(name.len(), |slash| slash + 1));
+    let url = ListingTableUrl::parse(base)?;
+    let store = runtime.object_store(&url)?;
+    let location = |path, url| FileLocation::Remote { store: Arc::clone(&store), path, url };
+    if !url.is_collection() {
+        match store.head(url.prefix()).await {
+            Err(object_store::Error::NotFound { .. }) => {}
+            found => return Ok(vec![location(found?.location, name.to_owned())]),
+        }
+    }
+    let pattern = wildcard.map(|_| Pattern::new(pattern)).transpose().map_err(external)?;
+    let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
+    let mut paths: Vec<_> =
+        store.list(Some(url.prefix())).map_ok(|object| object.location).try_collect().await?;
+    paths.sort_unstable();
+    let selected = paths.into_iter().filter_map(|path| {
+        let relative = path.as_ref().strip_prefix(url.prefix().as_ref())?.trim_start_matches('/');
+        let mut parts = relative.rsplit('/');
+        let is_selected = match &pattern {
+            Some(pattern) => pattern.matches_with(relative, options),
+            None => is_data_file(parts.next()?) && parts.all(is_partition_directory),
+        };
+        let url = format!("{}/{relative}", base.strip_suffix('/').unwrap_or(base));
+        is_selected.then(|| location(path, url))
+    });
+    Ok(selected.collect())
+}
+
+/// Returns whether a file belongs to the table of its directory. Markers such as `_SUCCESS` and hidden files do not.
+fn is_data_file(name: &str) -> bool {
+    !name.is_empty() && !name.starts_with('.') && (!name.starts_with('_') || name.contains('.'))
+}
+
+fn is_partition_directory(name: &str) -> bool {
+    name.contains('=')
+}

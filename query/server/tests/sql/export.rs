@@ -1,0 +1,108 @@
+//! `COPY`: its formats, and how it replaces its target.
+
+use std::fs;
+use std::path::Path;
+
+use pyralog_query::output::Format;
+
+use crate::files::Local;
+use crate::server::Served;
+
+/// A query that fails after it has produced several batches.
+const FAILING: &str = "(SELECT 1 / (50000 - value) AS n, 'a' AS k FROM generate_series(1, 50000))";
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> =
+        entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn every_format_holds_headers_and_nested_columns() {
+    let (served, local) = (Served::start(), Local::new());
+    served.fill("a", 1, []);
+    let insert =
+        r#"INSERT INTO a (_headers, value) VALUES (MAP {'h': 'v'}, '{"s":"x,\t","o":{"l":[1]}}')"#;
+    served.ask(insert, Format::Csv).unwrap();
+    let expected =
+        "count\n1\ns,o,_headers\n\"x,\t\",\"{\"\"l\"\":[1]}\",\"{\"\"h\"\":\"\"v\"\"}\"\n";
+    for (extension, start) in [
+        ("parquet", &b"PAR1"[..]),
+        ("arrow", b"ARROW1"),
+        ("feather", b"ARROW1"),
+        ("csv", b"_partition,"),
+        ("tsv", b"_partition\t"),
+        ("json", b"{"),
+        ("jsonl", b"{"),
+        ("csv.gz", b"\x1f\x8b"),
+        ("ndjson.zst", b"\x28\xb5"),
+    ] {
+        let path = local.path(&format!("a.{extension}"));
+        for target in [path.to_str().unwrap(), &format!("memory:///a.{extension}")] {
+            let sql = format!("COPY a TO '{target}'; SELECT s, o, _headers FROM '{target}'");
+            assert_eq!(served.ask(&sql, Format::Csv).unwrap(), expected, "{target}");
+        }
+        assert!(fs::read(path).unwrap().starts_with(start), "{extension}");
+    }
+}
+
+#[test]
+fn a_failed_copy_leaves_the_target_unchanged() {
+    let mut local = Local::new();
+    for (target, options) in [
+        ("@/a.csv", ""),
+        ("@/d/", "STORED AS PARQUET"),
+        ("@/p/", "STORED AS CSV PARTITIONED BY (k)"),
+        ("memory:///a.csv.gz", ""),
+        ("memory:///d/", "STORED AS JSON"),
+    ] {
+        local.csv(&format!("COPY (SELECT 7 AS n, 'a' AS k) TO '{target}' {options}"));
+        for prefix in ["", "EXPLAIN ANALYZE"] {
+            let failed = local.csv(&format!("{prefix} COPY {FAILING} TO '{target}' {options}"));
+            assert!(failed.contains("Divide by zero"), "{failed}");
+            assert_eq!(local.csv(&format!("SELECT n FROM '{target}'")), "n\n7\n", "{target}");
+        }
+    }
+    assert_eq!(names(&local.path("")), ["a.csv", "d", "p"]);
+}
+
+#[test]
+fn a_directory_loses_the_files_of_earlier_runs_and_no_others() {
+    let mut local = Local::new();
+    fs::create_dir(local.path("shared")).unwrap();
+    local.write("shared/customersbackup1.csv", "n\n100\n");
+    for (target, others) in [("@/own", 0), ("@/shared", 100), ("memory:///d", 0)] {
+        for (n, partitions) in
+            [(1, ""), (2, "PARTITIONED BY (k)"), (4, "PARTITIONED BY (k)"), (8, "")]
+        {
+            let rows = format!("(SELECT {n} AS n, 'k{n}' AS k)");
+            local.csv(&format!("COPY {rows} TO '{target}' STORED AS TSV {partitions}"));
+            let sum = local.csv(&format!("SELECT sum(n) AS n FROM '{target}/'"));
+            assert_eq!(sum, format!("n\n{}\n", n + others), "{target}");
+        }
+    }
+    assert_eq!(names(&local.path("own")).len(), 1);
+}
+
+#[test]
+fn a_copy_can_replace_its_own_input() {
+    let mut local = Local::new();
+    local.write("a.csv", "n\n1\n");
+    let sql = "COPY (SELECT n + 1 AS n FROM '@/a.csv') TO '@/a.csv'; SELECT * FROM '@/a.csv'";
+    assert_eq!(local.csv(sql), "n\n2\n");
+}
+
+#[test]
+fn a_copy_removes_the_staging_directories_of_killed_processes_only() {
+    let mut local = Local::new();
+    for name in [".pyralog-copy-killed/encoded", ".pyralog-copy-running/encoded"] {
+        fs::create_dir_all(local.path(name)).unwrap();
+    }
+    let running =
+        fs::OpenOptions::new().read(true).open(local.path(".pyralog-copy-running")).unwrap();
+    running.lock().unwrap();
+    local.csv("COPY (SELECT 1 AS n) TO '@/a.csv'");
+    assert_eq!(names(&local.path("")), [".pyralog-copy-running", "a.csv"]);
+}

@@ -1,0 +1,234 @@
+//! Text files in the forms in which people save them.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyralog_client::Security;
+use pyralog_query::output::{Format, Printer};
+use pyralog_query::{Bridge, Session, Settings, parse};
+use serde_json::json;
+use tempfile::TempDir;
+
+/// A session without a server, and a temporary directory that `@` stands for in its statements.
+pub(crate) struct Local {
+    session: Session,
+    bridge: Bridge,
+    folder: TempDir,
+}
+
+/// A seeded xorshift generator.
+pub(crate) struct Random(pub(crate) usize);
+
+impl Random {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        self.0 % end
+    }
+
+    /// Concatenates up to `count_max` of the pieces.
+    pub(crate) fn text(&mut self, pieces: &[&str], count_max: usize) -> String {
+        (0..self.below(count_max + 1)).map(|_| pieces[self.below(pieces.len())]).collect()
+    }
+}
+
+impl Local {
+    pub(crate) fn new() -> Self {
+        let settings = Settings {
+            servers: Vec::new(),
+            security: Security::default(),
+            timeout: Duration::from_secs(20),
+            memory: 256 << 20,
+            time: None,
+            rows: None,
+            files: true,
+            threads: 2,
+            cache: None,
+        };
+        let (session, folder) = (Session::new(settings).unwrap(), tempfile::tempdir().unwrap());
+        Self { session, bridge: Bridge::start(2).unwrap(), folder }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        std::fs::write(self.path(name), content).unwrap();
+    }
+
+    /// Returns the result of the last statement, or the first error.
+    pub(crate) fn query(&mut self, sql: &str, format: Format) -> String {
+        let folder = self.folder.path().to_str().unwrap();
+        let mut text = Vec::new();
+        for statement in parse(&sql.replace("@/", &format!("{folder}/"))).unwrap() {
+            text.clear();
+            let mut printer = Printer::new(&mut text, format, None, None);
+            let run = self.session.run(&statement, &mut printer);
+            if let Err(failure) = self.bridge.run(Some(Duration::from_mins(2)), run) {
+                return format!("error: {}", failure.message().replace(folder, "@"));
+            }
+        }
+        String::from_utf8(text).unwrap()
+    }
+
+    pub(crate) fn csv(&mut self, sql: &str) -> String {
+        self.query(sql, Format::Csv)
+    }
+}
+
+/// Returns the rows of a file with this content.
+fn read(name: &str, content: impl AsRef<[u8]>, format: Format) -> String {
+    let mut local = Local::new();
+    local.write(name, content);
+    local.query(&format!("SELECT * FROM '@/{name}'"), format)
+}
+
+#[test]
+fn a_table_is_the_same_however_it_was_saved() {
+    let expected = "{\"id\":1,\"name\":\"Zoë, \\\"A\\\"\",\"code\":\"007\"}\n{\"id\":2,\"name\":null,\"code\":\"1,5\"}\n";
+    let plain = "id,name,code\n1,\"Zoë, \"\"A\"\"\",007\n2,,\"1,5\"\n";
+    let semicolons = "id;name;code\r\n1;Zoë, \"A\";007\r\n2;;1,5\r\n";
+    for text in [
+        plain,
+        semicolons,
+        &semicolons.replace(';', "\t"),
+        &semicolons.replace(';', "|"),
+        &semicolons.replace("\r\n", ";\r\n"),
+        &format!("sep=;\r\n{semicolons}"),
+        &format!("Report\n\n{plain}\n,,\n"),
+        &format!("Report of March,,\n{plain}"),
+        &format!("# exported, by a, script\n{plain}"),
+        &format!("\u{feff}{plain}\x1a"),
+        &plain.replace('\n', "\r"),
+        &plain.replace('\n', "\r\r\n"),
+        &plain.replace("\"\"A\"\"", "\\\"A\\\""),
+        "id , name,code\n 1, \"Zoë, \"\"A\"\"\",007\n2 ,, \"1,5\"",
+    ] {
+        assert_eq!(read("a.csv", text, Format::Json), expected, "{text:?}");
+    }
+    let utf16: Vec<u8> = semicolons.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(read("a.txt", utf16, Format::Json), expected);
+}
+
+#[test]
+fn no_row_or_column_of_delimited_text_is_lost() {
+    for (text, expected) in [
+        ("id,note,n,empty\n1,,10,\n2,hi,20,\n", "id,note,n,empty\n1,,10,\n2,hi,20,\n"),
+        ("b,a\n", "b,a\n"),
+        ("1,2\n3,4,5\n", "column1,column2,column3\n1,2,\n3,4,5\n"),
+        (",a,a\n0,x,\"y\nz\"\n", "column1,a,a_\n0,x,\"y\nz\"\n"),
+        ("a,b\n1,2\n,\n\n3\n", "a,b\n1,2\n,\n3,\n"),
+        ("comment\nfine\n\nslow; very\nbad\n", "comment\nfine\n\nslow; very\nbad\n"),
+        ("name\nDoe, J\nRoe, J\n", "name\n\"Doe, J\"\n\"Roe, J\"\n"),
+        ("a,b\n1,5\" disk\n2,\"a\"b\n", "a,b\n1,\"5\"\" disk\"\n2,\"\"\"a\"\"b\"\n"),
+        ("a,b,c\n1e-05,N/A,12E4\n .5,3,AB\n", "a,b,c\n0.00001,N/A,12E4\n0.5,3,AB\n"),
+    ] {
+        assert_eq!(read("a.csv", text, Format::Csv), expected, "{text:?}");
+    }
+}
+
+#[test]
+fn json_is_the_same_however_it_was_saved() {
+    for text in [
+        "{\"a\":1}\n\n{\"a\":2}",
+        "\u{feff}{\"a\":1}\r\n{\"a\":2}\r\n",
+        "# export\n{\"a\":1},\n{\"a\":2},\n",
+        "{\"a\":1}{\"a\":2}\n",
+        "\x1e{\"a\":1}\n\x1e{\"a\":2}\n",
+        "[{\"a\":1},\n{\"a\":2}]\n",
+        "[\n{\"a\":1},\n{\"a\":2}\n]\n",
+        "[{\"a\":1}]\n[{\"a\":2}]",
+        "[{\"a\":1}] {\"a\":2}",
+        "{\n\"a\":1\n}\n{\n\"a\":2}",
+        "{\"a\":1}\n{\n\"a\":2\n}\n",
+    ] {
+        for name in ["a.json", "a.log"] {
+            assert_eq!(read(name, text, Format::Csv), "a\n1\n2\n", "{name}: {text:?}");
+        }
+    }
+    assert_eq!(
+        read("a.jsonl", "start\n{\"a\":1}\n", Format::Csv),
+        "a,value\n,start\n1,\"{\"\"a\"\":1}\"\n"
+    );
+}
+
+#[test]
+fn plain_text_has_one_row_per_line() {
+    for line in ["[2026-03-01] a", "2026-03-01 10:00:00,123 INFO a", "Mar 1 10:00:00 h a; b", "a"] {
+        let row = format!("{}\n", json!({ "value": line }));
+        assert_eq!(read("a.log", format!("{line}\n{line}\r\n{line}"), Format::Json), row.repeat(3));
+    }
+}
+
+#[test]
+fn a_malformed_file_is_an_error_that_names_the_line() {
+    for (name, text, expected) in [
+        ("a.tsv", &b"a\tb\n1\t\"x\n2\ty\n"[..], "line 2: a quoted cell is not closed"),
+        ("a.csv", b"a,b\n1,\"x\n2,\"y\"\n", "line 2: a quoted cell is not closed"),
+        ("a.csv", b"a,b\n1,2\n3,\"x \"y\", z\"\n", "line 3: a quoted cell is not closed"),
+        ("a.csv", b"a,b\n1,2\nZo\xeb,3\n", "line 3: the text is not UTF-8"),
+        ("a.csv", b"```\na,b\n1,2\n```", "line 1: the data is in a Markdown code block"),
+        ("a.json", b"[{\"a\":1},\n{\"a\":2}", "line 2: the file ends inside a JSON array"),
+        ("a.json", b"[{\"a\":1},\n{\n'a':2}]", "line 3: invalid JSON"),
+        ("a.json", b"[{\"a\":1}]\nrest", "line 2: invalid JSON"),
+    ] {
+        let found = read(name, text, Format::Csv);
+        assert!(found.starts_with(&format!("error: @/{name}: {expected}")), "{found}");
+    }
+}
+
+#[test]
+fn random_rows_survive_the_boundaries_between_reads() {
+    let (mut random, mut local) = (Random(1), Local::new());
+    let long = "é".repeat(200);
+    let (mut csv, mut rows) = ("n,text\r\n".to_owned(), Vec::new());
+    for n in 0..4000 {
+        let text =
+            format!("x{}", random.text(&["\"", ",", "\r\n", "]", "}", "\\", &long, &long], 12));
+        write!(csv, "{n},\"{}\"\r\n", text.replace('"', "\"\"")).unwrap();
+        rows.push(json!({ "n": n, "text": text }));
+    }
+    assert!(csv.len() > 2 << 20);
+    let lines = rows.iter().fold(String::new(), |lines, row| lines + &row.to_string() + "\n");
+    let document = serde_json::to_string_pretty(&rows).unwrap();
+    for (name, content) in [("a.csv", &csv), ("a.jsonl", &lines), ("a.json", &document)] {
+        local.write(name, content);
+        // A `file://` URL is read like any other object store.
+        for scheme in ["", "file://"] {
+            let found = local.query(&format!("SELECT * FROM '{scheme}@/{name}'"), Format::Json);
+            assert!(found == lines, "{scheme}{name}: {found:.200}");
+        }
+    }
+}
+
+#[test]
+fn random_text_gives_rows_or_an_error_with_a_line() {
+    let (mut random, mut local) = (Random(2), Local::new());
+    let pieces =
+        ["\"", ",", ",", ";", "\n", "\n", "\r", " ", "# ", "1", "é", "\\", "{", "}", "[", "]", ":"];
+    for round in 0..200 {
+        let name = format!("{round}.{}", ["csv", "csv", "json", "txt"][round % 4]);
+        let text = random.text(&pieces, 16);
+        local.write(&name, &text);
+        let found = local.csv(&format!("SELECT count(*) AS n FROM '@/{name}'"));
+        assert!(found.starts_with("n\n") || found.contains(": line "), "{text:?}: {found}");
+    }
+}
+
+#[test]
+fn directories_and_patterns_are_tables() {
+    let mut local = Local::new();
+    std::fs::create_dir_all(local.path("d/k=1")).unwrap();
+    for (name, n) in [("a.csv", 1), ("k=1/b.csv", 2), (".c.csv", 4), ("README", 8)] {
+        local.write(&format!("d/{name}"), format!("n\n{n}\n"));
+    }
+    for scheme in ["", "file://"] {
+        for (name, sum) in [("d", 3), ("d/", 3), ("d/?.csv", 1), ("d/*/*.csv", 2)] {
+            let found = local.csv(&format!("SELECT sum(n) AS n FROM '{scheme}@/{name}'"));
+            assert_eq!(found, format!("n\n{sum}\n"), "{scheme}{name}");
+        }
+    }
+}
