@@ -3,6 +3,7 @@
 mod asof;
 mod comparison;
 mod overflow;
+mod regex;
 mod unnest;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(ResolveGroupingFunction::new()),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
+        Arc::new(Rule("protect_backslash", regex::rewrite)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),

@@ -366,6 +366,9 @@ impl Reading {
             let Some(batch) = self.records.next().await.transpose()? else { break };
             self.metrics.records.add(batch.len());
             self.metrics.bytes.add(batch.bytes());
+            if self.output.columns.iter().any(|it| matches!(it.source, Source::Field(..))) {
+                batch.require_schemas(&self.name, &self.bounds)?;
+            }
             if !self.take(&batch) {
                 return Err(external(TypeMismatch { table: self.name.clone() }));
             }
@@ -380,7 +383,7 @@ impl Reading {
         let _timer = time.timer();
         let mut fits = true;
         batch.each(|record| {
-            if !bounds.have(record) || !has(words, record.value) {
+if !bounds.have(record) || !has(words, record.document()) {
                 return true;
             }
             fits = gather.push(record);

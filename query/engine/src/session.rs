@@ -32,6 +32,7 @@ use crate::bridge;
 use crate::cache::QueryCache;
 use crate::error::{Gone, cause, external};
 use crate::execution::execute;
+use crate::export::ExportFormat;
 use crate::failure::{Failure, explain};
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
@@ -39,7 +40,7 @@ pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::{NAMES_MAX, RUNS_MAX};
-pub use crate::parser::parse;
+pub use crate::syntax::parse;
 use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
@@ -48,7 +49,7 @@ use crate::statement::{analyzed, leave_out_values, quote_subscript, rename};
 use crate::stores::Stores;
 use crate::usage::{Extent, Usage};
 use crate::views::Views;
-use missing::{hint_at_value_field, is_missing_field};
+use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
 /// The catalog of logs and of tables that statements make.
@@ -165,7 +166,7 @@ impl Session {
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
-        let functions = json_functions::all().chain([rules::lossless(), rules::asof_marker()]);
+        let functions = json_functions::all().chain([rules::lossless(), rules::asof_marker()]).chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         let context = SessionContext::new_with_state(state.build());
         let cache = QueryCache::default();
@@ -353,7 +354,7 @@ impl Session {
                 }
                 Err(Stopped::Plan(error)) => {
                     Box::pin(self.forget_coverage(tables, &error)).await;
-                    return Err(hint_at_value_field(self.explain(&error).await, statement, tables));
+                    return Err(hint_from_logs(self.explain(&error).await, statement, tables));
                 }
             }
         }
@@ -409,11 +410,23 @@ impl Session {
                 |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.fields_cover_values()),
             )
         });
+        let format = ExportFormat::prepare(&mut statement)?;
         let plan = Box::pin(self.plan(statement)).await?;
         if !inspect(&plan)? {
             return Ok(0);
         }
-        let plan = plan.with_param_values(self.parameters.clone())?;
+        let mut plan = plan.with_param_values(self.parameters.clone())?;
+        let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
+        let export = export.transpose()?.flatten();
+        let read = self.execute(plan, sink).await;
+        if let Some(export) = export {
+            Box::pin(export.finish(read.is_ok())).await?;
+        }
+        read
+    }
+
+    /// Executes a plan and writes its result to `sink`. Returns the number of records that were read from logs.
+    async fn execute(&self, plan: LogicalPlan, sink: &mut impl Sink) -> Result<usize, Stopped> {
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
         let mut batches = execute(Arc::clone(&plan), context)?;

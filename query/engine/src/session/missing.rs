@@ -67,12 +67,20 @@ pub(super) fn is_missing_field(error: &DataFusionError) -> bool {
     }
 }
 
-/// Explains a type error in a statement that uses the raw column `value`, if a log also has a field of that name.
-pub(super) fn hint_at_value_field(
+/// Adds a hint that depends on a statement's logs. A column may be missing because values could not be decoded, and a type
+/// error may come from using the raw column `value` instead of the field of that name.
+pub(super) fn hint_from_logs(
     failure: Failure,
     statement: &Statement,
     tables: &Tables,
 ) -> Failure {
+    let undecoded = tables.values().find_map(|table| match table {
+        ResolvedTable::Log(log, _) => log.registry.missed_schema(),
+        _ => None,
+    });
+    if let Some(reason) = undecoded.filter(|_| failure.message().starts_with("there is no column")) {
+        return failure.hint(reason);
+    }
     let has_field = |table: &ResolvedTable| matches!(table, ResolvedTable::Log(_, schema) if schema.fields.names().any(|it| it == "value"));
     let sql = statement.to_string();
     let mut words = sql.split(|it: char| !it.is_alphanumeric() && it != '_');

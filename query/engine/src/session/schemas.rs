@@ -27,7 +27,6 @@ use crate::inference::{LogSchema, Progress, infer};
 use crate::limits::{CATALOG_WAIT, LARGE_LOG_RECORDS, SAMPLE_RECORDS, UNSTORED_RECORDS_MAX};
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::RecordSchema;
-use crate::table::RecordSource as _;
 use crate::usage::{Extent, Usage};
 
 impl Session {
@@ -58,10 +57,7 @@ impl Session {
                             Extent::First(rows) => (1, rows.max(LARGE_LOG_RECORDS)),
                             _ => (self.settings.threads, u64::MAX),
                         };
-                        let inferred = async {
-                            let tasks = files.tasks(&ScanBounds::default(), streams).await?;
-                            infer(tasks, records_max, Progress::default()).await
-                        };
+                        let inferred = files.infer_schema(streams, records_max);
                         (schema, inferred.await.map(|it| (it, records_max == u64::MAX)))
                     }
                     _ => continue,
@@ -98,6 +94,10 @@ impl Session {
         }
         if !log.has_stable_offsets {
             schema.covered.clear();
+        }
+        if log.registry.missed_schema().is_some() {
+            // Another statement may be able to decode the values that this one could not.
+            return Ok((schema.records, is_complete));
         }
         self.cache.change_schema(&log.identity, |cached| cached.merge(schema.clone()));
         let is_outdated = |stored: &LogSchema| {

@@ -5,11 +5,16 @@
 mod accounts;
 mod cases;
 mod copies;
+mod export;
+mod files;
 mod http;
 mod inference;
 mod manual;
 mod materialized;
+mod parsers;
 mod postgres;
 mod program;
+mod prql;
+mod registry;
 mod rpc;
 mod server;

@@ -38,6 +38,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>, Failure> {
     for statement in &mut statements {
         visit(statement, &mut NameAfterLog);
         visit(statement, &mut PreserveMeaning);
+        visit(statement, &mut crate::parsers::QuoteFieldsOfCalls);
     }
     Ok(statements)
 }
