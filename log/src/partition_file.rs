@@ -244,6 +244,7 @@ impl Partition {
             keys: RefCell::new(None),
             compaction: RefCell::default(),
         });
+        shell.load_compaction_progress().await;
         // The task runs until the partition is closed. If the core stops first, that counts as a crash.
         spawn_durable("partition writer", writer::run(Rc::clone(&shell))).detach();
         let partition = Self { shell };

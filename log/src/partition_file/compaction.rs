@@ -108,6 +108,13 @@ pub(super) struct CompactionState {
     stop_requests: u64,
 }
 
+impl CompactionState {
+    /// Makes the statistics report the time of the last run from the progress, which survives a restart.
+    fn report_progress(&mut self) {
+        self.stats.ran = self.stats.ran.max(self.progress.unwrap_or_default().ran);
+    }
+}
+
 /// One compaction run. It may be dropped at any `await`, except during a swap.
 struct CompactionRun<'a> {
     shell: &'a PartitionShell,
@@ -174,6 +181,7 @@ impl Partition {
                 kept_records: 0,
             };
             let outcome = run.all_passes().await;
+            shell.compaction.borrow_mut().report_progress();
             drop(pass);
             outcome
         })
@@ -269,6 +277,11 @@ impl CompactionRun<'_> {
         before: CompactionProgress,
     ) -> Result<Option<CompactionProgress>, CompactError> {
         let Some((map, end)) = self.build_offset_map(plan).await? else { return Ok(None) };
+        if before.ran == Timestamp::default() {
+            // Caches of records rely on this time, so it must be set even if the first pass never ends.
+            let ran = Timestamp::new(time::unix_us());
+            self.shell.write_progress(self.files, &CompactionProgress { ran, ..before }).await?;
+        }
         let remembered = self.shell.machine.borrow().sessions().batches();
         let transactions = self.shell.machine.borrow().transactions().clone();
         let mut sift = CompactionFilter::new(&map, end, plan.expires, &remembered, &transactions);
@@ -565,6 +578,13 @@ fn last_offset_of(group: &[ClosedSegment]) -> Offset {
 }
 
 impl PartitionShell {
+    /// Reads the compaction progress, so that the statistics include it even while compaction is off.
+    pub(super) async fn load_compaction_progress(&self) {
+        if let Some(files) = &self.files {
+            self.read_progress(files).await;
+        }
+    }
+
     /// Returns the compaction progress, or the initial progress if the file is missing or unreadable.
     pub(super) async fn read_progress(&self, files: &PartitionFiles) -> CompactionProgress {
         if let Some(progress) = self.compaction.borrow().progress {
@@ -573,7 +593,9 @@ impl PartitionShell {
         let path = files.dir.join(PROGRESS_NAME);
         let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap_or_default();
         let progress = compaction::decode(&bytes, self.log, self.partition).unwrap_or_default();
-        self.compaction.borrow_mut().progress = Some(progress);
+        let mut state = self.compaction.borrow_mut();
+        state.progress = Some(progress);
+        state.report_progress();
         progress
     }
 

@@ -42,8 +42,12 @@ fn keys_and_hash_fields_keep_their_expiry_times() {
     ];
     assert_eq!(snapshots().count(), 3);
     for (server, file) in snapshots() {
-        let expected: &[_] =
-            if server == "Redis 6.2" { &["2 restore h 4000000000000"] } else { &with_fields };
+        // `RESTORE` reads the field expiry times of Redis, but not those of Valkey.
+        let expected: &[_] = match server {
+            "Redis 6.2" => &["2 restore h 4000000000000"],
+            "Redis 8.8" => &["2 restore h 4000000000000", "2 restore large 0"],
+            _ => &with_fields,
+        };
         assert_eq!(expiries(&file).unwrap(), expected, "{server}");
     }
 }

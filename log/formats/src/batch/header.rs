@@ -492,13 +492,13 @@ fn at_most(what: &'static str, found: u32, max: usize) -> Result<(), BatchError>
     if found <= max { Ok(()) } else { Err(BatchError::TooLarge { what, max, found }) }
 }
 
-/// Returns whether a batch in the payload of an append has [large records](Flags::LARGE). Reads two fields of each header,
-/// and validates nothing.
+/// Returns whether a batch in the payload of an append has [large records](Flags::LARGE). Returns `false` if that
+/// batch is malformed, because the append then rejects it with the right error.
 #[must_use]
 pub fn has_large_records(mut batches: &[u8]) -> bool {
     while let Some(line) = batches.first_chunk::<HEADER_BYTES>() {
         if line[FLAGS] & Flags::LARGE.bits() != 0 {
-            return true;
+            return BatchHeader::parse(batches).is_ok();
         }
         batches = batches.get(total_len(u32_at(line, BODY_LEN))..).unwrap_or_default();
     }

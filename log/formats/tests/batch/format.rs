@@ -77,7 +77,7 @@ fn every_field_of_the_header_is_checked() {
         (68, &[2], BatchError::Version { expected: 1, found: 2 }),
         (69, &[3], BatchError::Codec { found: 3 }),
         (70, &[4], BatchError::BodyKind { found: 4 }),
-        (71, &[4], BatchError::Flags { found: 4 }),
+        (71, &[8], BatchError::Flags { found: 8 }),
         (
             72,
             &max.to_le_bytes(),

@@ -29,7 +29,7 @@ fn large_records_need_the_option_and_a_current_client() {
     old.append(log, 0, &batches).unwrap();
     client.allow_large_records("a", false).unwrap();
     assert_refused(old.append(log, 0, &batches), ErrorCode::BatchTooLarge);
-    let response = old.ask(fetch(log, 0, FetchFrom::Earliest), &[]).unwrap();
+    let response = old.ask(fetch(log, 0, FetchFrom::Offset(1.into())), &[]).unwrap();
     let ends_before_it = matches!(response, Response::Fetch(it) if it.next_offset == 2.into());
     assert!(ends_before_it, "an old client reads up to the large record: {response:?}");
     let error = old.ask(fetch(log, 0, FetchFrom::Offset(2.into())), &[]).unwrap_err();
