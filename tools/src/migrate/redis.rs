@@ -12,6 +12,7 @@ use pyralog_formats::quantity::{count_human, counted};
 use pyralog_kv::limits::IMPORT_STEP_BYTES;
 use pyralog_kv::{DumpedKey, RdbError, RdbFile, RdbItem};
 use pyralog_text::exit::Failure;
+use pyralog_wire::resp::slot;
 use serde_json::json;
 
 use super::connector::Connector;
@@ -142,17 +143,25 @@ impl Import<'_> {
     }
 }
 
+/// The keys of rejected commands, each with the error.
+type Rejected = Vec<(Vec<u8>, String)>;
+
+/// Returns a temporary key in the same hash slot as `key`, and therefore in the same partition.
+fn staging_key(key: &[u8]) -> Vec<u8> {
+    let mut candidates = (0..u32::MAX).map(|tag| format!("pyralog-import:{{{tag}}}").into_bytes());
+    let wanted = slot(key);
+    candidates.find(|it| slot(it) == wanted).expect("every slot has a number below 110,000")
+}
+
 /// The import of one database into its key-value space.
 struct DatabaseImport {
     name: String,
     space: Space,
     /// The space's count of evicted keys at the start.
     evicted_before: u64,
-    /// The commands that wait to be sent, each with whether it is the only one for its key, and their size.
-    queued: Vec<(Vec<Vec<u8>>, bool)>,
+    /// The commands that wait to be sent, and their size.
+    queued: Vec<Vec<Vec<u8>>>,
     queued_bytes: usize,
-    /// The keys for which one of several commands has failed. They may be incomplete, and are deleted after their last command.
-    rejected: BTreeMap<Vec<u8>, String>,
     keys: u64,
     failed_keys: u64,
     /// The first failed keys, each with the reason.
@@ -174,71 +183,95 @@ impl DatabaseImport {
         let name = found.map_or_else(|| client.create_space(create), Ok)?.name;
         let space = client.space(&name)?;
         let evicted_before = space.stats()?.evicted_keys;
-        let (queued, queued_bytes, rejected, keys, failed_keys, problems) = Default::default();
-        Ok(Self {
-            name,
-            space,
-            evicted_before,
-            queued,
-            queued_bytes,
-            rejected,
-            keys,
-            failed_keys,
-            problems,
-        })
+        let (queued, queued_bytes, keys, failed_keys, problems) = Default::default();
+        Ok(Self { name, space, evicted_before, queued, queued_bytes, keys, failed_keys, problems })
     }
 
     fn add(&mut self, key: DumpedKey) -> Result<(), Failure> {
         self.keys += 1;
         match key.value.and_then(|value| value.into_commands(&key.name, key.expiry)) {
             Err(problem) => self.record_problem(&key.name, &problem.0),
-            Ok(commands) => {
-                let is_only = commands.len() == 1;
-                for command in commands {
-                    self.queued_bytes += command.iter().map(Vec::len).sum::<usize>();
-                    self.queued.push((command, is_only));
-                    if self.queued_bytes >= IMPORT_STEP_BYTES {
-                        self.send()?;
-                    }
-                }
+            Ok(commands) if commands.len() == 1 => {
+                let rejected = self.enqueue(commands)?;
+                rejected.iter().for_each(|(key, problem)| self.record_problem(key, problem));
             }
-        }
-        if self.rejected.is_empty() { Ok(()) } else { self.delete_rejected() }
-    }
-
-    fn send(&mut self) -> Result<(), Failure> {
-        let queued = std::mem::take(&mut self.queued);
-        self.queued_bytes = 0;
-        let words: Vec<Vec<&[u8]>> =
-            queued.iter().map(|(words, _)| words.iter().map(Vec::as_slice).collect()).collect();
-        let commands: Vec<_> = words.iter().map(Vec::as_slice).collect();
-        for ((words, is_only), reply) in
-            queued.iter().zip(self.space.run(&commands).map_err(failed)?)
-        {
-            match reply {
-                Reply::Error(text) if text.starts_with("OOM") => return Err(self.too_small()),
-                Reply::Error(text) if *is_only => self.record_problem(&words[1], &text),
-                Reply::Error(text) => {
-                    self.rejected.entry(words[1].clone()).or_insert(text);
-                }
-                _ => {}
+            Ok(commands) => {
+                self.flush()?;
+                let staging = staging_key(&key.name);
+                let replaced = self.replace_through(&staging, &key.name, commands);
+                self.space.delete(&staging).map_err(failed)?;
+                replaced?.iter().for_each(|problem| self.record_problem(&key.name, problem));
             }
         }
         Ok(())
     }
 
-    /// Sends the queued commands, and then deletes the keys that are incomplete.
-    fn delete_rejected(&mut self) -> Result<(), Failure> {
-        self.send()?;
-        for (key, problem) in std::mem::take(&mut self.rejected) {
-            self.space.delete(&key).map_err(failed)?;
-            self.record_problem(&key, &problem);
+    /// Builds a value under the key `staging`, and then renames it, so that `key` never has a part of the value. Returns
+    /// the error of the first rejected command.
+    fn replace_through(
+        &mut self,
+        staging: &[u8],
+        key: &[u8],
+        mut commands: Vec<Vec<Vec<u8>>>,
+    ) -> Result<Option<String>, Failure> {
+        commands.iter_mut().for_each(|words| words[1] = staging.to_vec());
+        let rejected = [self.enqueue(commands)?, self.send()?].concat();
+        if let Some((_, problem)) = rejected.into_iter().next() {
+            return Ok(Some(problem));
         }
+        // An eviction may have removed the first part of the value.
+        self.check_evictions()?;
+        let replies = self.space.run(&[&[b"rename", staging, key]]).map_err(failed)?;
+        Ok(match replies.into_iter().next() {
+            // The value has expired.
+            Some(Reply::Error(text)) if text.contains("no such key") => {
+                self.space.delete(key).map(|_| None).map_err(failed)?
+            }
+            Some(Reply::Error(text)) => Some(text),
+            _ => None,
+        })
+    }
+
+    /// Queues commands, and sends the queue whenever it is full.
+    fn enqueue(&mut self, commands: Vec<Vec<Vec<u8>>>) -> Result<Rejected, Failure> {
+        let mut rejected = Rejected::new();
+        for command in commands {
+            self.queued_bytes += command.iter().map(Vec::len).sum::<usize>();
+            self.queued.push(command);
+            if self.queued_bytes >= IMPORT_STEP_BYTES {
+                rejected.extend(self.send()?);
+            }
+        }
+        Ok(rejected)
+    }
+
+    fn send(&mut self) -> Result<Rejected, Failure> {
+        let (queued, mut rejected) = (std::mem::take(&mut self.queued), Rejected::new());
+        self.queued_bytes = 0;
+        let words: Vec<Vec<&[u8]>> =
+            queued.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+        let commands: Vec<_> = words.iter().map(Vec::as_slice).collect();
+        for (words, reply) in commands.iter().zip(self.space.run(&commands).map_err(failed)?) {
+            match reply {
+                Reply::Error(text) if text.starts_with("OOM") => return Err(self.too_small()),
+                Reply::Error(text) => rejected.push((words[1].to_vec(), text)),
+                _ => {}
+            }
+        }
+        Ok(rejected)
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        self.send()?.iter().for_each(|(key, problem)| self.record_problem(key, problem));
         Ok(())
     }
 
     fn finish(&mut self) -> Result<(), Failure> {
-        self.delete_rejected()?;
+        self.flush()?;
+        self.check_evictions()
+    }
+
+    fn check_evictions(&self) -> Result<(), Failure> {
         let has_evicted = self.space.stats().map_err(failed)?.evicted_keys > self.evicted_before;
         if has_evicted { Err(self.too_small()) } else { Ok(()) }
     }

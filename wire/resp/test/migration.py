@@ -126,6 +126,15 @@ def check(program: str, server: str, home: Path) -> None:
             assert "checksum" in migrate(target, "--file", str(dump)).stderr
             target.run("kv", "create", "small", "--database", "0", "--memory", "2MiB", "--partitions", "1")
             assert "--memory" in migrate(target, *live).stderr
+        clients[0]("FLUSHALL")
+        clients[0]("SET", "large", b"x" * (20 << 20))
+        for policy in ["none", "lru"]:
+            with pyralog(program) as target:
+                target.run("kv", "create", "small", "--database", "0", "--memory", "16MiB", "--evict", policy)
+                Client(target.port)("SET", "large", "old")
+                assert "--memory" in migrate(target, *live).stderr
+                left = [value for value, _ in contents(Client(target.port)).values()]
+                assert left == [b"old"] or (policy, left) == ("lru", []), "a key never has a part of a value"
 
 
 if __name__ == "__main__":

@@ -95,7 +95,7 @@ local redis = seal({
     if version ~= 2 and version ~= 3 then error("RESP version must be 2 or 3.", 2) end
     is_resp3 = version == 3
   end,
-  REDIS_VERSION = "7.2.0", REDIS_VERSION_NUM = 0x070200,
+  REDIS_VERSION = "7.4.0", REDIS_VERSION_NUM = 0x070400,
   replicate_commands = function() return true end,
 })
 

@@ -149,6 +149,20 @@ fn a_quota_counts_each_command_of_a_pipeline() {
 }
 
 #[test]
+fn a_connection_quota_is_not_reported_as_a_wrong_password() {
+    let (server, _) = serve(memory_config(1));
+    let ann = enable_accounts(&server, &["manage:log:s"]);
+    let quota = Quota { connections: 1, ..Quota::default() };
+    ann.change_account(ChangeAccount::Limit("bob".into(), quota)).unwrap();
+    let mut clients = [Redis::connect(&server), Redis::connect(&server)];
+    let [first, second] = clients.each_mut().map(|redis| {
+        write!(redis.0, "AUTH bob \"{PASSWORD}\"\r\n").unwrap();
+        redis.receive()
+    });
+    assert!(first == "OK" && second.contains("connection"), "{first}, {second}");
+}
+
+#[test]
 fn the_native_client_has_its_keys_after_a_restart() {
     let data = tempfile::tempdir().unwrap();
     let (server, client) = serve(durable_config(2, data.path()));

@@ -15,7 +15,7 @@ use super::RedisConnection;
 use super::clients::client_text;
 
 /// The Redis version whose commands are implemented. Client libraries use it to choose which commands to send.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
+pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 impl RedisConnection {
     pub(super) async fn run_introspection_command(
@@ -129,7 +129,9 @@ impl RedisConnection {
             };
         self.space = None;
         match self.core.ask(Login::plain(&user, password).into(), Rc::default()).await {
-            Err(error) if error.is(ErrorCode::Busy) => Err(error.into()),
+            Err(error) if error.is(ErrorCode::Busy) || error.is(ErrorCode::OverQuota) => {
+                Err(error.into())
+            }
             Err(error) if !error.is(ErrorCode::NoAccounts) => Err(CommandError::of(
                 "WRONGPASS invalid username-password pair or user is disabled.",
             )),
