@@ -121,13 +121,19 @@ impl Files {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub(crate) async fn infer_schema(&self, streams: usize, records_max: u64) -> Result<RecordSchema> {
+    pub(crate) async fn infer_schema(
+        &self,
+        streams: usize,
+        records_max: u64,
+    ) -> Result<RecordSchema> {
         let tasks = self.tasks(&ScanBounds::default(), streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
         // A header without rows yields no record.
         if schema == RecordSchema::default() {
             let location = self.locations[0].clone();
-            for name in blocking(move || TextFile::open(&location).map(|it| it.header_names())).await? {
+            for name in
+                blocking(move || TextFile::open(&location).map(|it| it.header_names())).await?
+            {
                 schema.fields.add_null_field(&name);
             }
         }

@@ -18,5 +18,5 @@ mod tests;
 
 pub(crate) use cursor::Cursor;
 pub(crate) use kind::{Kind, free_name};
-pub(crate) use observed::ObservedFields;
+pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;

@@ -94,8 +94,18 @@ impl Log {
         let is_in_catalog = config.storage == LogStorage::Durable && !is_encrypted;
         let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
-let registry = Registry::new(client.clone(), None);
-Ok(Self { client, name, identity, snapshot, is_lasting, has_stable_offsets, is_in_catalog, copies, registry })
+        let registry = Registry::new(client.clone(), None);
+        Ok(Self {
+            client,
+            name,
+            identity,
+            snapshot,
+            is_lasting,
+            has_stable_offsets,
+            is_in_catalog,
+            copies,
+            registry,
+        })
     }
 
     /// The log with its copies in this folder.
@@ -178,7 +188,7 @@ Ok(Self { client, name, identity, snapshot, is_lasting, has_stable_offsets, is_i
                 identity: self.is_lasting.then(|| self.identity.clone()),
                 pieces,
                 copies: self.copies.clone().unwrap_or_default(),
-registry: self.registry.clone(),
+                registry: self.registry.clone(),
             })
         };
         shared_out(ranges, streams).into_iter().map(task).collect()

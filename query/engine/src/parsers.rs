@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Subscript, Value, VisitorMut};
 
-use crate::shape::headers_entries;
+use crate::schema::headers_type;
 
 /// The fields of a parsed line as text, in the order of the format's field list. Times are microseconds since 1970.
 type ParsedFields<'a> = Vec<Option<Cow<'a, str>>>;
@@ -139,7 +139,7 @@ fn time_type() -> DataType {
 }
 
 fn map_type() -> DataType {
-    DataType::Map(headers_entries(false), false)
+    headers_type(false)
 }
 
 fn arrow_fields(fields: &[(&str, FieldType)]) -> Fields {

@@ -383,7 +383,7 @@ impl Reading {
         let _timer = time.timer();
         let mut fits = true;
         batch.each(|record| {
-if !bounds.have(record) || !has(words, record.document()) {
+            if !bounds.have(record) || !has(words, record.document()) {
                 return true;
             }
             fits = gather.push(record);

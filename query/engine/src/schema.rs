@@ -58,7 +58,8 @@ impl RecordSchema {
         self.binary_keys |= !is_text(record.key);
         self.binary_headers |= !record.headers.iter().all(|(_, value)| is_text(value));
         self.binary_values |= !is_text(record.value);
-        self.has_other_values |= record.document().is_some_and(|it| !self.fields.observe_record(it));
+        self.has_other_values |=
+            record.document().is_some_and(|it| !self.fields.observe_record(it));
     }
 
     /// Widens the schema so that it holds the records of `other`.

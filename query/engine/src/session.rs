@@ -40,13 +40,13 @@ pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::{NAMES_MAX, RUNS_MAX};
-pub use crate::syntax::parse;
 use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
 use crate::statement::{analyzed, leave_out_values, quote_subscript, rename};
 use crate::stores::Stores;
+pub use crate::syntax::parse;
 use crate::usage::{Extent, Usage};
 use crate::views::Views;
 use missing::{hint_from_logs, is_missing_field};
@@ -166,7 +166,9 @@ impl Session {
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
-        let functions = json_functions::all().chain([rules::lossless(), rules::asof_marker()]).chain(crate::parsers::functions());
+        let functions = json_functions::all()
+            .chain([rules::lossless(), rules::asof_marker()])
+            .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         let context = SessionContext::new_with_state(state.build());
         let cache = QueryCache::default();

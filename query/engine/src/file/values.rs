@@ -4,7 +4,7 @@ use serde::de::IgnoredAny;
 use serde_json::Deserializer;
 
 use super::text::{SyntaxError, Window};
-use crate::json::{Cursor, Kind};
+use crate::json::{Cursor, is_readable};
 use crate::limits::SNIFFED_ROWS;
 use crate::records::Lines;
 
@@ -116,7 +116,7 @@ fn parse_value(
     }
     // The engine's own parser is slower, but it also accepts the extensions that logs may use.
     if let Err(error) = serde_json::from_slice::<IgnoredAny>(value)
-        && Kind::of(&mut Cursor::new(value), 0).is_err()
+        && !is_readable(value)
     {
         let lines = value.split_inclusive(|byte| *byte == b'\n').take(error.line().max(1) - 1);
         let reason = error.to_string();

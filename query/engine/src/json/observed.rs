@@ -191,3 +191,8 @@ impl Observed {
         }
     }
 }
+
+/// Returns whether the reader accepts an object or a list, which may use extensions of JSON such as `NaN`.
+pub(crate) fn is_readable(value: &[u8]) -> bool {
+    Observed::default().nested(&mut Cursor::new(value), 0).is_ok()
+}

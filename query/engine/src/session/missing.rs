@@ -69,16 +69,13 @@ pub(super) fn is_missing_field(error: &DataFusionError) -> bool {
 
 /// Adds a hint that depends on a statement's logs. A column may be missing because values could not be decoded, and a type
 /// error may come from using the raw column `value` instead of the field of that name.
-pub(super) fn hint_from_logs(
-    failure: Failure,
-    statement: &Statement,
-    tables: &Tables,
-) -> Failure {
+pub(super) fn hint_from_logs(failure: Failure, statement: &Statement, tables: &Tables) -> Failure {
     let undecoded = tables.values().find_map(|table| match table {
         ResolvedTable::Log(log, _) => log.registry.missed_schema(),
         _ => None,
     });
-    if let Some(reason) = undecoded.filter(|_| failure.message().starts_with("there is no column")) {
+    if let Some(reason) = undecoded.filter(|_| failure.message().starts_with("there is no column"))
+    {
         return failure.hint(reason);
     }
     let has_field = |table: &ResolvedTable| matches!(table, ResolvedTable::Log(_, schema) if schema.fields.names().any(|it| it == "value"));

@@ -180,14 +180,12 @@ fn only_queries_of_logs_get_in_and_no_page_of_another_site() {
 #[test]
 fn a_limit_that_is_reached_is_named() {
     let served = Served::start();
-    let limits = ["--max-rows=10", "--max-bytes=40", "--max-time=100ms"];
-    let program = Program::start(&served, &limits);
-    for (sql, expected) in [
-        ("SELECT value FROM generate_series(1, 11)", "query.max_rows"),
-        ("SELECT repeat('x', 99) AS x", "query.max_bytes"),
-        (ENDLESS, "query.max_time"),
+    for (limit, sql, expected) in [
+        ("--max-rows=10", "SELECT value FROM generate_series(1, 11)", "query.max_rows"),
+        ("--max-bytes=40", "SELECT repeat('x', 99) AS x", "query.max_bytes"),
+        ("--max-time=100ms", ENDLESS, "query.max_time"),
     ] {
-        let answer = program.sql(sql);
+        let answer = Program::start(&served, &[limit]).sql(sql);
         assert!(answer.status == 422 && answer.body.contains(expected), "{sql}: {answer:?}");
     }
 }
