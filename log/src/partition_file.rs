@@ -248,9 +248,14 @@ impl Partition {
         // The task runs until the partition is closed. If the core stops first, that counts as a crash.
         spawn_durable("partition writer", writer::run(Rc::clone(&shell))).detach();
         let partition = Self { shell };
-        partition.index_keys(partition.shell.config.key_index);
-        partition.grow_tree();
+        partition.start_indexing();
         Ok((partition, report))
+    }
+
+    /// Starts building the key index and the Merkle tree, if the partition has them.
+    fn start_indexing(&self) {
+        self.index_keys(self.shell.config.key_index);
+        self.grow_tree();
     }
 
     /// Appends the batches atomically and in order. The bytes are copied before this returns, and the call never

@@ -192,8 +192,9 @@ impl DatabaseImport {
         match key.value.and_then(|value| value.into_commands(&key.name, key.expiry)) {
             Err(problem) => self.record_problem(&key.name, &problem.0),
             Ok(commands) if commands.len() == 1 => {
-                let rejected = self.enqueue(commands)?;
-                rejected.iter().for_each(|(key, problem)| self.record_problem(key, problem));
+                for (key, problem) in self.enqueue(commands)? {
+                    self.record_problem(&key, &problem);
+                }
             }
             Ok(commands) => {
                 self.flush()?;
@@ -214,7 +215,9 @@ impl DatabaseImport {
         key: &[u8],
         mut commands: Vec<Vec<Vec<u8>>>,
     ) -> Result<Option<String>, Failure> {
-        commands.iter_mut().for_each(|words| words[1] = staging.to_vec());
+        for words in &mut commands {
+            words[1] = staging.to_vec();
+        }
         let rejected = [self.enqueue(commands)?, self.send()?].concat();
         if let Some((_, problem)) = rejected.into_iter().next() {
             return Ok(Some(problem));
