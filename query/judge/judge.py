@@ -1,6 +1,6 @@
-"""Ask DuckDB and Pyralog the same questions about the same records, and compare the answers.
+"""Run the same queries on the same records in DuckDB and Pyralog, and compare the results.
 
-judge.py PROGRAM [QUESTIONS] [SEED]: a difference is printed with its question, and the exit code is 1.
+Usage: judge.py PROGRAM [QUERIES] [SEED]. Prints each query whose results differ, and then exits with code 1.
 """
 
 import json
@@ -49,18 +49,18 @@ def records(random: Random) -> Iterator[str]:
 
 
 def cell(value: object) -> str:
-    """Write a value as both sides have it: averages differ in the last digits."""
+    """Format a value for comparison. Floats are rounded, because averages differ in the last digits."""
     return f"{value:.9g}" if isinstance(value, float) else str(value)
 
 
 def rows(answer: list[Any]) -> list[Row]:
-    """Order the rows, which come in any order."""
+    """Normalize and sort the rows, whose order is unspecified."""
     return sorted(tuple(cell(value) for value in row) for row in answer)
 
 
 @contextmanager
 def started(command: list[str], word: str) -> Iterator[str]:
-    """Start a server and say where it listens."""
+    """Start a server and yield its listening address."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
@@ -71,14 +71,14 @@ def started(command: list[str], word: str) -> Iterator[str]:
 
 
 class Pyralog:
-    """The console's server."""
+    """A client of the query server's HTTP API."""
 
     def __init__(self, url: str) -> None:
-        """Connect."""
+        """Connect to the query server at `url`."""
         self.connection = HTTPConnection(url.removeprefix("http://").rstrip("/"))
 
     def ask(self, sql: str) -> list[Row]:
-        """Ask a question."""
+        """Run a query and return its sorted rows."""
         self.connection.request("POST", "/sql", sql.encode(), {"Content-Type": "application/sql"})
         answer = json.loads(self.connection.getresponse().read())
         if "error" in answer:
@@ -88,7 +88,7 @@ class Pyralog:
 
 
 def main(program: str, questions: int = 1000, seed: int = 1) -> int:
-    """Compare so many answers."""
+    """Load the records into both systems and compare the results of generated queries."""
     random = Random(seed)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "events.ndjson"
@@ -108,14 +108,14 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
 
 
 def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questions, count: int) -> int:
-    """Ask and count differences."""
+    """Run `count` queries on both systems and print the differences. Return the exit code."""
     differences = refused = 0
     for _ in range(count):
         sql, reference = dialects(questions.next())
         try:
             right = rows(duck.execute(reference).fetchall())
         except duckdb.Error:
-            refused += 1  # An overflow, for example: there is no right answer.
+            refused += 1  # DuckDB failed, for example on an overflow, so there is no reference result.
             continue
         try:
             found = pyralog.ask(sql)
@@ -128,7 +128,7 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
             differences += 1
             other = next((pair for pair in zip(found, right, strict=False) if pair[0] != pair[1]), None)
             print(f"{sql}\n  {len(found)} rows, DuckDB {len(right)}; first difference: {other}\n")
-    print(f"{count - refused} questions, {differences} answers differ from DuckDB's")
+    print(f"{count - refused} queries, {differences} results differ from DuckDB's")
     return min(differences, 1)
 
 

@@ -1,4 +1,4 @@
-"""Questions with one right answer, in the SQL that both sides speak."""
+"""Generates deterministic queries in the SQL that both Pyralog and DuckDB support."""
 
 import re
 from collections.abc import Callable
@@ -9,7 +9,7 @@ TEXTS = ["name", "place.city"]
 WORDS = ["alpha", "beta", "Gamma", "delta%", "it's", "", "Zoë"]
 CODES = [200, 404, 9, -3, 2.5, 1234567890123456789, 1234567890123456790, "timeout", "500", "", None]
 TABLE = "events"
-# DuckDB has no mixed type, so it gets the number in `code` spelled out.
+# DuckDB has no mixed type, so its queries extract the number from `code` explicitly.
 CODE_NUMBER = "TRY_CAST(code AS DECIMAL(38, 4))"
 
 
@@ -24,14 +24,14 @@ def dialects(sql: str) -> tuple[str, str]:
 
 
 class Questions:
-    """A source of questions."""
+    """A generator of random queries."""
 
     def __init__(self, random: Random) -> None:
-        """Takes the source of all choices."""
+        """Use `random` for all choices."""
         self.random = random
 
     def number(self, depth: int = 2) -> str:
-        """Give an expression that is an integer or null."""
+        """Return a nullable integer expression."""
         if depth == 0 or self.random.random() < 0.4:
             return self.random.choice([*NUMBERS, str(self.random.randint(-9, 99))])
         left, right = self.number(depth - 1), self.number(depth - 1)
@@ -46,7 +46,7 @@ class Questions:
         )
 
     def text(self, depth: int = 1) -> str:
-        """Give an expression that is a text or null."""
+        """Return a nullable string expression."""
         if depth == 0 or self.random.random() < 0.5:
             return self.random.choice([*TEXTS, self.word()])
         inner = self.text(depth - 1)
@@ -56,11 +56,11 @@ class Questions:
         )
 
     def word(self) -> str:
-        """Give a text in quotes."""
+        """Return a string literal."""
         return "'" + self.random.choice(WORDS).replace("'", "''") + "'"
 
     def condition(self, depth: int = 2) -> str:
-        """Give something that is true, false or null."""
+        """Return a nullable Boolean expression."""
         if depth > 0 and self.random.random() < 0.4:
             left, right = self.condition(depth - 1), self.condition(depth - 1)
             return self.random.choice([f"({left} AND {right})", f"({left} OR {right})", f"(NOT {left})"])
@@ -98,17 +98,17 @@ class Questions:
         )
 
     def where(self) -> str:
-        """Give a filter, or none."""
+        """Return a WHERE clause or an empty string."""
         return f" WHERE {self.condition()}" if self.random.random() < 0.7 else ""
 
     def rows(self) -> str:
-        """Pick and compute columns."""
+        """Select and compute columns."""
         columns = ", ".join(f"{self.random.choice([self.number, self.text])()} AS c{n}" for n in range(3))
         distinct = self.random.choice(["", "DISTINCT "])
         return f"SELECT {distinct}{columns} FROM {TABLE}{self.where()}"
 
     def first_rows(self) -> str:
-        """Sort by something, and at last by the only column that has no value twice."""
+        """Sort and limit, with the unique column `id` as the tiebreaker."""
         order = self.random.choice(["", "DESC "])
         limit, skip = self.random.randint(1, 50), self.random.randint(0, 20)
         return (
@@ -146,20 +146,20 @@ class Questions:
         return f"SELECT a.id AS x, a.name, b.id AS y, b.score FROM {left} {kind} {right} ON {on}"
 
     def window(self) -> str:
-        """Compute over rows beside each row."""
+        """Compute a window function."""
         key, order = self.random.choice([*TEXTS, "small"]), self.random.choice(["id", "id DESC"])
         value = self.number(1)
         call = self.random.choice(["row_number()", "count(*)", f"sum({value})", f"max({value})", f"lag({value}, 2)"])
         return f"SELECT id, {call} OVER (PARTITION BY {key} ORDER BY {order}) AS w FROM {TABLE}{self.where()}"
 
     def sets(self) -> str:
-        """Combine two answers."""
+        """Combine two results with a set operation."""
         kind = self.random.choice(["UNION", "UNION ALL", "INTERSECT", "EXCEPT"])
         left, right = (f"SELECT {self.random.choice(NUMBERS)} AS n FROM {TABLE}{self.where()}" for _ in range(2))
         return f"{left} {kind} {right}"
 
     def nested(self) -> str:
-        """Ask about the answer to another question."""
+        """Filter with a subquery."""
         inner = f"SELECT {self.random.choice(NUMBERS)} FROM {TABLE} WHERE {self.condition(1)}"
         test = self.random.choice(
             [
@@ -191,7 +191,7 @@ class Questions:
         )
 
     def next(self) -> str:
-        """Give any question."""
+        """Return a query of a random kind."""
         kinds: list[Callable[[], str]] = [
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy,

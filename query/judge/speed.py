@@ -1,7 +1,7 @@
-"""Time DuckDB and Pyralog on the same questions about the same events, in turn.
+"""Benchmark DuckDB and Pyralog with the same queries on the same events.
 
-speed.py PROGRAM [EVENTS]: first over raw text (a file of JSON lines, a log), then over columns (a table of
-DuckDB, copies of the log). PROGRAM is an optimised `pyralog` with `pyralog-query` beside it.
+Usage: speed.py PROGRAM [EVENTS]. Measures raw text (a JSON Lines file and a log), then columnar data (a DuckDB
+table and the log's copies). PROGRAM is a release build of `pyralog`, with `pyralog-query` in the same directory.
 """
 
 import os
@@ -22,7 +22,7 @@ NEW = "WHERE kind = 'commit' AND item.operation = 'create'"
 
 
 def questions(table: str, hour: str) -> list[str]:
-    """Give the questions about a table."""
+    """Return the benchmark queries for a table."""
     return [
         f"SELECT item.kind AS k, count(*) AS n FROM {table} GROUP BY 1 ORDER BY 2 DESC",
         f"SELECT item.kind AS k, count(*) AS n, count(DISTINCT author) AS a FROM {table} {NEW} GROUP BY 1 ORDER BY 2",
@@ -34,7 +34,7 @@ def questions(table: str, hour: str) -> list[str]:
 
 
 def events(count: int) -> Iterator[str]:
-    """Give JSON lines of some 460 bytes: few authors write much, and what an event has depends on its kind."""
+    """Generate JSON lines of about 460 bytes. Authors are skewed, and an event's fields depend on its kind."""
     random = Random(1)
     for number in range(count):
         author, noise = int(200_000 * random.random() ** 3), f"{random.getrandbits(512):0128x}"
@@ -53,7 +53,7 @@ def events(count: int) -> Iterator[str]:
 
 
 def seconds(ask: Callable[[str], object], table: str, hour: str) -> list[float]:
-    """Time each question."""
+    """Time each query."""
     times = []
     for sql in questions(table, hour):
         began = perf_counter()
@@ -63,15 +63,15 @@ def seconds(ask: Callable[[str], object], table: str, hour: str) -> list[float]:
 
 
 def compare(name: str, ours: Callable[[], list[float]], theirs: Callable[[], list[float]]) -> None:
-    """Print the best time of each question, ours and theirs in turn."""
+    """Run both systems alternately, and print the best time of each query."""
     rounds = [(ours(), theirs()) for _ in range(ROUNDS)]
     best = [[min(times) for times in zip(*side, strict=True)] for side in zip(*rounds, strict=True)]
-    shown = ["  ".join(f"{time:.3f}" for time in side) + f"  together {sum(side):.2f} s" for side in best]
+    shown = ["  ".join(f"{time:.3f}" for time in side) + f"  total {sum(side):.2f} s" for side in best]
     print(f"{name}\n  Pyralog  {shown[0]}\n  DuckDB   {shown[1]}\n  {sum(best[1]) / sum(best[0]):.2f} times as fast")
 
 
 def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, table: str) -> None:
-    """Compare a new server of ours with this table of DuckDB."""
+    """Compare a newly started query server with this DuckDB table."""
     with started([*command, "--serve", "--listen", "127.0.0.1:0"], "console") as url:
         pyralog = Pyralog(url)
         compare(
@@ -82,7 +82,7 @@ def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, tabl
 
 
 def main(program: str, count: int = 1_000_000) -> None:
-    """Make the events, load them, and ask."""
+    """Generate and load the events, then run the benchmark."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "events.ndjson"
         with file.open("w") as out:
@@ -94,14 +94,14 @@ def main(program: str, count: int = 1_000_000) -> None:
             subprocess.run([program, "log", "create", "events", "--partitions", "1", "--server", server], check=True)
             subprocess.run([program, "produce", "events", str(file), "--server", server], check=True)
             sql = [program, "sql", "--server", server]
-            os.environ["XDG_CACHE_HOME"] = "/proc/none"  # There are no copies where they cannot be made.
+            os.environ["XDG_CACHE_HOME"] = "/proc/none"  # An unwritable cache directory disables copies.
             measure("raw text", sql, duck, f"read_json('{file}')")
             os.environ["XDG_CACHE_HOME"] = folder
             began = perf_counter()
             duck.execute(f"CREATE TABLE events AS SELECT * FROM read_json('{file}')")
             loaded = perf_counter()
             subprocess.run([*sql, "ANALYZE events"], check=True)
-            print(f"copies made in {perf_counter() - loaded:.1f} s, DuckDB's table in {loaded - began:.1f} s")
+            print(f"copies written in {perf_counter() - loaded:.1f} s, DuckDB's table in {loaded - began:.1f} s")
             measure("columns", sql, duck, "events")
 
 

@@ -1,4 +1,5 @@
-//! What a query is about: ranges of partitions, offsets and times, and words that records have. Nothing else is read.
+//! Scan bounds: the ranges of partitions, offsets and times that a query reads, and substrings that records must
+//! contain.
 
 use std::ops::Range;
 
@@ -13,11 +14,11 @@ use crate::schema::SYSTEM;
 pub(crate) struct ScanBounds {
     pub(crate) partitions: Range<i64>,
     pub(crate) offsets: Range<i64>,
-    /// In microseconds since 1970.
+    /// The range of record times, in microseconds since the Unix epoch.
     pub(crate) times: Range<i64>,
-    /// What each value has in it, if it is written without escapes.
+    /// Substrings that every matching value contains, unless the value uses JSON escapes.
     pub(crate) words: Vec<String>,
-    /// The key of all records.
+    /// The key that every matching record has.
     pub(crate) key: Option<Vec<u8>>,
 }
 
@@ -30,7 +31,8 @@ impl Default for ScanBounds {
 }
 
 impl ScanBounds {
-    /// Narrows them by a condition. `false` if it says something else too, so that it has to be checked elsewhere.
+    /// Narrows the bounds by a condition. Returns `false` if the bounds cannot express the condition, in which case the
+    /// caller must evaluate it.
     pub(crate) fn narrow(&mut self, condition: &Expr) -> bool {
         let Some((name, range)) = range_of(condition) else { return false };
         let bound = match name {
@@ -43,21 +45,22 @@ impl ScanBounds {
         true
     }
 
-    /// Notes the text that a field or a key of a log has if a condition holds, which has to be checked elsewhere, too.
+    /// Records the string that a condition requires of a field, or of the key of a log record. This is only a
+    /// prefilter: the caller must still evaluate the condition.
     pub(crate) fn note(&mut self, condition: &Expr, is_log: bool) {
         let Some((column, text)) = text_of(condition) else { return };
         if is_log && matches!(column, Expr::Column(column) if column.name == "_key") {
             self.key = Some(text.as_bytes().to_owned());
         }
         // The replacement character may stand for bytes that are not UTF-8.
-        let is_written_so =
+        let appears_verbatim =
             text.starts_with(char::is_alphabetic) && !text.contains(char::REPLACEMENT_CHARACTER);
-        if is_written_so && is_field(column) {
+        if appears_verbatim && is_field(column) {
             self.words.push(text.to_owned());
         }
     }
 
-    /// Whether a record of a partition within the bounds lies within them too.
+    /// Returns whether a record is within the bounds. The caller has already checked its partition.
     pub(crate) fn have(&self, record: &Record<'_>) -> bool {
         self.offsets.contains(&record.offset)
             && self.times.contains(&record.time)
@@ -65,7 +68,7 @@ impl ScanBounds {
     }
 }
 
-/// The text that a column has if a condition holds.
+/// Returns the operands of a condition of the form `expression = 'string'`.
 fn text_of(condition: &Expr) -> Option<(&Expr, &str)> {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else {
         return None;
@@ -78,7 +81,7 @@ fn text_of(condition: &Expr) -> Option<(&Expr, &str)> {
     }
 }
 
-/// Whether an expression is a field, or lies within one.
+/// Returns whether an expression is a top-level or nested JSON field.
 fn is_field(field: &Expr) -> bool {
     match field {
         Expr::Column(column) => !SYSTEM.contains(&&*column.name),
@@ -89,7 +92,7 @@ fn is_field(field: &Expr) -> bool {
     }
 }
 
-/// The column that a condition compares, and the values for which it holds.
+/// Returns the column that a condition compares, and the range of values that satisfy the condition.
 fn range_of(condition: &Expr) -> Option<(&str, Range<i64>)> {
     match condition {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => match (&**left, &**right) {
@@ -113,7 +116,8 @@ fn range_of(condition: &Expr) -> Option<(&str, Range<i64>)> {
     }
 }
 
-/// The numbers that stand in this relation to `number`. No record has the largest number of 64 bits as offset or time.
+/// Returns the range of all `x` that satisfy `x relation number`. The range excludes `i64::MAX`, which is never the
+/// offset or time of a record.
 fn holds(relation: Operator, number: i64) -> Option<Range<i64>> {
     let next = number.saturating_add(1);
     Some(match relation {
@@ -142,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_the_log_are_taken_and_nothing_else() {
+    fn only_ranges_on_system_columns_narrow_the_bounds() {
         let mut bounds = ScanBounds::default();
         let offset = || col("_offset");
         for taken in [
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_fields() {
+    fn only_string_equalities_on_fields_add_substrings() {
         let mut bounds = ScanBounds::default();
         let inner = get_field(col("commit"), "kind");
         bounds.note(&inner.eq(lit("create")), true);

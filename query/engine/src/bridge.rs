@@ -1,4 +1,5 @@
-//! Between queries and Tokio: threads, time, signals. Only this module, the server and its logins name it.
+//! The interface between queries and Tokio: threads, timers and signals. Only this module and the query server use
+//! Tokio directly.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -14,25 +15,25 @@ use crate::failure::{Failure, Status};
 use crate::limits::STACK_BYTES;
 use crate::settings::Settings;
 
-/// Time between two attempts to connect to a server that does not listen yet: too short for a user to notice.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff between attempts to connect to a server that is still starting. It is too short for a user to notice.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Lets others have the thread. Reading files never waits, and answers of the server would count as late meanwhile.
+/// Yields to other tasks. File reads never yield, so without this call, requests to the server could time out.
 pub(crate) async fn give_way() {
     tokio::task::yield_now().await;
 }
 
-/// Something that the queries of a program share.
+/// A value that is shared by all queries of a process.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCell<T>(watch::Sender<T>);
 
 impl<T> SharedCell<T> {
-    /// Looks at it. It does not change meanwhile.
-    pub fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
-        look(&self.0.borrow())
+    /// Calls `reader` with the value. Writers are blocked during the call.
+    pub fn read<R>(&self, reader: impl FnOnce(&T) -> R) -> R {
+        reader(&self.0.borrow())
     }
 
-    /// Changes it.
+    /// Modifies the value under an exclusive lock.
     pub fn change(&self, change: impl FnOnce(&mut T)) {
         self.0.send_modify(change);
     }
@@ -48,32 +49,33 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
     tokio::time::timeout(limit, Box::pin(work)).await.ok()
 }
 
-/// What is said of a panic, which the standard library has printed.
-const FAULT: &str = "the query met a fault of this program";
+/// The error message for a panic. The standard library has already printed the details.
+const PANIC_MESSAGE: &str = "the query failed with an internal error";
 
-/// The threads that queries run on.
+/// The thread pool that runs queries.
 #[derive(Debug)]
 pub struct Bridge {
     runtime: Runtime,
 }
 
 impl Bridge {
-    /// Starts this many threads.
+    /// Starts a pool of `threads` worker threads.
     ///
     /// # Errors
-    /// If the system has none left.
+    /// Fails if the operating system cannot provide the resources for the runtime.
     pub fn start(threads: usize) -> io::Result<Self> {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(threads).thread_stack_size(STACK_BYTES).thread_name("query");
-        // A step of a query takes milliseconds. After the usual 61 of them, answers of the server would count as late.
+        // One poll of a query takes milliseconds. With Tokio's default of 61 polls between checks for I/O, requests to
+        // the server would time out.
         builder.event_interval(1);
         Ok(Self { runtime: builder.enable_all().build()? })
     }
 
-    /// Runs a query to its end, until Ctrl-C, or for as long as it may take. A panic ends the query only.
+    /// Runs a query until it finishes, the user presses Ctrl-C, or `longest` has elapsed. A panic fails only the query.
     ///
     /// # Errors
-    /// What the query fails with, or why it was ended.
+    /// Fails if the query fails, panics, is interrupted or times out.
     pub fn run(
         &self,
         longest: Option<Duration>,
@@ -90,10 +92,10 @@ impl Bridge {
         self.runtime.block_on(bounded(longest, interrupted, query))
     }
 
-    /// Runs the last one, for any time, and waits for nothing that it has begun.
+    /// Runs a final query without a time limit, then shuts down without waiting for the tasks that it has spawned.
     ///
     /// # Errors
-    /// As [`Bridge::run`].
+    /// Fails like [`Bridge::run`].
     pub fn run_last(self, query: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         let done = self.run(None, query);
         self.runtime.shutdown_background();
@@ -101,10 +103,10 @@ impl Bridge {
     }
 }
 
-/// Runs a query to its end, for as long as it may take, or until `stopped` says why it ends. A panic ends the query only.
+/// Runs a query until it finishes, `longest` has elapsed, or `stopped` resolves. A panic fails only the query.
 ///
 /// # Errors
-/// What the query fails with, or why it was ended.
+/// Fails if the query fails, panics or times out, or with the failure that `stopped` returns.
 pub async fn bounded(
     longest: Option<Duration>,
     stopped: impl Future<Output = Failure>,
@@ -122,21 +124,22 @@ pub async fn bounded(
         () = limit => {
             let time = humantime::format_duration(longest.unwrap_or_default());
             Err(Failure::new(Status::Failure, format!("the query was ended after {time}"))
-                .hint("--max-time 10m, or the setting query.max_time, gives it more"))
+                .hint("raise the limit with --max-time 10m or the setting query.max_time"))
         }
         done = AssertUnwindSafe(query).catch_unwind() => done.unwrap_or_else(|_| {
-            Err(Failure::new(Status::Failure, FAULT)
-                .hint("what is printed above helps to find it"))
+            Err(Failure::new(Status::Failure, PANIC_MESSAGE)
+                .hint("this is a bug; include the panic message above when you report it"))
         }),
     }
 }
 
-/// Lets another process go on.
+/// Sleeps briefly, so that another process can make progress.
 pub(crate) async fn pause() {
-    sleep(ATTEMPT_PAUSE).await;
+    sleep(RETRY_BACKOFF).await;
 }
 
-/// Connects to a server. One that does not listen yet is waited for, so that a script can start it in the line before.
+/// Connects to a server. Refused connections are retried until the timeout, so that a script can run a query
+/// immediately after starting the server.
 ///
 /// # Errors
 /// Fails if no server accepts the connection or the login.
@@ -154,13 +157,13 @@ pub async fn connect(settings: &Settings, security: &Security) -> Result<Client,
             Ok(client) => return Ok(client.with_bounded_reads()),
             Err(error) => error,
         };
-        let may_come = match &error {
+        let may_be_starting = match &error {
             ClientError::Connect { source, .. } => {
                 source.kind() == io::ErrorKind::ConnectionRefused
             }
             _ => false,
         };
-        if !may_come || timeout_at(end, sleep(ATTEMPT_PAUSE)).await.is_err() {
+        if !may_be_starting || timeout_at(end, sleep(RETRY_BACKOFF)).await.is_err() {
             return Err(error);
         }
     }

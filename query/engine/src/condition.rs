@@ -1,7 +1,7 @@
-//! Conditions that footers of copies can decide: groups of rows in which none can hold are not read.
+//! Row group pruning: skips the row groups of a columnar copy in which no row can satisfy a query's conditions.
 //!
-//! A footer has the least and the greatest value of each column of a group, and for texts a filter that knows most of those that the group
-//! does not have.
+//! For each row group, the Parquet footer has the minimum and maximum of every column. String columns also have a Bloom
+//! filter.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -15,23 +15,23 @@ use datafusion::common::{Column, ScalarValue};
 use datafusion::parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use datafusion::parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::Column as Picked;
+use datafusion::physical_expr::expressions::Column as PhysicalColumn;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 
-use crate::copied::{Taken, place};
+use crate::copied::{CopySource, locate};
 use crate::scan::picked_source;
 use crate::schema::TableColumn;
 
-/// A condition of a query.
+/// A query condition that can be evaluated against row group statistics.
 #[derive(Debug)]
 pub(crate) struct Condition {
-    /// It knows the columns by their numbers.
+    /// The predicate refers to each column by its index in `columns`.
     predicate: PruningPredicate,
     columns: Vec<TableColumn>,
 }
 
 impl Condition {
-    /// A condition on rows of a table. `None` if no footer can decide it.
+    /// Converts a condition on the rows of a table. Returns `None` if the condition can never prune a row group.
     pub(crate) fn new(
         condition: Arc<dyn PhysicalExpr>,
         (table, schema): (&[TableColumn], &Schema),
@@ -47,7 +47,7 @@ impl Condition {
                 let field = Field::new(number.to_string(), part.data_type(schema)?, true);
                 columns.push(TableColumn { source, field: Arc::new(field) });
             }
-            let column = Arc::new(Picked::new(&number.to_string(), number));
+            let column = Arc::new(PhysicalColumn::new(&number.to_string(), number));
             Ok(Transformed::new(column, true, TreeNodeRecursion::Jump))
         });
         let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
@@ -58,52 +58,53 @@ impl Condition {
     }
 }
 
-/// The groups of rows of a copy in which all conditions may hold. The copy has records of this shape.
+/// Returns the row groups of a copy that may satisfy all conditions. `copy_columns` are the columns of the copy.
 pub(crate) fn groups(
     copy: &ParquetRecordBatchReaderBuilder<File>,
-    shape: &[TableColumn],
+    copy_columns: &[TableColumn],
     conditions: &[Condition],
 ) -> Vec<usize> {
     let mut groups: Vec<usize> = (0..copy.metadata().num_row_groups()).collect();
     for Condition { predicate, columns } in conditions {
-        let places = columns.iter().map(|column| Place::of(column, (copy, shape))).collect();
-        // The query itself says what is wrong with a condition.
-        if let Ok(may_hold) = predicate.prune(&Footer { copy, columns, places }) {
+        let locations =
+            columns.iter().map(|column| ColumnLocation::of(column, (copy, copy_columns))).collect();
+        // An invalid condition prunes nothing. The query reports the error when it evaluates the condition.
+        if let Ok(may_hold) = predicate.prune(&Footer { copy, columns, locations }) {
             groups.retain(|group| may_hold[*group]);
         }
     }
     groups
 }
 
-/// Where a column of a condition is in a copy.
+/// The location of a condition's column in a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ColumnLocation {
     Leaf(usize),
-    /// All its values are null.
+    /// The column is null in every row of the copy.
     Nulls,
     Unknown,
 }
 
-impl Place {
+impl ColumnLocation {
     fn of(
         column: &TableColumn,
-        (copy, shape): (&ParquetRecordBatchReaderBuilder<File>, &[TableColumn]),
+        (copy, copy_columns): (&ParquetRecordBatchReaderBuilder<File>, &[TableColumn]),
     ) -> Self {
-        let path = match place(&column.source, shape) {
-            Some(Taken::Column(path)) => path,
-            Some(Taken::Nulls) => return Self::Nulls,
-            Some(Taken::Partition) | None => return Self::Unknown,
+        let path = match locate(&column.source, copy_columns) {
+            Some(CopySource::Column(path)) => path,
+            Some(CopySource::Nulls) => return Self::Nulls,
+            Some(CopySource::Partition) | None => return Self::Unknown,
         };
         let mut leaves = copy.parquet_schema().columns().iter();
         leaves.position(|leaf| leaf.path().parts() == path).map_or(Self::Unknown, Self::Leaf)
     }
 }
 
-/// What the footer of a copy says of the columns of a condition.
+/// The statistics in a copy's footer for the columns of one condition.
 struct Footer<'a> {
     copy: &'a ParquetRecordBatchReaderBuilder<File>,
     columns: &'a [TableColumn],
-    places: Vec<Place>,
+    locations: Vec<ColumnLocation>,
 }
 
 impl Footer<'_> {
@@ -113,7 +114,7 @@ impl Footer<'_> {
 
     fn statistics(&self, column: &Column) -> Option<StatisticsConverter<'_>> {
         let number = Self::number(column)?;
-        let Place::Leaf(leaf) = *self.places.get(number)? else { return None };
+        let ColumnLocation::Leaf(leaf) = *self.locations.get(number)? else { return None };
         let (field, schema) = (&self.columns[number].field, self.copy.parquet_schema());
         StatisticsConverter::from_column_index(leaf, field, schema).ok()
     }
@@ -133,7 +134,7 @@ impl PruningStatistics for Footer<'_> {
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        if self.places.get(Self::number(column)?) == Some(&Place::Nulls) {
+        if self.locations.get(Self::number(column)?) == Some(&ColumnLocation::Nulls) {
             return self.row_counts();
         }
         let counts =
@@ -148,7 +149,9 @@ impl PruningStatistics for Footer<'_> {
     }
 
     fn contained(&self, column: &Column, values: &HashSet<ScalarValue>) -> Option<BooleanArray> {
-        let Place::Leaf(leaf) = *self.places.get(Self::number(column)?)? else { return None };
+        let ColumnLocation::Leaf(leaf) = *self.locations.get(Self::number(column)?)? else {
+            return None;
+        };
         let groups = (0..self.num_containers()).map(|group| {
             let filter = self.copy.get_row_group_column_bloom_filter(group, leaf).ok()??;
             let lacks = |value: &ScalarValue| {

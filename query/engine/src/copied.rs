@@ -1,7 +1,7 @@
-//! Reading a columnar copy in the place of the log.
+//! Reads a columnar copy instead of the log.
 //!
-//! A copy has the shape of its records with it. If the columns that a query wants are not exactly what the copy has, the log is read
-//! instead: there, a record that does not fit its column is found and the query runs again.
+//! A copy stores the schema of its own records. Its columns are cast to the types that the query needs. If the copy
+//! cannot supply a column in that type, the scan reads the chunk from the log.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -33,22 +33,22 @@ use crate::log::PartitionRange;
 use crate::scan::Output;
 use crate::schema::{RecordSchema, Source, TableColumn};
 
-/// The footers of copies that were read, by their paths. Clones share them.
+/// A cache of the footers of copies, keyed by path. Clones share the cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Footers(SharedCell<BTreeMap<PathBuf, Arc<Footer>>>);
 
 #[derive(Debug)]
 struct Footer {
-    /// Length and time of the file: a copy that is made again is another one.
+    /// The length and modification time of the file, which detect that a copy has been rewritten.
     file: (u64, SystemTime),
     metadata: ArrowReaderMetadata,
-    /// What its records are like.
-    shape: RecordSchema,
+    /// The schema of the records in the copy.
+    schema: RecordSchema,
     columns: Vec<TableColumn>,
 }
 
 impl Footers {
-    /// The footer of an open copy; `None` if it is none.
+    /// Returns the footer of an open file, or `None` if the file is not a valid copy.
     fn of(&self, path: &Path, file: &File) -> Option<Arc<Footer>> {
         let now = file.metadata().and_then(|now| Ok((now.len(), now.modified()?))).ok()?;
         let known = self.0.read(|known| known.get(path).cloned());
@@ -57,9 +57,10 @@ impl Footers {
         }
         let metadata = ArrowReaderMetadata::load(file, ArrowReaderOptions::default()).ok()?;
         let entries = metadata.metadata().file_metadata().key_value_metadata()?;
-        let shape = entries.iter().find(|entry| entry.key == SCHEMA_KEY)?.value.as_ref()?;
-        let shape = serde_json::from_str(shape).ok()?;
-        let footer = Arc::new(Footer { file: now, metadata, columns: copy_columns(&shape), shape });
+        let schema = entries.iter().find(|entry| entry.key == SCHEMA_KEY)?.value.as_ref()?;
+        let schema = serde_json::from_str(schema).ok()?;
+        let footer =
+            Arc::new(Footer { file: now, metadata, columns: copy_columns(&schema), schema });
         self.0.change(|known| {
             if known.len() >= FOOTERS_MAX {
                 known.clear();
@@ -70,7 +71,7 @@ impl Footers {
     }
 }
 
-/// A copy, and what to read of it.
+/// A columnar copy and the range of offsets to read from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Copy {
     pub(crate) path: PathBuf,
@@ -93,45 +94,46 @@ impl Copy {
     /// Returns the schema of the records to read, if they are the whole chunk.
     pub(crate) fn record_schema(&self) -> Option<RecordSchema> {
         let (_, footer) = self.open().filter(|_| self.piece.len() == CHUNK_RECORDS)?;
-        Some(footer.shape.clone())
+        Some(footer.schema.clone())
     }
 }
 
-/// What a query wants of a table.
+/// The columns and rows that a query requests from a table.
 #[derive(Clone, Copy)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ScanRequest<'a> {
     pub(crate) output: &'a Output,
     pub(crate) bounds: &'a ScanBounds,
     pub(crate) conditions: &'a [Condition],
 }
 
-/// The rows of a copy.
-pub(crate) struct Copied {
-    /// Rows that need not be read, because a condition does not hold for them.
+/// A reader for the rows of a copy.
+pub(crate) struct CopyReader {
+    /// The number of rows in pruned row groups.
     pub(crate) skipped: usize,
     path: PathBuf,
     reader: ParquetRecordBatchReader,
-    columns: Vec<Taken>,
+    columns: Vec<CopySource>,
     schema: SchemaRef,
     piece: PartitionRange,
     bounds: ScanBounds,
-    /// Whether some of its rows may lie outside the piece or the bounds.
+    /// Whether some rows may be outside the requested offsets or times, and must be filtered out.
     is_partial: bool,
 }
 
-/// Where a column comes from.
-pub(crate) enum Taken {
+/// The source of an output column when a copy is read.
+pub(crate) enum CopySource {
     Partition,
-    /// The names that lead there.
+    /// The path of a column in the Parquet file.
     Column(Vec<String>),
     Nulls,
 }
 
-/// The place of a column in a copy of this shape; `None` if the copy does not have it as it is wanted.
-pub(crate) fn place(source: &Source, copied: &[TableColumn]) -> Option<Taken> {
-    let system = |name: &str| Some(Taken::Column(vec![name.to_owned()]));
+/// Locates a column in a copy that has the columns `copied`. Returns `None` if the copy cannot supply the column in the
+/// requested type.
+pub(crate) fn locate(source: &Source, copied: &[TableColumn]) -> Option<CopySource> {
+    let system = |name: &str| Some(CopySource::Column(vec![name.to_owned()]));
     match source {
-        Source::Partition => Some(Taken::Partition),
+        Source::Partition => Some(CopySource::Partition),
         Source::Offset => system("_offset"),
         Source::Time => system("_time"),
         Source::Key => system("_key"),
@@ -143,33 +145,33 @@ pub(crate) fn place(source: &Source, copied: &[TableColumn]) -> Option<Taken> {
                 Source::Field(path, kind) if path[0] == *name => Some((column.field.name(), kind)),
                 _ => None,
             });
-            let Some((column, mut kind)) = found else { return Some(Taken::Nulls) };
+            let Some((column, mut kind)) = found else { return Some(CopySource::Nulls) };
             for name in inner {
                 kind = match kind {
                     Kind::Object(fields) => fields.get(name).unwrap_or(&Kind::Null),
                     // These may contain objects.
                     Kind::List(_) | Kind::Mixed => return None,
-                    _ => return Some(Taken::Nulls),
+                    _ => return Some(CopySource::Nulls),
                 };
             }
             if *kind == Kind::Null {
-                return Some(Taken::Nulls);
+                return Some(CopySource::Nulls);
             }
             let path = [std::slice::from_ref(column), inner].concat();
-            kind.casts_to(wanted).then_some(Taken::Column(path))
+            kind.casts_to(wanted).then_some(CopySource::Column(path))
         }
     }
 }
 
-impl Copied {
-    /// Opens a copy for a piece of a partition within its chunk. `None` if the log has to be read instead.
+impl CopyReader {
+    /// Opens a copy to read a range of offsets within its chunk. Returns `None` if the log must be read instead.
     pub(crate) fn open(
         copy: &Copy,
-        Wanted { output, bounds, conditions }: Wanted<'_>,
+        ScanRequest { output, bounds, conditions }: ScanRequest<'_>,
     ) -> Option<Self> {
         let (file, footer) = copy.open()?;
-        let (Copy { path, piece, .. }, shape) = (copy, &footer.columns);
-        let columns = output.columns.iter().map(|column| place(&column.source, shape));
+        let (Copy { path, piece, .. }, schema) = (copy, &footer.columns);
+        let columns = output.columns.iter().map(|column| locate(&column.source, schema));
         let columns = columns.collect::<Option<Vec<_>>>()?;
         let offsets = &piece.offsets;
         let is_partial = offsets.end.since(offsets.start) < CHUNK_RECORDS
@@ -180,7 +182,7 @@ impl Copied {
             wanted.extend(system.iter().map(std::slice::from_ref));
         }
         wanted.extend(columns.iter().filter_map(|column| match column {
-            Taken::Column(path) => Some(path.as_slice()),
+            CopySource::Column(path) => Some(path.as_slice()),
             _ => None,
         }));
         let builder =
@@ -190,7 +192,7 @@ impl Copied {
             .filter(|(_, leaf)| wanted.iter().any(|path| leaf.path().parts().starts_with(path)));
         let leaves: Vec<usize> = leaves.map(|(index, _)| index).collect();
         let mask = ProjectionMask::leaves(builder.parquet_schema(), leaves);
-        let groups = groups(&builder, shape, conditions);
+        let groups = groups(&builder, schema, conditions);
         let rows = |group: usize| builder.metadata().row_group(group).num_rows();
         let read: i64 = groups.iter().map(|group| rows(*group)).sum();
         let skipped = builder.metadata().file_metadata().num_rows() - read;
@@ -208,7 +210,7 @@ impl Copied {
         })
     }
 
-    /// The next rows.
+    /// Returns the next batch of rows, or `None` at the end.
     pub(crate) fn next(&mut self) -> Result<Option<RecordBatch>> {
         let Some(rows) = self.reader.next() else { return Ok(None) };
         let rows = rows.and_then(|rows| {
@@ -216,19 +218,21 @@ impl Copied {
         });
         let rows = rows.map_err(|error| {
             std::fs::remove_file(&self.path).ok(); // The next query reads the log.
-            let what =
-                format!("{} was damaged and is removed: run the query again", self.path.display());
+            let what = format!(
+                "{} was corrupt and has been removed: run the query again",
+                self.path.display()
+            );
             DataFusionError::from(error).context(what)
         })?;
         let fields = self.schema.fields().iter();
-        let columns = self.columns.iter().zip(fields).map(|(taken, field)| {
-            let column = match taken {
-                Taken::Partition => {
+        let columns = self.columns.iter().zip(fields).map(|(source, field)| {
+            let column = match source {
+                CopySource::Partition => {
                     let partition = i32::try_from(self.piece.partition.get()).unwrap_or(i32::MAX);
                     Arc::new(Int32Array::from_value(partition, rows.num_rows()))
                 }
-                Taken::Nulls => new_null_array(field.data_type(), rows.num_rows()),
-                Taken::Column(path) => column(&rows, path)?,
+                CopySource::Nulls => new_null_array(field.data_type(), rows.num_rows()),
+                CopySource::Column(path) => column(&rows, path)?,
             };
             if column.data_type() == field.data_type() {
                 return Ok(column);
@@ -240,7 +244,7 @@ impl Copied {
         Ok(Some(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &count)?))
     }
 
-    /// Which rows lie within the piece and the bounds.
+    /// Returns a mask of the rows that are within the requested offsets and times.
     fn within(&self, rows: &RecordBatch) -> BooleanArray {
         let offsets = rows["_offset"].as_primitive::<Int64Type>().values();
         let times = rows["_time"].as_primitive::<TimestampMicrosecondType>().values();
@@ -253,7 +257,7 @@ impl Copied {
     }
 }
 
-/// The column that names lead to.
+/// Returns the top-level or nested column at `path`.
 fn column(rows: &RecordBatch, path: &[String]) -> Result<ArrayRef> {
     let missing = || DataFusionError::Internal(format!("a copy has no column {}", path.join(".")));
     let (first, inner) = path.split_first().ok_or_else(missing)?;

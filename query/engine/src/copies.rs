@@ -1,10 +1,10 @@
 //! Columnar copies of old records, so that a query need not read them from the log again.
 //!
-//! A copy is a Parquet file with one *chunk* of a partition: the records from one multiple of [`CHUNK_RECORDS`] to the next. So copies
-//! never overlap, and a scan takes each chunk from its copy or from the log, never from both. What the log has lost since lies outside
-//! the snapshot of the query, and is left out of the copy's rows too.
+//! A copy is a Parquet file with one *chunk* of a partition: the records from one multiple of [`CHUNK_RECORDS`] to the
+//! next. Copies therefore never overlap, and a scan reads each chunk either from its copy or from the log. Records that
+//! have since been deleted from the log are outside the query's snapshot, so they are also filtered out of the copy.
 //!
-//! A copy is complete and synced before it gets its name, so one that is there is whole after any crash.
+//! A copy is written and fsynced under a temporary name and then renamed, so a crash never leaves a partial copy.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -36,7 +36,7 @@ use crate::failure::refused;
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
 use crate::inference::{Progress, infer};
-use crate::insert::answer_count;
+use crate::insert::write_count;
 use crate::limits::{CHUNK_RECORDS, COPIES_BYTES_MAX, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::{RecordSchema, Source, TableColumn};
@@ -48,7 +48,7 @@ use datafusion::parquet::basic::{Compression, ZstdLevel};
 /// The key of the metadata in which a copy stores the schema of its records.
 pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.1";
 
-/// The folder with the copies of all logs, if they are to be kept.
+/// Returns the directory with the copies of all logs, or `None` if there is no cache directory.
 pub(crate) fn folder(settings: &Settings) -> Option<PathBuf> {
     settings.cache.as_ref().map(|cache| cache.join("copies"))
 }
@@ -57,13 +57,13 @@ pub(crate) fn folder(settings: &Settings) -> Option<PathBuf> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
     folder: PathBuf,
-    /// Partitions and numbers of chunks.
+    /// The partition and chunk number of each copy.
     chunks: BTreeSet<(u32, u64)>,
     pub(crate) footers: Footers,
 }
 
 impl Copies {
-    /// Those in a folder; none if there is no such folder.
+    /// Lists the copies in a directory. A missing directory has no copies.
     pub(crate) fn find(folder: PathBuf, footers: Footers) -> Self {
         let names = fs::read_dir(&folder).into_iter().flatten().flatten();
         let chunks = names.filter_map(|entry| {
@@ -83,11 +83,12 @@ impl Copies {
         self.folder.join(format!("{partition}-{chunk}.parquet"))
     }
 
-    /// Cuts a piece into what has a copy and what has none.
-    pub(crate) fn cut(&self, piece: &PartitionRange) -> Vec<(PartitionRange, Option<PathBuf>)> {
-        let (partition, end) = (piece.partition.get(), piece.offsets.end.get());
+    /// Splits a range into consecutive parts, each with the path of its copy, or `None` if it must be read from the
+    /// log.
+    pub(crate) fn cut(&self, range: &PartitionRange) -> Vec<(PartitionRange, Option<PathBuf>)> {
+        let (partition, end) = (range.partition.get(), range.offsets.end.get());
         let (mut parts, mut start) =
-            (Vec::<(PartitionRange, Option<PathBuf>)>::new(), piece.offsets.start.get());
+            (Vec::<(PartitionRange, Option<PathBuf>)>::new(), range.offsets.start.get());
         while start < end {
             let chunk = (partition, start / CHUNK_RECORDS);
             let next = end.min((chunk.1 + 1) * CHUNK_RECORDS);
@@ -101,7 +102,7 @@ impl Copies {
         parts
     }
 
-    /// The chunks of a snapshot that are complete and have no copy.
+    /// Returns the complete chunks of a snapshot that have no copy.
     pub(crate) fn missing(&self, snapshot: &[Range<u64>]) -> Vec<(u32, u64)> {
         let chunks = (0_u32..).zip(snapshot).flat_map(|(partition, offsets)| {
             let first = offsets.start.div_ceil(CHUNK_RECORDS);
@@ -110,7 +111,7 @@ impl Copies {
         chunks.filter(|chunk| !self.chunks.contains(chunk)).collect()
     }
 
-    /// Removes the copies of what the log has no more, and what a crash has left.
+    /// Removes the copies of deleted records, and temporary files left by a crash.
     pub(crate) fn clean(&mut self, snapshot: &[Range<u64>]) -> io::Result<()> {
         create_private_dir(&self.folder)?;
         for entry in fs::read_dir(&self.folder)? {
@@ -119,12 +120,12 @@ impl Copies {
                 fs::remove_file(path)?;
             }
         }
-        let is_gone = |(partition, chunk): &(u32, u64)| {
+        let is_deleted = |(partition, chunk): &(u32, u64)| {
             let offsets = usize::try_from(*partition).ok().and_then(|index| snapshot.get(index));
             offsets.is_none_or(|offsets| (chunk + 1) * CHUNK_RECORDS <= offsets.start)
         };
-        let gone: Vec<_> = self.chunks.iter().copied().filter(is_gone).collect();
-        for chunk in gone {
+        let deleted: Vec<_> = self.chunks.iter().copied().filter(is_deleted).collect();
+        for chunk in deleted {
             fs::remove_file(self.path(chunk))?;
             self.chunks.remove(&chunk);
         }
@@ -132,7 +133,7 @@ impl Copies {
     }
 }
 
-/// Removes the folders of logs that were deleted: those whose names begin with `cluster` and are not in `alive`.
+/// Removes the directories of deleted logs, whose names start with `cluster` and are not in `alive`.
 pub(crate) fn clean_deleted(
     folder: &Path,
     cluster: &str,
@@ -148,7 +149,7 @@ pub(crate) fn clean_deleted(
     Ok(())
 }
 
-/// Bytes by which the files in all folders of `folder` together may grow.
+/// Returns the number of bytes that the subdirectories of `folder` may still grow by, in total.
 pub(crate) fn room(folder: &Path) -> u64 {
     let folders = fs::read_dir(folder).into_iter().flatten().flatten();
     let files =
@@ -157,13 +158,13 @@ pub(crate) fn room(folder: &Path) -> u64 {
     COPIES_BYTES_MAX.saturating_sub(bytes)
 }
 
-/// Creates a folder and its missing parents for their owner alone, because they will hold records.
+/// Creates a directory and its missing parents. Only the owner can access them, because they will hold records.
 pub(crate) fn create_private_dir(folder: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
-/// The right to make copies in a folder: one process has it at a time.
+/// Takes the exclusive lock for writing to a cache directory. Returns `None` if the lock is already held.
 pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
     create_private_dir(folder)?;
     let file =
@@ -171,8 +172,8 @@ pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
     Ok(file.try_lock().is_ok().then_some(file))
 }
 
-/// Starts a process that makes the copies of a log. The query that wanted them does not wait.
-pub(crate) fn make_behind(settings: &Settings, log: &str) -> io::Result<()> {
+/// Starts a background process that writes the copies of a log, so that the current query does not wait for them.
+pub(crate) fn copy_in_background(settings: &Settings, log: &str) -> io::Result<()> {
     let program = std::env::current_exe()?;
     if program.file_stem().is_none_or(|name| name != "pyralog-query") {
         return Ok(()); // Another program uses this library.
@@ -182,11 +183,11 @@ pub(crate) fn make_behind(settings: &Settings, log: &str) -> io::Result<()> {
     command
         .arg(format!("ANALYZE TABLE \"{name}\""))
         .args(["--server", &settings.servers.join(",")])
-        // The other cores are for those who wait.
+        // Leave the other cores to interactive queries.
         .args(["--threads", "1"]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = command.spawn()?;
-    // A server that goes on has to ask how it ended, or the system keeps it.
+    // A long-running server must reap the child, which would otherwise remain as a zombie.
     std::thread::Builder::new().name("copies".into()).spawn(move || child.wait())?;
     Ok(())
 }
@@ -195,7 +196,7 @@ fn unusable(error: io::Error) -> Failure {
     explain(&DataFusionError::IoError(error))
 }
 
-/// Removes the copies of records that are in no log any more, or may not be there as they were.
+/// Removes the copies of deleted records, and those of logs whose records may have changed.
 async fn clean(client: &Client, folder: &Path) -> Result<(), Failure> {
     let (logs, cluster) = (client.list_logs("").await.map_err(refused)?, client.server().cluster);
     let identity = |log: &LogDescription| identity(cluster, log.id);
@@ -212,7 +213,7 @@ async fn clean(client: &Client, folder: &Path) -> Result<(), Failure> {
 }
 
 impl Session {
-    /// Removes the copies of what logs have lost.
+    /// Removes the copies of records that have been deleted from their logs.
     ///
     /// # Errors
     /// Fails if the server or the cache directory is unavailable.
@@ -222,11 +223,11 @@ impl Session {
         };
         match lock(&folder).map_err(unusable)? {
             Some(_lock) => clean(self.client().await.map_err(refused)?, &folder).await,
-            None => Ok(()), // Another process makes copies, and begins with this.
+            None => Ok(()), // The process that holds the lock cleans up before it writes copies.
         }
     }
 
-    /// Makes the copies that a log does not have yet.
+    /// Writes the missing copies of a log, or refreshes the materialized view of this name.
     pub(crate) async fn copy(&mut self, name: &str, sink: &mut impl Sink) -> Result<(), Failure> {
         let Some(ResolvedTable::Log(log, _)) = self.find_log(name, None).await? else {
             if self.refresh(name).await? {
@@ -236,12 +237,12 @@ impl Session {
             return Err(self.explain(&DataFusionError::Plan(missing)).await);
         };
         let (Some(folder), Some(copies)) = (folder(self.settings()), log.copies.clone()) else {
-            return Err(Failure::usage(format!("`{name}` is read as it is, without copies")).hint(
-                "only logs on disk that are synced and neither compacted nor encrypted have copies, and only with a folder for caches",
+            return Err(Failure::usage(format!("`{name}` cannot have columnar copies")).hint(
+                "copies require a cache directory, and a log that is on disk, synced, and neither compacted nor encrypted",
             ));
         };
         let Some(lock) = lock(&folder).map_err(unusable)?.map(Arc::new) else {
-            return answer_count(sink, 0); // Another process makes them.
+            return write_count(sink, 0); // Another process is writing copies.
         };
         create_private_dir(&folder.join(&log.identity)).map_err(unusable)?;
         clean(&log.client, &folder).await?;
@@ -261,19 +262,19 @@ impl Session {
             copied.map_err(external).flatten().map_err(|error| explain(&error))?;
             records += CHUNK_RECORDS;
         }
-        answer_count(sink, records)
+        write_count(sink, records)
     }
 
-    /// Has copies made of what a query has read from logs, if it was much.
+    /// Starts copying a query's logs in the background, if the query has read at least one chunk's worth of records.
     pub(crate) fn make_copies(&self, tables: &Tables, read: usize) {
         for found in tables.values().filter(|_| read as u64 >= CHUNK_RECORDS) {
-            if let ResolvedTable::Log(Log { name, copies: Some(copies), snapshot, .. }, shape) =
+            if let ResolvedTable::Log(Log { name, copies: Some(copies), snapshot, .. }, schema) =
                 found
                 && self.settings().cache.is_some()
-                && shape.fields_cover_values()
+                && schema.fields_cover_values()
                 && !copies.missing(snapshot).is_empty()
             {
-                make_behind(self.settings(), name).ok(); // The log is there to be read.
+                copy_in_background(self.settings(), name).ok(); // Without copies, queries read the log.
             }
         }
     }
@@ -291,7 +292,7 @@ async fn copy_chunk(
     let schema = infer(log.tasks_for(log.ranges(), 1), u64::MAX, Progress::default()).await?;
     if !schema.fields_cover_values() {
         return plan_err!(
-            "only logs of JSON objects have copies, and `{}` has other records",
+            "columnar copies require JSON objects, but `{}` has other records",
             log.name
         );
     }
@@ -324,7 +325,7 @@ pub fn parquet_properties() -> WriterPropertiesBuilder {
     WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()))
 }
 
-/// How copies are written: with filters that know most of the texts that a group of rows does not have.
+/// Returns the settings for writing copies, which include a Bloom filter for each string column.
 fn properties(schema: &SchemaRef) -> WriterProperties {
     fn texts(fields: &Fields, path: &[String], found: &mut Vec<ColumnPath>) {
         for field in fields {
@@ -338,7 +339,7 @@ fn properties(schema: &SchemaRef) -> WriterProperties {
     }
     let mut found = Vec::new();
     texts(schema.fields(), &[], &mut found);
-    // Nothing reads the statistics of pages.
+    // No reader uses page-level statistics.
     let properties = parquet_properties().set_statistics_enabled(EnabledStatistics::Chunk);
     let properties = properties.set_dictionary_page_size_limit(COPY_DICTIONARY_BYTES);
     let properties = found.into_iter().fold(properties, |properties, path| {
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_from_the_log_is_removed_and_what_a_crash_left() {
+    fn clean_removes_obsolete_copies_and_temporary_files() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["0-0.parquet", "0-1.parquet", "3-9.parquet", "0-2.part"] {
             fs::write(folder.path().join(name), "").unwrap();

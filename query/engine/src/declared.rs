@@ -1,6 +1,8 @@
 //! Tables with declared columns: `CREATE TABLE visits FROM LOG access (status BIGINT)`.
 //!
-//! Such a table is a query in the place of its name. A value that does not fit its column ends a question about it. The log server keeps every version beside the definitions of materialized views: `"visits@1"` is the first.
+//! A declared table is a query that is substituted for the table's name. A query fails if it reads a value that does
+//! not fit the column's type. The catalog keeps every version of a table, together with the definitions of materialized
+//! views: `"visits@1"` is the first version.
 
 use datafusion::sql::parser::{CreateExternalTable, Statement};
 use datafusion::sql::sqlparser::ast::{ColumnDef, ColumnOption, Ident};
@@ -15,10 +17,11 @@ use crate::rules::LOSSLESS;
 use crate::session::Session;
 use crate::statement::dotted;
 
-/// What such a table is stored as, for the parser.
+/// The `STORED AS` format that marks a declared table in the syntax tree.
 const STORED_AS: &str = "LOG";
 
-/// Writes `CREATE TABLE t FROM LOG l (…)` as `CREATE EXTERNAL TABLE t (…) STORED AS LOG LOCATION 'l'`, which the parser knows.
+/// Rewrites `CREATE TABLE t FROM LOG l (…)` to `CREATE EXTERNAL TABLE t (…) STORED AS LOG LOCATION 'l'`, which the
+/// parser supports.
 pub(crate) fn name_external(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
     let statements = tokens.split_inclusive(|token| token.token == Token::SemiColon);
     statements.flat_map(|all| external(all).unwrap_or_else(|| all.to_vec())).collect()
@@ -50,7 +53,7 @@ fn external(tokens: &[TokenWithSpan]) -> Option<Vec<TokenWithSpan>> {
     )
 }
 
-/// The table that a statement declares, if it does.
+/// Returns the table that a statement declares, if any.
 pub(crate) fn declared(statement: &Statement) -> Option<&CreateExternalTable> {
     match statement {
         Statement::CreateExternalTable(table) if table.file_type == STORED_AS => Some(table),
@@ -58,7 +61,7 @@ pub(crate) fn declared(statement: &Statement) -> Option<&CreateExternalTable> {
     }
 }
 
-/// What a column is computed from, if that is no field of its name.
+/// Returns the expression of a computed column, or `None` if the column reads the field of the same name.
 fn computed(column: &ColumnDef) -> Option<String> {
     column.options.iter().find_map(|option| match &option.option {
         ColumnOption::Generated { generation_expr, .. } => {
@@ -68,7 +71,7 @@ fn computed(column: &ColumnDef) -> Option<String> {
     })
 }
 
-/// The query that stands for a table.
+/// Returns the query that implements a declared table.
 pub(crate) fn query(table: &CreateExternalTable) -> String {
     let columns = table.columns.iter().map(|column| {
         let value = computed(column).unwrap_or_else(|| column.name.to_string());
@@ -79,14 +82,14 @@ pub(crate) fn query(table: &CreateExternalTable) -> String {
     format!("SELECT _partition, _offset, _time, _key, _headers{columns} FROM {log}")
 }
 
-/// Fields that records need not have.
+/// Returns the fields that the table reads directly. They may be absent from every record.
 pub(crate) fn fields(table: &CreateExternalTable) -> Vec<String> {
     let fields = table.columns.iter().filter(|column| computed(column).is_none());
     fields.map(|column| column.name.value.clone()).collect()
 }
 
 impl Session {
-    /// Keeps a table, as the next version if there is one of its name.
+    /// Stores a table in the catalog. Replacing an existing table creates its next version.
     pub(crate) async fn declare(&mut self, table: &CreateExternalTable) -> Result<(), Failure> {
         let (name, log) = (dotted(&table.name), table.locations.concat());
         let definitions = self.definitions().await?;
@@ -96,16 +99,17 @@ impl Session {
                 return Ok(());
             }
             if !table.or_replace || known.fields.is_none() {
-                let failure = Failure::usage(format!("there is a table `{name}` already"));
-                return Err(failure.hint("CREATE OR REPLACE TABLE makes its next version"));
+                let failure = Failure::usage(format!("table `{name}` already exists"));
+                return Err(failure.hint("use CREATE OR REPLACE TABLE to create a new version"));
             }
         }
-        self.check_free(&name).await?;
+        self.check_no_log_named(&name).await?;
         let columns: Vec<String> = table.columns.iter().map(ToString::to_string).collect();
         let columns = columns.join(", ");
         let sql = format!("CREATE TABLE {} FROM LOG {} ({columns})", quoted(&name), quoted(&log));
         let Some(definition) = Definition::of(&sql).filter(|_| !columns.is_empty()) else {
-            let failure = Failure::usage("the columns of a table have names and types");
+            let failure =
+                Failure::usage("a table requires at least one column, each with a name and a type");
             return Err(failure.hint(
                 "CREATE TABLE name FROM LOG log (status BIGINT, country TEXT AS (client.country))",
             ));
@@ -115,7 +119,7 @@ impl Session {
         if is_current(definitions.get(&key)) {
             return Ok(());
         }
-        // The place of a mistake would be one in the query that stands for the table.
+        // An error span would refer to the generated query, not to the user's statement.
         self.check_table(definition).await.map_err(|failure| failure.at(None))?;
         let (client, prefix) = (self.client().await.map_err(refused)?, format!("{key}@"));
         let written = definitions::write(client, |all| {

@@ -1,4 +1,4 @@
-//! Errors of our own on their way through a plan.
+//! The engine's own errors, which propagate through `DataFusion` plans.
 
 use std::error::Error;
 use std::fmt;
@@ -23,24 +23,24 @@ impl fmt::Display for TypeMismatch {
 
 impl Error for TypeMismatch {}
 
-/// A state of a materialized view was removed before it was read. The query can run again.
+/// A state file of a materialized view was missing or corrupt when the query read it. The query can be retried.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Gone;
+pub(crate) struct StateUnavailable;
 
-impl fmt::Display for Gone {
+impl fmt::Display for StateUnavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a state of a materialized view is gone")
+        f.write_str("a state file of a materialized view is missing or corrupt")
     }
 }
 
-impl Error for Gone {}
+impl Error for StateUnavailable {}
 
-/// `error` as a plan passes it on.
+/// Wraps `error` so that a plan can propagate it.
 pub fn external(error: impl Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// The first cause of type `E`.
+/// Returns the first error of type `E` in the chain of sources.
 pub(crate) fn cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -1,4 +1,4 @@
-//! Why a statement did not succeed: exit code, message, the place in the SQL, and what to do.
+//! Errors as users see them: an exit code, a message, a location in the SQL text, and a hint.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::error::{TypeMismatch, cause};
 
-/// A place in the SQL: line and column from 1, and how many characters.
+/// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceSpan {
     /// The line, counted from 1.
@@ -24,97 +24,97 @@ pub struct SourceSpan {
 }
 
 impl SourceSpan {
-    /// For programs.
+    /// Returns the span as a JSON object.
     #[must_use]
     pub fn json(self) -> Value {
         json!({ "line": self.line, "column": self.column, "length": self.length })
     }
 }
 
-/// Why a statement did not succeed.
+/// The error of a failed statement.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     status: Status,
     message: String,
     place: Option<SourceSpan>,
     hint: Option<String>,
-    /// Why the log server has refused, if it has.
+    /// The error code, if the log server rejected a request.
     code: Option<ErrorCode>,
 }
 
 impl Failure {
-    /// A failure with a message in one line, without a full stop.
+    /// Creates a failure. The message must be a single line without a final period.
     #[must_use]
     pub fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), place: None, hint: None, code: None }
     }
 
-    /// A mistake in what was asked.
+    /// Creates a failure for an invalid statement or argument.
     #[must_use]
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Status::Usage, message)
     }
 
-    /// Adds what to do about it.
+    /// Adds a hint on how to fix the problem.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same with a place.
+    /// Replaces the location in the SQL text.
     pub(crate) fn at(self, place: Option<SourceSpan>) -> Self {
         Self { place, ..self }
     }
 
-    /// The same with other words.
+    /// Replaces the message.
     pub(crate) fn renamed(self, message: String) -> Self {
         Self { message, ..self }
     }
 
-    /// Where the SQL is wrong, if it is known.
+    /// Returns the location of the error in the SQL text, if it is known.
     #[must_use]
     pub fn place(&self) -> Option<SourceSpan> {
         self.place
     }
 
-    /// Why the log server has refused, if it has.
+    /// Returns the error code, if the log server rejected a request.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         self.code
     }
 
-    /// Whether there is no login, or it is wrong or has ended.
+    /// Returns whether the login is missing, invalid or expired.
     #[must_use]
     pub fn needs_login(&self) -> bool {
         matches!(self.code, Some(ErrorCode::LoginRequired | ErrorCode::LoginFailed))
     }
 
-    /// Whether the caller may not do this: for lack of a login, a permission or TLS.
+    /// Returns whether access was denied for lack of a login, a permission or TLS.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
         self.needs_login() || matches!(self.code, Some(ErrorCode::Denied | ErrorCode::TlsRequired))
     }
 
-    /// The exit code.
+    /// Returns the exit status.
     #[must_use]
     pub fn status(&self) -> Status {
         self.status
     }
 
-    /// What went wrong, in one line.
+    /// Returns the one-line error message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// What to do about it, if there is something to say.
+    /// Returns the hint, if there is one.
     #[must_use]
     pub fn advice(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
-    /// The line of `sql` that is wrong, and marks below the place.
+    /// Returns the line of `sql` that has the error, followed by a line of carets under the error.
     #[must_use]
     pub fn marked(&self, sql: &str) -> Option<String> {
         let SourceSpan { line, column, length } = self.place?;
@@ -169,11 +169,8 @@ pub fn explain(error: &DataFusionError) -> Failure {
         DataFusionError::SQL(error, _) => return explain_parser(error),
         DataFusionError::ResourcesExhausted(message) => {
             let first = message.lines().next().unwrap_or_default();
-            Failure::new(
-                Status::Failure,
-                format!("the query needs more memory than it may have: {first}"),
-            )
-            .hint("--max-memory 4GiB, or the setting query.max_memory, gives it more")
+            Failure::new(Status::Failure, format!("the query exceeded its memory limit: {first}"))
+                .hint("raise the limit with --max-memory 4GiB or the setting query.max_memory")
         }
         root => {
             let status = match root {
@@ -186,13 +183,13 @@ pub fn explain(error: &DataFusionError) -> Failure {
     Failure { place, ..failure }
 }
 
-/// What the planner says, without its prefix, and its suggestion as the hint.
+/// Converts the text of a `DataFusion` error: strips its prefix, and uses the lines after the first as the hint.
 fn explain_text(status: Status, text: &str) -> Failure {
-    // Said of a function that is there, but not for these types.
+    // The planner reports this if the function exists but does not accept the argument types.
     const TYPES: &str = "No function matches the given name and argument types '";
     if let Some((call, _)) = text.split_once(TYPES).and_then(|(_, rest)| rest.split_once('\'')) {
         return Failure::usage(format!("there is no function {call}"))
-            .hint("TRY_CAST(column AS DOUBLE) takes text as a number, where it is one");
+            .hint("use TRY_CAST(column AS DOUBLE) to convert numeric text to a number");
     }
     let prefixes = [
         "Error during planning: ",
@@ -206,13 +203,13 @@ fn explain_text(status: Status, text: &str) -> Failure {
     let message = without_debug_output(lines.next().unwrap_or("the query failed"));
     let failure = Failure::new(status, message.trim_end_matches('.'));
     if message.contains("Overflow happened") || message.contains("out of range Int64") {
-        return failure.hint("CAST(… AS DECIMAL(38, 0)) computes with larger integers");
+        return failure.hint("use CAST(… AS DECIMAL(38, 0)) to compute with larger integers");
     }
     let rest: Vec<&str> = lines.map(str::trim).collect();
     if rest.is_empty() { failure } else { failure.hint(rest.join(" ")) }
 }
 
-/// Cuts a message before a syntax tree or an expression that it shows in Rust's debug format, and keeps the node's name.
+/// Truncates a message before a syntax tree or an expression in Rust's debug format. The node's name is kept.
 fn without_debug_output(message: &str) -> &str {
     let is_debug = ["Ident {", "Span(", "relation: ", ": None", ": Some("];
     if !is_debug.iter().any(|sign| message.contains(sign)) {
@@ -239,11 +236,11 @@ fn explain_schema(error: &SchemaError) -> Failure {
         }
         Some(name) => failure.hint(format!("did you mean `{name}`?")),
         None if names.is_empty() => failure,
-        None => failure.hint(format!("there are {}", listed(&names))),
+        None => failure.hint(format!("available columns: {}", listed(&names))),
     }
 }
 
-/// The first names of a list.
+/// Formats a list of names for a hint. A long list is truncated.
 pub(crate) fn listed(names: &[&str]) -> String {
     const SHOWN: usize = 12;
     let shown: Vec<String> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
@@ -251,7 +248,7 @@ pub(crate) fn listed(names: &[&str]) -> String {
     format!("{}{more}", shown.join(", "))
 }
 
-/// The name that is most like `wanted`, if one is.
+/// Returns the name that is most similar to `wanted`, if any is similar enough.
 pub(crate) fn nearest<'a>(wanted: &str, names: &[&'a str]) -> Option<&'a str> {
     let lower = wanted.to_lowercase();
     let scored = names.iter().map(|name| {
@@ -294,7 +291,7 @@ fn explain_client(error: &ClientError) -> Failure {
             "start a server with `pyralog serve`, or name another one with --server HOST:PORT",
         ),
         ClientError::Damaged { offsets, .. } => failure.hint(format!(
-            "`WHERE _offset < {}` and `WHERE _offset >= {}` read what is around it",
+            "use `WHERE _offset < {}` or `WHERE _offset >= {}` to skip the corrupt records",
             offsets.start, offsets.end
         )),
         ClientError::OutOfRange { .. } => {
@@ -327,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_is_marked() {
+    fn the_error_span_is_marked() {
         let place = Some(SourceSpan { line: 2, column: 2, length: 4 });
         let failure = Failure { place, ..Failure::usage("x") };
         assert_eq!(
@@ -339,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_name_is_one_that_is_near() {
+    fn only_similar_names_are_suggested() {
         let names = ["_offset", "status", "userId"];
         assert_eq!(nearest("stauts", &names), Some("status"));
         assert_eq!(nearest("offset", &names), Some("_offset"));
@@ -348,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parser_says_where_it_stopped() {
+    fn parser_errors_have_a_span() {
         let error = ParserError::ParserError(
             "Expected: an expression, found: FROM at Line: 1, Column: 8".into(),
         );

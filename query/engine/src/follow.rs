@@ -1,7 +1,7 @@
-//! Answers that go on: the rows of new records, as they come.
+//! Streaming queries (`--follow`), which return the rows of new records as they are committed.
 //!
-//! Each round waits for a record, and runs the statement on what was committed since the last one. So all that is true of a query is
-//! true here.
+//! Each round waits for a new record, then runs the statement on the records committed since the previous round. A
+//! streaming query therefore has the same semantics as an ordinary query.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ use crate::log::Log;
 use crate::session::{Session, Sink};
 use crate::usage::Extent;
 
-/// The rows of a round, which are shown when it is over.
+/// A sink that buffers a result in memory, such as the rows of one round.
 #[derive(Default)]
 pub(crate) struct CollectedRows {
     schema: Option<SchemaRef>,
@@ -37,16 +37,16 @@ impl Sink for CollectedRows {
     }
 }
 
-/// Refuses a plan whose answer does not grow with the table.
+/// Rejects a plan that cannot be evaluated incrementally.
 fn check(plan: &LogicalPlan) -> Result<bool, Failure> {
     if grows(plan) {
         return Ok(true);
     }
-    let failure = Failure::usage("only a query that picks rows can be followed");
-    Err(failure.hint("leave out GROUP BY, ORDER BY, LIMIT and joins"))
+    let failure = Failure::usage("only a query that filters and projects rows can be followed");
+    Err(failure.hint("remove GROUP BY, ORDER BY, LIMIT and joins"))
 }
 
-/// Whether the answer of a plan grows with the table, row by row.
+/// Returns whether new records only append rows to the result of a plan.
 fn grows(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,
@@ -74,7 +74,7 @@ fn check_types(before: &SchemaRef, now: &SchemaRef) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits until a log has a record behind these offsets.
+/// Waits until the log has a record at or after the end of one of these ranges.
 async fn wait(log: &Log, ends: &[Range<u64>]) -> Result<(), ClientError> {
     let starts = (0_u32..).zip(ends).map(|(partition, range)| {
         (partition.into(), pyralog_client::StartFrom::Offset(range.end.into()))
@@ -85,10 +85,10 @@ async fn wait(log: &Log, ends: &[Range<u64>]) -> Result<(), ClientError> {
 }
 
 impl Session {
-    /// Gives the rows of new records to `sink`, until something goes wrong. The statement picks rows of one log.
+    /// Streams the rows of new records to `sink` until an error occurs.
     ///
     /// # Errors
-    /// As [`Session::run`]; and if the statement does more than to pick rows.
+    /// Fails like [`Session::run`], or if the statement does more than filter and project the rows of one log.
     pub async fn follow(
         &mut self,
         statement: &Statement,
@@ -98,7 +98,7 @@ impl Session {
         let mut tables = self.find_tables(statement).await?;
         if tables.values().any(|found| matches!(found, ResolvedTable::View(_))) {
             let failure = Failure::usage("a materialized view cannot be followed");
-            return Err(failure.hint("follow its log, or ask the view again"));
+            return Err(failure.hint("follow its log, or query the view repeatedly"));
         }
         let mut tail = tables.values().filter_map(|found| match found {
             ResolvedTable::Log(log, _) => Some(log.clone()),

@@ -1,4 +1,4 @@
-//! The tables of a statement that no statement has made: logs and files.
+//! The logs, files and materialized views that the table names of a statement resolve to.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use crate::schema::RecordSchema;
 use crate::table::RecordTable;
 use crate::usage::Usage;
 
-/// A table that a statement names and that no statement has made.
+/// A table that a statement refers to and that was not created in the session.
 pub(crate) enum ResolvedTable {
-    /// A log, and what its records are like.
+    /// A log and the inferred schema of its records.
     Log(Log, RecordSchema),
-    /// Files of text, and what their records are like.
+    /// Text files and the inferred schema of their records.
     Files(Files, RecordSchema),
     /// A file that is read by `DataFusion` itself.
     Binary(Arc<dyn TableProvider>),
-    /// A materialized view, whose logs are among the tables.
+    /// A materialized view or declared table. The logs that it reads have their own entries in [`Tables`].
     View(View),
 }
 
@@ -57,11 +57,11 @@ impl ResolvedTable {
     }
 }
 
-/// The tables of a statement that are there for it alone.
+/// The tables that are registered for the duration of one statement.
 pub(crate) type Tables = BTreeMap<TableReference, ResolvedTable>;
 
-/// Whether a plan only picks from the rows of one table. Then one stream reads it, so that the rows come in the order of the log, and
-/// a limit gives the same ones each time.
+/// Returns whether a plan only filters, projects and limits the rows of one table. Such a plan runs in a single stream,
+/// so that its rows are in log order and `LIMIT` is deterministic.
 pub(crate) fn is_in_order(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => true,

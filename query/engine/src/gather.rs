@@ -1,4 +1,4 @@
-//! Records into batches of Arrow columns.
+//! Converts records into Arrow record batches.
 
 use std::sync::Arc;
 
@@ -14,18 +14,18 @@ use crate::json::Reader;
 use crate::records::Record;
 use crate::schema::{Source, TableColumn, headers_type};
 
-/// Batches in the making.
+/// A builder that collects records into a batch.
 #[derive(Debug)]
 pub(crate) struct BatchBuilder {
     schema: SchemaRef,
     slots: Vec<Slot>,
-    /// The fields of values, each once.
+    /// The reader for the JSON fields of record values. It reads each field once, even if several slots use it.
     fields: Reader,
     rows: usize,
     bytes: usize,
 }
 
-/// Where a column of the batch comes from.
+/// The builder or source of one column of the batch.
 #[derive(Debug)]
 enum Slot {
     Partition(Int32Builder),
@@ -35,11 +35,11 @@ enum Slot {
     Binary(Part, BinaryViewBuilder),
     TextHeaders(MapBuilder<StringBuilder, StringBuilder>),
     BinaryHeaders(MapBuilder<StringBuilder, BinaryBuilder>),
-    /// Column of the reader of fields.
+    /// The index of a column of the JSON reader.
     Field(usize),
 }
 
-/// A part of a record that is bytes.
+/// The key or the value of a record.
 #[derive(Clone, Copy, Debug)]
 enum Part {
     Key,
@@ -55,7 +55,7 @@ impl Part {
     }
 }
 
-/// The names that the type of the column has.
+/// Returns the field names of the map type of `_headers`.
 fn entry_names() -> MapFieldNames {
     MapFieldNames { entry: "entries".into(), key: "key".into(), value: "value".into() }
 }
@@ -98,24 +98,24 @@ impl BatchBuilder {
         Self { schema, slots, fields, rows: 0, bytes: 0 }
     }
 
-    /// Adds a record. `false` if the shape does not hold it: then the batch is of no use.
+    /// Adds a record. Returns `false` if the record does not fit the schema, in which case the batch must be discarded.
     pub(crate) fn push(&mut self, record: &Record<'_>) -> bool {
         self.rows += 1;
         self.bytes += record.value.map_or(0, <[u8]>::len) + record.key.map_or(0, <[u8]>::len);
         self.slots.iter_mut().all(|slot| slot.push(record)) && self.fields.push(record.value)
     }
 
-    /// Records in the batch.
+    /// Returns the number of records in the batch.
     pub(crate) fn rows(&self) -> usize {
         self.rows
     }
 
-    /// Bytes of the keys and values that the batch was made from.
+    /// Returns the total size of the keys and values of the records in the batch.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The batch, and room for the next one.
+    /// Returns the batch and resets the builder.
     pub(crate) fn finish(&mut self) -> Result<RecordBatch, ArrowError> {
         let fields = self.fields.finish();
         let columns = self.slots.iter_mut().map(|slot| slot.finish(&fields)).collect();
@@ -133,7 +133,7 @@ fn bytes(part: Part, data_type: &DataType) -> Slot {
 }
 
 impl Slot {
-    /// Adds a record's part; `false` if it is no text where text is expected.
+    /// Appends this column's value for a record. Returns `false` if a string column gets invalid UTF-8.
     fn push(&mut self, record: &Record<'_>) -> bool {
         match self {
             Self::Partition(numbers) => numbers.append_value(record.partition),

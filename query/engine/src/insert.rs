@@ -1,7 +1,7 @@
-//! `INSERT INTO log`: rows of a query as records.
+//! `INSERT INTO log`: appends the rows of a query to a log as records.
 //!
-//! The answer is complete, in a temporary file, before the first record is sent. So a query that fails or has to run again leaves
-//! nothing in the log.
+//! The whole result is spooled to a temporary file before the first record is sent, so a query that fails writes
+//! nothing to the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,20 +34,20 @@ use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
 
-/// An `INSERT`.
+/// A parsed `INSERT` statement.
 pub(crate) struct Insert {
     pub(crate) log: String,
-    /// The names of the columns, if it says them.
+    /// The column list, which is empty if the statement has none.
     pub(crate) columns: Vec<String>,
-    /// Whose rows are inserted.
+    /// The query that produces the rows.
     pub(crate) query: Statement,
 }
 
 impl Insert {
-    /// The `INSERT` that a statement is.
+    /// Returns the statement as an `INSERT`, or `None` if it is another kind of statement.
     ///
     /// # Errors
-    /// If it asks for more than to add rows, or if nothing says what its values are called.
+    /// Fails if the statement has an unsupported clause, or has `VALUES` without a column list.
     pub(crate) fn of(statement: &Statement) -> Result<Option<Self>, Failure> {
         let Statement::Statement(statement) = statement else { return Ok(None) };
         let SqlStatement::Insert(insert) = &**statement else { return Ok(None) };
@@ -56,16 +56,18 @@ impl Insert {
         else {
             return Ok(None);
         };
-        // What is printed beside these parts is something that a log cannot do.
+        // Any additional clause, such as `ON CONFLICT`, makes the formatted statement differ. Logs support none of
+        // them.
         let names: Vec<String> = columns.iter().map(dotted).collect();
         let listed = columns.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let listed = if names.is_empty() { listed } else { format!("({listed}) ") };
         if insert.to_string() != format!("INSERT INTO {table} {listed}{query}") {
-            let failure = Failure::usage("records can only be added to a log");
+            let failure =
+                Failure::usage("this form of INSERT is not supported: a log is append-only");
             return Err(failure.hint("INSERT INTO log (a, b) VALUES …, or SELECT …"));
         }
         if names.is_empty() && matches!(&*query.body, SetExpr::Values(_)) {
-            let failure = Failure::usage("the values have no names");
+            let failure = Failure::usage("INSERT with VALUES requires a column list");
             return Err(failure.hint(format!("INSERT INTO {table} (path, status) VALUES …")));
         }
         let query = Statement::Statement(Box::new(SqlStatement::Query(query.clone())));
@@ -73,7 +75,7 @@ impl Insert {
     }
 }
 
-/// The rows of an answer in a temporary file.
+/// A sink that writes a result to a temporary file.
 pub(crate) struct Spool {
     disk: Arc<DiskManager>,
     file: Option<(Arc<dyn SpillFile>, SchemaRef)>,
@@ -113,17 +115,17 @@ impl Sink for Spool {
 }
 
 impl Spool {
-    /// Sends the rows to a log and gives the number of acknowledged records to `sink`.
+    /// Appends the rows to a log, and writes the number of acknowledged records to `sink`.
     ///
     /// # Errors
-    /// If a row is no record, or not all records were acknowledged.
+    /// Fails if a row cannot be converted to a record, or if a record is not acknowledged.
     pub(crate) async fn send(
         self,
         client: &Client,
         (log, names): (&str, &[String]),
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
-        let (file, schema) = self.file.as_ref().expect("the answer was begun");
+        let (file, schema) = self.file.as_ref().expect("the result was started");
         let columns = Columns::new(schema, names)?;
         let producer = client.producer(log, ProducerConfig::default()).await;
         let mut producer = producer.map_err(|error| explain(&external(error)))?;
@@ -135,7 +137,7 @@ impl Spool {
                 format!("{}; {count} of {} records are in the log", failure.message(), self.rows);
             return Err(failure.renamed(message));
         }
-        answer_count(sink, count)
+        write_count(sink, count)
     }
 }
 
@@ -157,8 +159,8 @@ impl Session {
     }
 }
 
-/// Gives a number as the answer.
-pub(crate) fn answer_count(sink: &mut impl Sink, count: u64) -> Result<(), Failure> {
+/// Writes a result with one row and the single column `count`.
+pub(crate) fn write_count(sink: &mut impl Sink, count: u64) -> Result<(), Failure> {
     let schema = Arc::new(Schema::new(vec![Field::new("count", DataType::UInt64, false)]));
     sink.begin(&schema)?;
     let count: ArrayRef = Arc::new(UInt64Array::from(vec![count]));
@@ -166,13 +168,13 @@ pub(crate) fn answer_count(sink: &mut impl Sink, count: u64) -> Result<(), Failu
     sink.end()
 }
 
-/// Which column is which part of a record.
+/// The mapping from result columns to the parts of a record.
 struct Columns {
-    /// Places of the columns that a log has itself, in the order of [`SYSTEM`].
+    /// The indexes of the system columns, in the order of [`SYSTEM`].
     system: [Option<usize>; SYSTEM.len()],
-    /// Places of the others, which are fields of a JSON object.
+    /// The indexes of the other columns, which become the fields of a JSON object.
     fields: Vec<usize>,
-    /// Their names.
+    /// The JSON field names of `fields`.
     names: Vec<String>,
 }
 
@@ -185,67 +187,70 @@ impl Columns {
         };
         if shown.len() != schema.fields().len() {
             let (names, values) = (shown.len(), schema.fields().len());
-            let message = format!("the names are {names}, and the values of a row {values}");
+            let message =
+                format!("INSERT has {names} target column(s), but each row has {values} value(s)");
             return Err(Failure::usage(message));
         }
         let mut columns = Self { system: [None; 6], fields: Vec::new(), names: Vec::new() };
         let mut seen = BTreeSet::new();
-        for (place, name) in shown.into_iter().enumerate() {
+        for (index, name) in shown.into_iter().enumerate() {
             if !seen.insert(name) {
-                return Err(Failure::usage(format!("the column `{name}` comes twice")));
+                return Err(Failure::usage(format!(
+                    "the column `{name}` is specified more than once"
+                )));
             }
             if let Some(part) = SYSTEM.iter().position(|system| *system == name) {
-                columns.system[part] = Some(place);
+                columns.system[part] = Some(index);
                 continue;
             }
-            // As in a table of the log, where such a field has the underscore.
+            // A JSON field that is named like a system column has a trailing underscore, as it does in queries.
             let is_field_of = |system: &&str| name.strip_suffix('_') == Some(*system);
             let field = SYSTEM.into_iter().find(is_field_of).unwrap_or(name);
-            columns.fields.push(place);
+            columns.fields.push(index);
             columns.names.push(field.to_owned());
         }
         let [_, offset, .., value] = columns.system;
         if offset.is_some() {
-            let failure = Failure::usage("the log chooses the offsets of its records");
-            return Err(failure.hint(
-                "leave out `_offset`: SELECT _time, _key, _headers, value FROM … copies records",
-            ));
+            let failure =
+                Failure::usage("`_offset` cannot be inserted, because the log assigns offsets");
+            return Err(
+                failure.hint("to copy records, use SELECT _time, _key, _headers, value FROM …")
+            );
         }
         match (value, columns.fields.is_empty()) {
             (Some(_), false) => {
                 let failure = Failure::usage(
-                    "`value` is the whole value, and other columns are fields of it",
+                    "`value` sets the whole record value, and cannot be combined with field columns",
                 );
-                Err(failure.hint("leave out `value`, or all other columns but `_key`, `_time`, `_headers` and `_partition`"))
+                Err(failure.hint("omit `value`, or combine it only with `_key`, `_time`, `_headers` and `_partition`"))
             }
-            (None, true) => {
-                Err(Failure::usage("the records have no value").hint("name `value`, or fields"))
-            }
+            (None, true) => Err(Failure::usage("the records have no value")
+                .hint("add the column `value`, or at least one field column")),
             _ => Ok(columns),
         }
     }
 
-    /// Sends the rows of a file.
+    /// Sends the rows of a spool file to the producer.
     async fn send(&self, file: &dyn SpillFile, producer: &mut Producer) -> Result<(), Failure> {
-        let mut pieces = file.read_stream().map_err(|error| explain(&error))?;
+        let mut chunks = file.read_stream().map_err(|error| explain(&error))?;
         let mut decoder = StreamDecoder::new();
-        while let Some(piece) = pieces.try_next().await.map_err(|error| explain(&error))? {
-            let mut piece = Buffer::from(piece);
-            while let Some(rows) = decoder.decode(&mut piece).map_err(failed)? {
+        while let Some(chunk) = chunks.try_next().await.map_err(|error| explain(&error))? {
+            let mut chunk = Buffer::from(chunk);
+            while let Some(rows) = decoder.decode(&mut chunk).map_err(failed)? {
                 self.records(&rows).map_err(failed)?.send(producer).await?;
             }
         }
         decoder.finish().map_err(failed)
     }
 
-    /// The records that rows are.
+    /// Converts rows to records.
     fn records(&self, rows: &RecordBatch) -> Result<Records, ArrowError> {
         let part = |part: usize, kind: &DataType| {
-            let column = self.system[part].map(|place| rows.column(place));
-            column.map(|column| strictly(column, kind)).transpose()
+            let column = self.system[part].map(|index| rows.column(index));
+            column.map(|column| strict_cast(column, kind)).transpose()
         };
         let bytes = |part: usize| {
-            let column = self.system[part].map(|place| rows.column(place));
+            let column = self.system[part].map(|index| rows.column(index));
             column.map(as_bytes).transpose()
         };
         let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
@@ -259,7 +264,7 @@ impl Columns {
         })
     }
 
-    /// The fields as JSON objects; what is null is left out.
+    /// Encodes the field columns as one JSON object per row. Null fields are omitted.
     fn objects(&self, rows: &RecordBatch) -> Result<ArrayRef, ArrowError> {
         let (count, rows) = (rows.num_rows(), rows.project(&self.fields)?);
         let schema = rows.schema();
@@ -270,28 +275,28 @@ impl Columns {
         let schema = Arc::new(Schema::new(fields));
         writer.write(&RecordBatch::try_new(schema, rows.columns().to_vec())?)?;
         writer.finish()?;
-        // Each is a line: JSON has no line feeds within strings.
+        // Each object is one line, because JSON escapes line feeds in strings.
         let text = writer.into_inner();
         let lines = text.split(|byte| *byte == b'\n').take(count);
         Ok(Arc::new(BinaryArray::from_iter_values(lines)))
     }
 }
 
-/// The column as another type; an error if a value is none.
-fn strictly(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Casts a column. A value that cannot be converted is an error instead of null.
+fn strict_cast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     cast_with_options(column, kind, &CastOptions { safe: false, ..CastOptions::default() })
 }
 
-/// The bytes of texts, and the text of other values.
+/// Converts a column to bytes. Values that are not binary are formatted as text.
 fn as_bytes(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     use DataType::{Binary, BinaryView, FixedSizeBinary, LargeBinary, Utf8};
     match column.data_type() {
-        Binary | BinaryView | FixedSizeBinary(_) | LargeBinary => strictly(column, &Binary),
-        _ => strictly(&strictly(column, &Utf8)?, &Binary),
+        Binary | BinaryView | FixedSizeBinary(_) | LargeBinary => strict_cast(column, &Binary),
+        _ => strict_cast(&strict_cast(column, &Utf8)?, &Binary),
     }
 }
 
-/// Some records: the columns that are there.
+/// A batch of records in columnar form. A part is `None` if the statement does not supply it.
 struct Records {
     rows: usize,
     partitions: Option<ArrayRef>,
@@ -315,7 +320,7 @@ impl Records {
             let partition = partition.map(|number| {
                 let number = u32::try_from(number);
                 number.map_err(|_| {
-                    Failure::usage("`_partition` is the number of a partition, from 0")
+                    Failure::usage("`_partition` must be a partition number, starting at 0")
                 })
             });
             let time = at(self.times.as_ref(), row)

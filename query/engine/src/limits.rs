@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-/// Levels of objects and lists in a record that become columns; what lies deeper is kept as text. Reading recurses, so this bounds
-/// the stack too.
+/// The maximum nesting depth of objects and lists that become columns. Deeper values are kept as text. The reader is
+/// recursive, so this also bounds its stack.
 pub const DEPTH_MAX: usize = 32;
 
-/// Names of an object that become columns. With more of them the names are data, such as ids, and the object is kept as text.
+/// The maximum number of fields of a nested object that become columns. An object with more fields probably uses data,
+/// such as ids, as names, and is kept as text.
 pub const FIELDS_MAX: usize = 512;
 
 /// The maximum number of top-level fields that become columns. Further fields are accessible through `value`.
@@ -23,8 +24,8 @@ pub const LARGE_LOG_RECORDS: u64 = 1 << 20;
 /// The number of newest records that such a query infers in addition, over all partitions.
 pub const SAMPLE_RECORDS: u64 = 4096;
 
-/// The number of newly inferred records above which an unchanged schema is stored again. Inferring this many costs about
-/// as much as a write to the catalog.
+/// The number of newly inferred records above which an unchanged schema is stored again. Inferring this many costs
+/// about as much as a write to the catalog.
 pub const UNSTORED_RECORDS_MAX: u64 = 1 << 14;
 
 /// The maximum number of schemas in memory. Most have a few kilobytes.
@@ -49,55 +50,56 @@ pub const RELATIONS_MAX: usize = 2048;
 /// [`OPERATORS_MAX`] in an unoptimized build. Only the pages in use take memory.
 pub const STACK_BYTES: usize = 256 << 20;
 
-/// Bytes of record values in one batch of columns. It may hold one more value, so at most 20 MiB.
+/// The maximum size of the record values in one batch. A batch may exceed it by one value, so it has at most 20 MiB.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
-/// Names in any case that are found for the columns of one statement.
+/// The maximum number of column names in one statement that are resolved case-insensitively.
 pub const NAMES_MAX: usize = 256;
 
-/// Requests to a server that are in flight while a query starts.
+/// The maximum number of concurrent requests to the server while a query starts.
 pub const REQUESTS_MAX: usize = 32;
 
-/// Fewest records that are worth a stream of their own: reading them takes about as long as starting it.
+/// The minimum number of records per stream. Reading this many takes about as long as starting a stream.
 pub const STREAM_RECORDS_MIN: u64 = 1 << 14;
 
-/// Bytes at the beginning of a file from which it is recognised how it is written.
+/// The number of bytes at the start of a file that are used to detect its format.
 pub const HEAD_BYTES: u64 = 64 << 10;
 
-/// Bytes of a file that are read at a time.
+/// The size of one read from a file, in bytes.
 pub const READ_BYTES: usize = 1 << 20;
 
-/// Bytes of a JSON document that is not written in lines, or of one line: it has to be in memory as a whole.
+/// The maximum size of one line, or of a JSON document that is not line-delimited. Either must fit in memory.
 pub const DOCUMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// Records of a partition that are copied into one file: some 30 MB of log, read in less than a tenth of a second.
+/// The number of records in one columnar copy: about 30 MB of log, which takes less than 0.1 s to read.
 pub const CHUNK_RECORDS: u64 = 1 << 16;
 
-/// Bytes of a copy that are gathered before they are written: what making copies needs in memory.
+/// The size at which a row group of a copy is flushed. It bounds the memory needed to write a copy.
 pub const COPY_GROUP_BYTES: usize = 64 << 20;
 
-/// Bytes of the different values of a column up to which a copy has each of them once: texts of 32 bytes that are all different. Measured
-/// against 1 MiB, queries of names that are often the same take a quarter less time.
+/// The maximum size of a column's dictionary in a copy. It fits a chunk of distinct 32-byte strings. Compared with 1
+/// MiB, queries on frequently repeated names were measured to take 25 % less time.
 pub const COPY_DICTIONARY_BYTES: usize = 2 << 20;
 
-/// Copies whose footers a server remembers: some ten kilobytes each.
+/// The maximum number of cached footers of copies. Each takes some tens of kilobytes.
 pub const FOOTERS_MAX: usize = 4096;
 
-/// Bytes of all copies together, from which no more are made: a tenth of a small disk.
+/// The total size of all copies at which no more are written: a tenth of a small disk.
 pub const COPIES_BYTES_MAX: u64 = 8 << 30;
 
-/// Records that the smallest state of a materialized view stands for. Of each partition, a query reads fewer of the newest records than
-/// these from the log: a few milliseconds.
+/// The number of records that the smallest state of a materialized view covers. A query reads fewer than this many of
+/// each partition's newest records from the log, which takes a few milliseconds.
 pub const SPAN_RECORDS: u64 = 1 << 12;
 
-/// States that are merged into a larger one.
+/// The number of states that are merged into one state of the next level.
 pub const SPAN_PARTS: u64 = 16;
 
-/// Bytes of states that are merged: a second at most. States that are larger together have so many groups that little would be merged.
+/// The maximum total size of the states in one merge, which then takes at most a second. Larger states have so many
+/// groups that merging would save little.
 pub const MERGED_BYTES_MAX: u64 = 64 << 20;
 
-/// The level of the largest states, which stand for 2^28 records: hundreds of them are those of the largest logs.
+/// The level of the largest states. Each covers 2^28 records, so even the largest logs need only hundreds.
 pub const SPAN_LEVEL_MAX: u32 = 4;
 
-// A state of level 1 is made from one copy.
+// A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);

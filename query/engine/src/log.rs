@@ -1,4 +1,4 @@
-//! A log as a table, as of the moment when the query started.
+//! A log as a table, as of the start of the query.
 
 use std::fmt;
 use std::ops::Range;
@@ -23,26 +23,26 @@ use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
 use crate::table::RecordSource;
 
-/// A log and what a query sees of it.
+/// A log and the snapshot of it that a query reads.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     pub(crate) client: Client,
     pub(crate) name: String,
-    /// What tells it from all other logs: those of other clusters, and earlier ones of its name.
+    /// An id that distinguishes the log from logs of other clusters and from earlier logs with the same name.
     pub(crate) identity: String,
-    /// The offsets of each partition, by its number: a query reads these, whatever is appended meanwhile.
+    /// The range of offsets of each partition, indexed by partition. The query ignores records that are appended later.
     pub(crate) snapshot: Vec<Range<u64>>,
-    /// Whether what is made from its records may be kept: an offset stands for the same record for good, and none is a secret.
+    /// Whether data derived from the records may be cached on disk: the records never change, and are not encrypted.
     pub(crate) is_lasting: bool,
     /// Whether an offset never gets a different record. After a crash, a log that is not synced reuses offsets.
     pub(crate) has_stable_offsets: bool,
     /// Whether the catalog stores its schema. The field names of an encrypted or in-memory log must not reach a disk.
     pub(crate) is_in_catalog: bool,
-    /// Its columnar copies; `None` if it is to have none.
+    /// The columnar copies, or `None` if the log must not have copies.
     pub(crate) copies: Option<Copies>,
 }
 
-/// What tells a log from all others, also as the name of a folder.
+/// Returns the globally unique id of a log, which is also used as a directory name.
 pub(crate) fn identity(cluster: u64, log: LogId) -> String {
     format!("{cluster:x}-{log}")
 }
@@ -71,10 +71,10 @@ impl PartitionRange {
 }
 
 impl Log {
-    /// The log with all that is committed now.
+    /// Opens a log with a snapshot of the currently committed records.
     ///
     /// # Errors
-    /// If the log is not there, or what any call can meet.
+    /// Fails if the log does not exist, or with a connection, timeout or server error.
     pub(crate) async fn open(client: &Client, log: &str) -> Result<Self, ClientError> {
         let route = client.metadata(log).await?;
         let identity = identity(client.server().cluster, route.id);
@@ -104,10 +104,10 @@ impl Log {
         })
     }
 
-    /// The log with its copies in this folder.
+    /// Attaches the log's columnar copies in the cache directory `folder`.
     ///
     /// # Errors
-    /// What any call can meet.
+    /// Fails with a connection, timeout or server error.
     pub(crate) async fn with_copies(
         mut self,
         folder: Option<&Path>,
@@ -116,16 +116,17 @@ impl Log {
         let find = |folder: &Path| Copies::find(folder.join(&self.identity), footers.clone());
         self.copies = self.copies.as_ref().and(folder).map(find);
         if self.copies.as_ref().is_some_and(|copies| !copies.is_empty()) {
-            self.look_for_compaction().await?;
+            self.check_compaction().await?;
         }
         Ok(self)
     }
 
-    /// Finds out whether the log was compacted and is a usual one again. Then nothing that was made from its records is of use.
+    /// Disables copies and view states if the log has ever been compacted. Compaction may be off now, but it has
+    /// invalidated all data derived from the records.
     ///
     /// # Errors
-    /// What any call can meet.
-    pub(crate) async fn look_for_compaction(&mut self) -> Result<(), ClientError> {
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn check_compaction(&mut self) -> Result<(), ClientError> {
         let now = self.client.describe_log(&self.name).await?;
         let mut partitions = now.partitions.iter();
         if partitions.any(|partition| partition.compaction.ran != Timestamp::default()) {
@@ -134,15 +135,16 @@ impl Log {
         Ok(())
     }
 
-    /// The log as it was.
+    /// Restricts the snapshot to an earlier state of the log, for `AS OF`.
     ///
     /// # Errors
-    /// If the moment is none of this log, if nothing is left of it, or what any call can meet.
+    /// Fails if `moment` is invalid for this log, if all records of that state have been deleted, or with a connection,
+    /// timeout or server error.
     pub(crate) async fn at(mut self, moment: Moment) -> Result<Self, Failure> {
         let ends = match moment {
             Moment::Offsets(ends) => ends,
             Moment::Time(time) => {
-                // What was created at that time was there.
+                // Records created at exactly that time are included.
                 let next = StartFrom::Time(Timestamp::new(time.saturating_add(1)));
                 let ends = (0_u32..).zip(&self.snapshot).map(async |(partition, offsets)| {
                     let found = self.client.find_offset(&self.name, partition, next).await?;
@@ -154,9 +156,11 @@ impl Log {
         };
         if ends.len() != self.snapshot.len() {
             let (name, count) = (&self.name, self.snapshot.len());
-            let message =
-                format!("`{name}` has {count} partitions, and AS OF names {}", ends.len());
-            return Err(Failure::usage(message).hint("it names one offset for each partition"));
+            let message = format!(
+                "`{name}` has {count} partitions, but the number of offsets in AS OF is {}",
+                ends.len()
+            );
+            return Err(Failure::usage(message).hint("specify one offset for each partition"));
         }
         for (partition, (offsets, end)) in self.snapshot.iter_mut().zip(ends).enumerate() {
             moment::cut((&self.name, partition), offsets, end)?;
@@ -186,7 +190,7 @@ impl Log {
                 copies: self.copies.clone().unwrap_or_default(),
             })
         };
-        shared_out(ranges, streams).into_iter().map(task).collect()
+        divide_ranges(ranges, streams).into_iter().map(task).collect()
     }
 
     /// Returns the parts of the snapshot that can have records within `bounds`.
@@ -227,25 +231,26 @@ impl RecordSource for Log {
     }
 }
 
-/// The pieces in at most `count` streams of about the same number of records.
-pub(crate) fn shared_out(pieces: Vec<PartitionRange>, count: usize) -> Vec<Vec<PartitionRange>> {
+/// Divides ranges among at most `count` streams with about the same number of records each.
+pub(crate) fn divide_ranges(pieces: Vec<PartitionRange>, count: usize) -> Vec<Vec<PartitionRange>> {
     let total: u64 = pieces.iter().map(PartitionRange::len).sum();
     let mut share = total.div_ceil(count as u64).max(STREAM_RECORDS_MIN);
     if share > CHUNK_RECORDS {
-        share = share.next_multiple_of(CHUNK_RECORDS); // So that each copy is read by one stream.
+        share = share.next_multiple_of(CHUNK_RECORDS); // Avoid splitting a copy between streams.
     }
     let (mut streams, mut room) = (vec![Vec::new()], share);
     for mut piece in pieces {
         while piece.len() > room {
-            let cut = piece.offsets.start.checked_add(room).expect("it lies within the piece");
+            let cut =
+                piece.offsets.start.checked_add(room).expect("the offset is within the range");
             let offsets = std::mem::replace(&mut piece.offsets.start, cut)..cut;
-            let stream = streams.last_mut().expect("there is one");
+            let stream = streams.last_mut().expect("there is at least one stream");
             stream.push(PartitionRange { partition: piece.partition, offsets });
             streams.push(Vec::new());
             room = share;
         }
         room -= piece.len();
-        streams.last_mut().expect("there is one").push(piece);
+        streams.last_mut().expect("there is at least one stream").push(piece);
         if room == 0 {
             streams.push(Vec::new());
             room = share;
@@ -257,12 +262,12 @@ pub(crate) fn shared_out(pieces: Vec<PartitionRange>, count: usize) -> Vec<Vec<P
     streams
 }
 
-/// Ranges of offsets that are read one after the other.
+/// A task that reads ranges of offsets sequentially.
 #[derive(Clone, Debug)]
 pub(crate) struct LogScanTask {
     client: Client,
     log: String,
-    /// The identity of a log of which an offset stands for the same record for good.
+    /// The identity of the log, if data derived from its records may be cached.
     pub(crate) identity: Option<String>,
     pub(crate) pieces: Vec<PartitionRange>,
     copies: Copies,
@@ -287,10 +292,10 @@ impl ScanTask for LogScanTask {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
         let (client, log) = (self.client.clone(), self.log.clone());
         let pieces = self.pieces.iter().rev().cloned().collect();
-        let reading = Reading { client, log, pieces, source: None };
-        let batches = stream::try_unfold(reading, async |mut reading| {
-            let batch = reading.next().await.map_err(external)?;
-            Ok::<_, DataFusionError>(batch.map(|batch| (batch, reading)))
+        let reader = RangeReader { client, log, pieces, source: None };
+        let batches = stream::try_unfold(reader, async |mut reader| {
+            let batch = reader.next().await.map_err(external)?;
+            Ok::<_, DataFusionError>(batch.map(|batch| (batch, reader)))
         });
         Box::pin(batches)
     }
@@ -313,24 +318,24 @@ impl ScanTask for LogScanTask {
     }
 }
 
-/// Pieces that are being read.
-struct Reading {
+/// A reader for the ranges of a [`LogScanTask`].
+struct RangeReader {
     client: Client,
     log: String,
-    /// What is left, in reverse.
+    /// The remaining ranges, in reverse order.
     pieces: Vec<PartitionRange>,
-    /// Where the last of them comes from, once it was begun.
+    /// The source of the current range, once reading has started.
     source: Option<Source>,
 }
 
 enum Source {
-    /// The server's own file, which has some of it.
+    /// A file of the server that holds part of the range and is read directly.
     File(FileReader),
-    /// The server.
+    /// A consumer that fetches the records from the server.
     Server(Consumer),
 }
 
-impl Reading {
+impl RangeReader {
     async fn next(&mut self) -> Result<Option<Batch>, ClientError> {
         while let Some(piece) = self.pieces.last_mut() {
             let (partition, Range { start, end }) = (piece.partition, piece.offsets.clone());
@@ -371,10 +376,10 @@ impl Reading {
     }
 }
 
-/// A consumer that begins where a piece does.
+/// Creates a consumer that starts at the first offset of a range.
 ///
 /// # Errors
-/// If the log is not there, or what any call can meet.
+/// Fails if the log does not exist, or with a connection, timeout or server error.
 async fn read(client: &Client, log: &str, piece: &PartitionRange) -> Result<Consumer, ClientError> {
     let config = ConsumerConfig {
         partitions: vec![piece.partition],
@@ -393,7 +398,7 @@ mod tests {
         let pieces = (0..)
             .zip(pieces)
             .map(|(partition, range)| PartitionRange::new(partition, range.clone()));
-        let streams = shared_out(pieces.collect(), count);
+        let streams = divide_ranges(pieces.collect(), count);
         streams.iter().map(|stream| stream.iter().map(PartitionRange::len).collect()).collect()
     }
 

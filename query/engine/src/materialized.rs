@@ -1,9 +1,10 @@
-//! Materialized views: aggregates of logs whose answers are there already, but for the newest records.
+//! Materialized views: aggregates of logs that are precomputed for all but the newest records.
 //!
-//! A view is its definition, and what was aggregated of it so far: partial states of spans of offsets, in files of this query node. A query
-//! of the view makes the states that are missing, and combines them with the records that no state stands for. So its answer is
-//! always that of the definition, run anew. What a state holds follows from the offsets in its name, and it is whole or not there: a crash
-//! at any moment, a truncated log and a record that comes late need no care.
+//! A view consists of its definition and of *states*: partial aggregates of spans of offsets, stored in files on this
+//! query node. A query of the view computes the missing states, and combines all states with the records that no state
+//! covers. Its result therefore always equals that of the defining query. The content of a state depends only on the
+//! offsets in its file name, and the file is created atomically, so crashes, log truncation and late records need no
+//! special handling.
 
 pub(crate) mod definitions;
 mod plan;
@@ -44,40 +45,40 @@ use crate::session::{Session, Stopped, parse};
 use crate::settings::Settings;
 use crate::statement::dotted;
 use definitions::Definition;
-use plan::{Kept, has_states};
+use plan::{MaterializedPlan, has_states};
 
-/// What a view is planned for.
+/// The purpose for which a view is planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
-    /// To find out whether it can have states.
+    /// Check that the view can be materialized.
     Define,
-    /// For a query.
-    Answer,
-    /// To have all states.
+    /// Read the view in a query.
+    Query,
+    /// Compute all missing states.
     Refresh,
 }
 
-/// A view that a statement names.
+/// A materialized view or declared table that a statement refers to.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     pub(crate) definition: Definition,
     goal: Goal,
-    /// Where its states are, if any are kept.
+    /// The directory of the view's states, or `None` if there is no cache directory.
     folder: Option<PathBuf>,
 }
 
-/// A name with all its parts in quotes.
+/// Quotes each part of a dotted name.
 pub(crate) fn quoted(name: &str) -> String {
     let parts = name.split('.').map(|part| Ident::with_quote('"', part).to_string());
     parts.collect::<Vec<_>>().join(".")
 }
 
-/// The folder with the states of the views of all clusters.
+/// Returns the directory with the view states of all clusters.
 fn folder(settings: &Settings) -> Option<PathBuf> {
     settings.cache.as_ref().map(|cache| cache.join("views"))
 }
 
-/// What the names of the folders of a cluster begin with.
+/// Returns the prefix of the directory names that belong to the client's cluster.
 fn prefix(client: &Client) -> String {
     format!("{:x}-", client.server().cluster)
 }
@@ -89,10 +90,10 @@ impl Session {
         Ok(View { definition, goal, folder })
     }
 
-    /// The names of logs and views.
+    /// Returns the names of all logs, views and declared tables.
     ///
     /// # Errors
-    /// If no server answers.
+    /// Fails if the server is unavailable.
     pub async fn tables(&mut self) -> Result<Vec<String>, Failure> {
         let logs = self.client().await.map_err(refused)?.list_logs("").await.map_err(refused)?;
         let logs = logs.into_iter().map(|log| log.name).filter(|name| !is_internal(name));
@@ -110,7 +111,7 @@ impl Session {
         Ok(self.definitions().await?.into_values().map(|definition| definition.name).collect())
     }
 
-    /// The view of this name, in any case and perhaps at a moment, and the logs that it reads.
+    /// Returns a view and the logs that it reads. The name is case-insensitive, and may include an `AS OF` clause.
     pub(crate) async fn find_view(
         &mut self,
         name: &str,
@@ -124,73 +125,73 @@ impl Session {
             definition = definition.at(&named.collect::<Vec<_>>(), moment);
         }
         let tables = self.view_tables(&definition).await?;
-        Ok(Some((self.view(definition, Goal::Answer).await?, tables)))
+        Ok(Some((self.view(definition, Goal::Query).await?, tables)))
     }
 
-    /// The logs that a view reads. It knows no other tables.
+    /// Resolves the logs that a view reads. A view cannot read other kinds of tables.
     async fn view_tables(&mut self, definition: &Definition) -> Result<Tables, Failure> {
         let mut tables = Tables::new();
         for (reference, name) in self.named(&definition.query)? {
-            if self.has_made(&reference) {
+            if self.has_table(&reference) {
                 let text = format!("`{}` reads the log `{name}`", definition.name);
                 return Err(Failure::usage(format!(
-                    "{text}, and a table of this session is called so"
+                    "{text}, but a table of this session has the same name"
                 ))
                 .hint(format!("DROP TABLE {name}")));
             }
             let (log, moment) = moment::split(&name);
-            if let Some(ResolvedTable::Log(mut log, shape)) = self.find_log(log, moment).await? {
-                log.look_for_compaction().await.map_err(refused)?;
-                tables.insert(reference, ResolvedTable::Log(log, shape));
+            if let Some(ResolvedTable::Log(mut log, schema)) = self.find_log(log, moment).await? {
+                log.check_compaction().await.map_err(refused)?;
+                tables.insert(reference, ResolvedTable::Log(log, schema));
             }
         }
         Ok(tables)
     }
 
-    /// The table of a view whose logs are registered. If it may, it makes the states that are missing.
+    /// Returns the table of a view whose logs are registered. If `may_write` is set, computes the missing states first.
     pub(crate) async fn view_table(
         &self,
         View { definition, goal, folder }: &View,
-        makes: bool,
+        may_write: bool,
     ) -> Result<Arc<dyn TableProvider>, Stopped> {
         let query = Box::pin(self.plan(definition.query.clone())).await?;
         if definition.fields.is_some() {
             return Ok(Arc::new(ViewTable::new(query, None)));
         }
-        let changing = changing_part(&query)?;
-        // With a single stream, each aggregate has one phase, right above what it reads.
+        let changing = volatile_part(&query)?;
+        // With a single stream, each aggregate has one phase, directly above its input.
         let (plan, context) = Box::pin(self.physical(query, true)).await?;
         if *goal == Goal::Define {
             if let Some(part) = changing {
-                return Err(Failure::usage(format!("{part}, so nothing of this view would last"))
-                    .hint("put the condition into the queries of the view, or use CREATE VIEW")
-                    .into());
-            }
-            if !has_states(&plan) {
-                let text = "a materialized view aggregates records, and all else comes after that";
-                return Err(Failure::usage(text)
+                return Err(Failure::usage(format!("{part}, so the view cannot be materialized"))
                     .hint(
-                        "CREATE VIEW has single and joined records too, and asks the log each time",
+                        "move the condition to the queries that read the view, or use CREATE VIEW",
                     )
                     .into());
             }
-            return Ok(Arc::new(Answer(plan)));
+            if !has_states(&plan) {
+                let text = "a materialized view must aggregate the records of a log before any join or output";
+                return Err(Failure::usage(text)
+                    .hint("use CREATE VIEW, which supports any query but reads the log each time")
+                    .into());
+            }
+            return Ok(Arc::new(ViewResult(plan)));
         }
-        let Some(folder) = folder else { return Ok(Arc::new(Answer(plan))) };
+        let Some(folder) = folder else { return Ok(Arc::new(ViewResult(plan))) };
         // Days and timestamps without an offset depend on the time zone.
         let meaning = format!("{} {}", self.time_zone(), definition.text);
         let place = (folder.clone(), meaning.as_str());
-        let mut kept = Kept::find(plan, place, self.settings().threads)?;
+        let mut materialized = MaterializedPlan::find(plan, place, self.settings().threads)?;
         if !definition.is_past {
-            kept.forget();
+            materialized.forget();
         }
-        if makes {
-            kept.make(&context, *goal == Goal::Refresh).await?;
+        if may_write {
+            materialized.make(&context, *goal == Goal::Refresh).await?;
         }
-        Ok(Arc::new(Answer(kept.plan()?)))
+        Ok(Arc::new(ViewResult(materialized.plan()?)))
     }
 
-    /// Plans a view for its definition or its states.
+    /// Plans a view without returning rows, to validate its definition or to compute its states.
     async fn plan_view(&mut self, view: View, mut tables: Tables) -> Result<(), Failure> {
         let name = quoted(&view.definition.name);
         tables.insert(TableReference::parse_str(&name), ResolvedTable::View(view));
@@ -201,21 +202,21 @@ impl Session {
         Ok(())
     }
 
-    /// Plans a declared table, to see that it can be asked.
+    /// Checks that a declared table can be queried.
     pub(crate) async fn check_table(&mut self, definition: Definition) -> Result<(), Failure> {
         let tables = self.view_tables(&definition).await?;
-        let view = self.view(definition, Goal::Answer).await?;
+        let view = self.view(definition, Goal::Query).await?;
         self.plan_view(view, tables).await
     }
 
-    /// Makes the states that a view does not have yet. `false` if there is no such view.
+    /// Computes the missing states of a view. Returns `false` if the view does not exist.
     pub(crate) async fn refresh(&mut self, name: &str) -> Result<bool, Failure> {
         let Some((view, tables)) = self.find_view(name).await? else { return Ok(false) };
         self.plan_view(View { goal: Goal::Refresh, ..view }, tables).await?;
         Ok(true)
     }
 
-    /// Refreshes all views, and removes the states of views and logs that are no more.
+    /// Refreshes all views, and removes the states of dropped views and deleted logs.
     ///
     /// # Errors
     /// Fails if the server is unavailable.
@@ -231,16 +232,17 @@ impl Session {
             let tables = self.view_tables(&definition).await?;
             if !tables.is_empty() {
                 alive.insert(format!("{prefix}{name}"));
-                // A query of the view says what is wrong with it.
+                // Errors are reported when a user queries the view.
                 let view = self.view(definition, Goal::Refresh).await?;
                 self.plan_view(view, tables).await.ok();
             }
         }
-        clean_deleted(&folder, &prefix, &alive).ok(); // There may be no folder yet.
+        clean_deleted(&folder, &prefix, &alive).ok(); // The directory may not exist yet.
         Ok(())
     }
 
-    /// Carries out a statement that makes or drops materialized views. `false` if it does not.
+    /// Executes a statement that creates or drops materialized views or declared tables. Returns `false` for any other
+    /// statement.
     pub(crate) async fn change_views(&mut self, statement: &Statement) -> Result<bool, Failure> {
         if let Some(table) = declared(statement) {
             return self.declare(table).await.map(|()| true);
@@ -248,7 +250,7 @@ impl Session {
         let Statement::Statement(statement) = statement else { return Ok(false) };
         match &**statement {
             SqlStatement::Drop { object_type: ObjectType::Table, if_exists, names, .. }
-                if names.iter().all(|name| !self.has_made(&dotted(name).into())) =>
+                if names.iter().all(|name| !self.has_table(&dotted(name).into())) =>
             {
                 self.drop_views(names, *if_exists).await?;
             }
@@ -264,12 +266,12 @@ impl Session {
         Ok(true)
     }
 
-    /// Makes sure that no log is called so.
-    pub(crate) async fn check_free(&mut self, name: &str) -> Result<(), Failure> {
+    /// Fails if a log with this name exists.
+    pub(crate) async fn check_no_log_named(&mut self, name: &str) -> Result<(), Failure> {
         match self.client().await.map_err(refused)?.metadata(name).await {
-            Ok(_) => Err(Failure::usage(format!("there is a log `{name}` already"))),
+            Ok(_) => Err(Failure::usage(format!("log `{name}` already exists"))),
             Err(ClientError::UnknownLog { .. }) => Ok(()),
-            // The account may not know. Those who do get the log, not the view.
+            // The account may not see such a log. For accounts that can see it, the log takes precedence over the view.
             Err(error) if error.code() == Some(ErrorCode::Denied) => Ok(()),
             Err(error) => Err(refused(error)),
         }
@@ -277,7 +279,7 @@ impl Session {
 
     async fn define(&mut self, view: &CreateView) -> Result<(), Failure> {
         let name = dotted(&view.name);
-        // What is printed beside these parts is something that such a view does not have.
+        // Any additional clause makes the formatted statement differ. Materialized views support none of them.
         let columns: Vec<String> = view.columns.iter().map(ToString::to_string).collect();
         let columns = columns.join(", ");
         let listed = if columns.is_empty() { columns.clone() } else { format!(" ({columns})") };
@@ -288,17 +290,19 @@ impl Session {
             "CREATE {or_replace}MATERIALIZED VIEW {if_not_exists}{written}{listed} AS {query}"
         );
         if view.to_string() != expected {
-            return Err(Failure::usage("a materialized view has a name, columns and a query")
-                .hint("CREATE MATERIALIZED VIEW name AS SELECT …"));
+            return Err(Failure::usage(
+                "CREATE MATERIALIZED VIEW supports only a name, a column list and a query",
+            )
+            .hint("CREATE MATERIALIZED VIEW name AS SELECT …"));
         }
-        self.check_free(&name).await?;
+        self.check_no_log_named(&name).await?;
         let definitions = self.definitions().await?;
         if !view.or_replace && definitions.contains_key(&name.to_lowercase()) {
             if view.if_not_exists {
                 return Ok(());
             }
-            return Err(Failure::usage(format!("there is a view `{name}` already"))
-                .hint("CREATE OR REPLACE MATERIALIZED VIEW replaces it"));
+            return Err(Failure::usage(format!("view `{name}` already exists"))
+                .hint("use CREATE OR REPLACE MATERIALIZED VIEW to replace it"));
         }
         let quoted = quoted(&name);
         let query = if columns.is_empty() {
@@ -308,20 +312,22 @@ impl Session {
         };
         let sql = format!("CREATE MATERIALIZED VIEW {quoted} AS {query}");
         let Some(definition) = Definition::of(&sql) else {
-            return Err(Failure::usage("this query cannot be kept"));
+            return Err(Failure::usage("this query cannot be stored as a view definition"));
         };
         let named = self.named(&definition.query)?;
         if named.iter().any(|(_, name)| definitions.contains_key(&name.to_lowercase())) {
-            return Err(Failure::usage("a materialized view reads logs, and no other such view")
-                .hint("CREATE VIEW reads both"));
+            return Err(Failure::usage(
+                "a materialized view cannot read another materialized view or a declared table",
+            )
+            .hint("read the log directly, or use CREATE VIEW"));
         }
         let tables = self.view_tables(&definition).await?;
         for found in tables.values() {
             if let ResolvedTable::Log(Log { name, is_lasting: false, .. }, _) = found {
                 let text = format!(
-                    "records of `{name}` may change or go, or are encrypted, so nothing of this view can be kept"
+                    "the view cannot be materialized, because the records of `{name}` may change or are encrypted"
                 );
-                return Err(Failure::usage(text).hint("that is so in logs that are in memory, compacted, encrypted or not synced; CREATE VIEW asks them each time"));
+                return Err(Failure::usage(text).hint("use CREATE VIEW for logs that are in memory, compacted, encrypted or not synced"));
             }
         }
         let view = self.view(definition, Goal::Define).await?;
@@ -350,15 +356,16 @@ impl Session {
                 .await
                 .map_err(refused)?;
             if let Some(folder) = &folder {
-                fs::remove_dir_all(folder.join(prefix(client) + name)).ok(); // It may have none.
+                // The view may have no states.
+                fs::remove_dir_all(folder.join(prefix(client) + name)).ok();
             }
         }
         Ok(())
     }
 }
 
-/// What in a query is not the same each time it runs.
-fn changing_part(query: &LogicalPlan) -> Planned<Option<String>> {
+/// Describes a part of a query whose value can change between runs, if there is one.
+fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
     let mut found = None;
     query.apply_with_subqueries(|plan| {
         plan.apply_expressions(|expr| {
@@ -367,11 +374,13 @@ fn changing_part(query: &LogicalPlan) -> Planned<Option<String>> {
                     Expr::ScalarFunction(call)
                         if call.func.signature().volatility != Volatility::Immutable =>
                     {
-                        found = Some(format!("`{}` has another value each time", call.func.name()));
+                        found = Some(format!(
+                            "`{}` returns a different value on each run",
+                            call.func.name()
+                        ));
                     }
                     Expr::ScalarSubquery(_) => {
-                        found =
-                            Some("a query within the query has another answer each time".into());
+                        found = Some("a subquery may return a different result on each run".into());
                     }
                     _ => return Ok(TreeNodeRecursion::Continue),
                 }
@@ -382,12 +391,12 @@ fn changing_part(query: &LogicalPlan) -> Planned<Option<String>> {
     Ok(found)
 }
 
-/// The answer of a view as a table.
+/// A table that returns the result of a view's physical plan.
 #[derive(Debug)]
-struct Answer(Arc<dyn ExecutionPlan>);
+struct ViewResult(Arc<dyn ExecutionPlan>);
 
 #[async_trait]
-impl TableProvider for Answer {
+impl TableProvider for ViewResult {
     fn schema(&self) -> SchemaRef {
         self.0.schema()
     }
@@ -403,7 +412,7 @@ impl TableProvider for Answer {
         _: &[Expr],
         _: Option<usize>,
     ) -> Planned<Arc<dyn ExecutionPlan>> {
-        // A statement may name the view twice.
+        // A statement may scan the view twice.
         let plan = reset_plan_states(Arc::clone(&self.0))?;
         let Some(indexes) = projection else { return Ok(plan) };
         let schema = self.schema();

@@ -1,7 +1,7 @@
-//! `log AS OF moment`: a log as it was, or a view or table of logs.
+//! Time travel: `log AS OF moment` reads an earlier state of a log, materialized view or declared table.
 //!
-//! The parser has no place for the moment, so it becomes part of the name: `access AS OF 100` is one quoted word. That is the name of
-//! a table of its own, so a statement can read a log at several moments.
+//! The parser does not support this clause, so it is folded into the table name: `access AS OF 100` becomes one quoted
+//! identifier. Each such name is a separate table, so one statement can read several states of the same log.
 
 use std::ops::{ControlFlow, Range};
 
@@ -18,21 +18,21 @@ use crate::statement::{dotted, visit};
 
 const AS_OF: &str = " AS OF ";
 
-/// A moment in the life of a log.
+/// A point in the history of a log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
-    /// When its partitions ended at these offsets.
+    /// The end offset of each partition.
     Offsets(Vec<u64>),
-    /// When it had no records that were created later, in microseconds since 1970.
+    /// A time in microseconds since the Unix epoch. Records created later are excluded.
     Time(i64),
 }
 
-/// The name of a log and the text of the moment.
+/// Splits a table name into the log's name and the text of its `AS OF` expression.
 pub(crate) fn split(name: &str) -> (&str, Option<&str>) {
     name.split_once(AS_OF).map_or((name, None), |(log, moment)| (log, Some(moment)))
 }
 
-/// Makes one word of each `log AS OF moment`.
+/// Folds each `log AS OF moment` into one identifier token.
 pub(crate) fn join(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
     let mut at = 1;
@@ -51,7 +51,7 @@ pub(crate) fn join(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// How many tokens an `AS OF` and its moment are, if they come next.
+/// Returns the number of tokens of the `AS OF` clause at the start of `tokens`, if there is one.
 fn moment_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     let is = |token: &TokenWithSpan, text: &str| match &token.token {
         Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(text),
@@ -83,7 +83,7 @@ fn moment_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     }
 }
 
-/// Lets columns be named after the log, as in `access.path`, whatever the moment.
+/// Gives a table with `AS OF` the log's name as its alias, so that references such as `access.path` work.
 pub(crate) struct NameAfterLog;
 
 impl VisitorMut for NameAfterLog {
@@ -101,7 +101,7 @@ impl VisitorMut for NameAfterLog {
     }
 }
 
-/// Lets a query read these tables as they were at a moment, unless it names another one.
+/// Applies `AS OF moment` to these tables of a query, except where they have their own `AS OF` clause.
 pub(crate) fn set(query: &mut Statement, tables: &[String], moment: &str) {
     struct Set<'a>(&'a [String], &'a str);
     impl VisitorMut for Set<'_> {
@@ -123,31 +123,31 @@ pub(crate) fn set(query: &mut Statement, tables: &[String], moment: &str) {
 }
 
 impl Moment {
-    /// The offsets that a text names, if it does.
+    /// Parses an offset or a parenthesized list of offsets.
     pub(crate) fn offsets(text: &str) -> Option<Self> {
         let numbers = text.trim_matches(['(', ')', ' ']).split(',');
         let offsets = numbers.map(|number| number.trim().parse()).collect::<Result<_, _>>();
         offsets.ok().map(Self::Offsets)
     }
 
-    /// The time that the only value of an answer is.
-    pub(crate) fn time(text: &str, answer: &[RecordBatch]) -> Result<Self, Failure> {
+    /// Converts the result of evaluating the expression `text`, which must be a single value, to a time.
+    pub(crate) fn time(text: &str, result: &[RecordBatch]) -> Result<Self, Failure> {
         let kind = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-        let value = answer.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
+        let value = result.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
         let time = value.and_then(|value| cast(value, &kind).ok()).filter(|time| time.is_valid(0));
         let time = time.ok_or_else(|| {
-            Failure::usage(format!("AS OF {text} is no moment")).hint(
-                "AS OF '2026-01-01T12:00:00Z' is a time, AS OF 100 an offset; a log with several partitions has one offset for each: AS OF (100, 80)",
+            Failure::usage(format!("AS OF {text} is not a valid time or offset")).hint(
+                "use a time (AS OF '2026-01-01T12:00:00Z'), an offset (AS OF 100), or one offset per partition (AS OF (100, 80))",
             )
         })?;
         Ok(Self::Time(time.as_primitive::<TimestampMicrosecondType>().value(0)))
     }
 }
 
-/// Cuts the snapshot of a partition where it ended once.
+/// Truncates the snapshot of a partition to the earlier end offset `end`.
 ///
 /// # Errors
-/// If it had no such end, or if all that it had then is gone.
+/// Fails if `end` is beyond the end of the partition, or if all records before `end` have been deleted.
 pub(crate) fn cut(
     (log, partition): (&str, usize),
     offsets: &mut Range<u64>,
@@ -158,7 +158,7 @@ pub(crate) fn cut(
         return Err(Failure::usage(format!("{place} ends at offset {}", offsets.end)));
     }
     if 0 < offsets.start && end <= offsets.start && end < offsets.end {
-        let message = format!("what {place} had then is gone");
+        let message = format!("the records that {place} had at that point have been deleted");
         let oldest = format!("its oldest record now has offset {}", offsets.start);
         return Err(Failure::new(Status::Failure, message).hint(oldest));
     }
@@ -172,7 +172,7 @@ mod tests {
     use crate::session::parse;
 
     #[test]
-    fn a_log_and_its_moment_are_one_name() {
+    fn as_of_is_folded_into_the_table_name() {
         for (sql, expected) in [
             ("SELECT 1 FROM a AS OF 5", r#"SELECT 1 FROM "a AS OF 5" AS "a""#),
             ("SELECT 1 FROM b.a as of (1, 2) x", r#"SELECT 1 FROM b."a AS OF ( 1 , 2 )" x"#),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_is_not_an_empty_log() {
+    fn as_of_fails_if_all_its_records_are_deleted() {
         let cut_at =
             |mut offsets: Range<u64>, end| cut(("a", 0), &mut offsets, end).map(|()| offsets);
         assert_eq!(cut_at(0..9, 0), Ok(0..0));

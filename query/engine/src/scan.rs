@@ -1,4 +1,4 @@
-//! Reading records for a query: what goes on from here are the columns that it needs.
+//! The plan node that reads records and produces the columns that a query needs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use memchr::memmem::Finder;
 use crate::bounds::ScanBounds;
 use crate::bridge::give_way;
 use crate::condition::Condition;
-use crate::copied::{Copied, Wanted};
+use crate::copied::{CopyReader, ScanRequest};
 use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
 use crate::json::Kind;
@@ -39,11 +39,11 @@ use crate::log::LogScanTask;
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
 
-/// What a scan gives.
+/// The output columns of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct Output {
     pub(crate) columns: Vec<TableColumn>,
-    /// The columns as the plan knows them.
+    /// The Arrow schema of the columns, as the plan sees it.
     pub(crate) schema: SchemaRef,
 }
 
@@ -53,9 +53,9 @@ pub(crate) struct Scan {
     name: String,
     output: Output,
     bounds: ScanBounds,
-    /// What is demanded of rows by those who take them; it saves reading some copies.
+    /// The filters that later plan nodes apply. The scan uses them only to skip row groups of copies.
     conditions: Arc<[Condition]>,
-    /// Rows that each stream gives at most.
+    /// The maximum number of rows that each stream returns.
     fetch: Option<usize>,
     tasks: Vec<Arc<dyn ScanTask>>,
     properties: Arc<PlanProperties>,
@@ -63,7 +63,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// A scan of the table of this name.
+    /// Creates a scan of the table `name`, with one stream per task.
     pub(crate) fn new(
         name: String,
         output: Output,
@@ -75,23 +75,23 @@ impl Scan {
         Self { name, output, bounds, conditions, fetch, tasks, properties, metrics }
     }
 
-    /// What its only stream reads, if that is a log.
+    /// Returns the scan's task, if it has exactly one and that task reads a log.
     pub(crate) fn ranges(&self) -> Option<&LogScanTask> {
         let [task] = &*self.tasks else { return None };
         task.ranges()
     }
 
-    /// The same scan of other records of the log.
+    /// Returns a copy of this scan that reads the records of `task` instead.
     pub(crate) fn of(&self, task: Arc<dyn ScanTask>) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
         Self { tasks: vec![task], metrics, ..self.clone() }
     }
 
-    /// The same text for scans that make the same rows of the same records.
-    pub(crate) fn wanted(&self) -> String {
+    /// Returns a fingerprint that is equal for scans that produce the same rows from the same records.
+    pub(crate) fn fingerprint(&self) -> String {
         let columns = self.output.columns.iter().map(|column| {
             let source = match &column.source {
-                // Integers of any size are in the same column.
+                // Small and large integers have the same column type.
                 Source::Field(path, Kind::Small) => Source::Field(path.clone(), Kind::Int),
                 source => source.clone(),
             };
@@ -128,14 +128,14 @@ impl DisplayAs for Scan {
         f.write_str("]")?;
         let times = &self.bounds.times;
         if *times != ScanBounds::default().times {
-            write!(f, ", times={}..{}", shown(times.start), shown(times.end))?;
+            write!(f, ", times={}..{}", format_bound(times.start), format_bound(times.end))?;
         }
         self.fetch.map_or(Ok(()), |fetch| write!(f, ", limit={fetch}"))
     }
 }
 
-/// A time, or nothing where there is no bound.
-fn shown(time: i64) -> String {
+/// Formats a time bound. An open bound is an empty string.
+fn format_bound(time: i64) -> String {
     let moment = timestamp_us_to_datetime(time).filter(|_| !matches!(time, i64::MIN | i64::MAX));
     moment.map_or(String::new(), |moment| format!("{moment}Z"))
 }
@@ -189,11 +189,11 @@ impl ExecutionPlan for Scan {
     leaf_plan_methods!("a scan has no children");
 
     fn execute(&self, stream: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let reading = Reading::new(self, stream);
-        let batches = stream::try_unfold(reading, async |mut reading| {
-            let batch = reading.next().await?;
+        let scan_stream = ScanStream::new(self, stream);
+        let batches = stream::try_unfold(scan_stream, async |mut scan_stream| {
+            let batch = scan_stream.next().await?;
             give_way().await;
-            Ok::<_, DataFusionError>(batch.map(|batch| (batch, reading)))
+            Ok::<_, DataFusionError>(batch.map(|batch| (batch, scan_stream)))
         });
         let schema = Arc::clone(&self.output.schema);
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches)))
@@ -211,7 +211,7 @@ impl ExecutionPlan for Scan {
         Some(Arc::new(Self { fetch, ..self.clone() }))
     }
 
-    /// Takes over a projection that only picks columns and fields of objects: then nothing else of the objects is read.
+    /// Absorbs a projection that only selects columns and nested fields, so that the other nested fields are not read.
     fn try_swapping_with_projection(
         &self,
         projection: &ProjectionExec,
@@ -228,7 +228,7 @@ impl ExecutionPlan for Scan {
     }
 }
 
-/// What an expression picks out of the columns, if it is nothing but that.
+/// Returns the source of an expression that only selects a column or a nested field, and otherwise `None`.
 pub(crate) fn picked_source(
     expr: &Arc<dyn PhysicalExpr>,
     columns: &[TableColumn],
@@ -248,26 +248,26 @@ pub(crate) fn picked_source(
     Some(Source::Field(path, kind))
 }
 
-/// One stream at work.
-struct Reading {
+/// The state of one running stream of a scan.
+struct ScanStream {
     name: String,
     bounds: ScanBounds,
     conditions: Arc<[Condition]>,
-    /// Find the words of the bounds; what was missing last comes first.
+    /// Searchers for the substrings that the bounds require. The one that most recently failed is tried first.
     words: Vec<Finder<'static>>,
     output: Output,
-    /// What comes behind the records and the copy, in reverse.
+    /// The parts to read after the current records or copy, in reverse order.
     parts: Vec<Part>,
     records: BoxStream<'static, Result<Batch>>,
-    /// A copy that is read now.
-    copy: Option<Copied>,
+    /// The copy that is being read.
+    copy: Option<CopyReader>,
     gather: BatchBuilder,
-    /// Rows that are still wanted.
+    /// The number of rows that remain until the limit.
     left: usize,
-    metrics: ReadingMetrics,
+    metrics: ScanMetrics,
 }
 
-struct ReadingMetrics {
+struct ScanMetrics {
     baseline: BaselineMetrics,
     records: Count,
     bytes: Count,
@@ -275,18 +275,18 @@ struct ReadingMetrics {
     skipped: Count,
 }
 
-/// Records that a plan has read from logs, not from their copies.
+/// Returns the number of records that a plan has read from logs, excluding rows read from copies.
 pub(crate) fn records_read(plan: &dyn ExecutionPlan) -> usize {
     let own = plan.metrics().and_then(|metrics| metrics.sum_by_name("records_read"));
     let inputs = plan.children().into_iter().map(|input| records_read(&**input));
     own.map_or(0, |count| count.as_usize()) + inputs.sum::<usize>()
 }
 
-/// Rows of a batch, as elsewhere in a plan. All records of a fetched batch go into the same one, so it may have more.
+/// The target number of rows per batch, as in other plan nodes. A fetched batch is never split, so it may be exceeded.
 const BATCH_ROWS: usize = 8192;
 
-/// Whether a value may have all words: with escapes it may.
-fn has(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {
+/// Returns whether a value may contain all `words`. A value with escapes always may, since an escape can hide a word.
+fn may_contain(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {
     let value = value.unwrap_or_default();
     let Some(missing) = words.iter().position(|word| word.find(value).is_none()) else {
         return true;
@@ -295,10 +295,10 @@ fn has(words: &mut [Finder<'_>], value: Option<&[u8]>) -> bool {
     memchr(b'\\', value).is_some()
 }
 
-impl Reading {
+impl ScanStream {
     fn new(scan: &Scan, stream: usize) -> Self {
         let Output { columns, schema } = &scan.output;
-        let metrics = ReadingMetrics {
+        let metrics = ScanMetrics {
             baseline: BaselineMetrics::new(&scan.metrics, stream),
             records: MetricBuilder::new(&scan.metrics).counter("records_read", stream),
             bytes: MetricBuilder::new(&scan.metrics).counter("bytes_read", stream),
@@ -324,7 +324,7 @@ impl Reading {
         }
     }
 
-    /// The next batch of columns.
+    /// Returns the next batch, or `None` at the end.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while self.left > 0 {
             if let Some(copy) = &mut self.copy {
@@ -346,8 +346,8 @@ impl Reading {
             let Some(part) = self.parts.pop() else { break };
             if let Some(copy) = &part.copy {
                 let Self { output, bounds, conditions, .. } = self;
-                let wanted = Wanted { output, bounds, conditions };
-                self.copy = Copied::open(copy, wanted);
+                let request = ScanRequest { output, bounds, conditions };
+                self.copy = CopyReader::open(copy, request);
                 self.metrics.skipped.add(self.copy.as_ref().map_or(0, |copy| copy.skipped));
             }
             if self.copy.is_none() {
@@ -357,7 +357,7 @@ impl Reading {
         Ok(None)
     }
 
-    /// Gathers records for a batch, or as many as there are.
+    /// Collects records until the batch is full, the limit is reached, or the current part ends.
     async fn gather(&mut self) -> Result<()> {
         while self.left > 0
             && self.gather.rows() < BATCH_ROWS
@@ -373,14 +373,14 @@ impl Reading {
         Ok(())
     }
 
-    /// Gathers records; `false` if one does not fit.
+    /// Adds the matching records of a fetched batch. Returns `false` on a type mismatch.
     fn take(&mut self, batch: &Batch) -> bool {
         let Self { bounds, words, gather, left, metrics, .. } = self;
         let time = metrics.baseline.elapsed_compute().clone();
         let _timer = time.timer();
         let mut fits = true;
         batch.each(|record| {
-            if !bounds.have(record) || !has(words, record.value) {
+            if !bounds.have(record) || !may_contain(words, record.value) {
                 return true;
             }
             fits = gather.push(record);

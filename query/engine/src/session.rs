@@ -1,4 +1,4 @@
-//! Statements, one after the other: tables found, names resolved, plans run, and run again if records were not as expected.
+//! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
 mod missing;
 mod resolve;
@@ -30,7 +30,7 @@ use pyralog_client::{Client, ClientError};
 
 use crate::bridge;
 use crate::cache::QueryCache;
-use crate::error::{Gone, cause, external};
+use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
 use crate::failure::{Failure, explain};
 use crate::follow::CollectedRows;
@@ -44,56 +44,56 @@ use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, leave_out_values, quote_subscript, rename};
+use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
 use crate::stores::Stores;
 use crate::usage::{Extent, Usage};
 use crate::views::Views;
 use missing::{hint_at_value_field, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
-/// The catalog of logs and of tables that statements make.
+/// The name of the SQL catalog that contains the logs and the tables created by statements.
 pub const CATALOG: &str = "pyralog";
 
-/// Their schema.
+/// The name of the default schema in [`CATALOG`].
 const SCHEMA: &str = "logs";
 
-/// Takes answers.
+/// A receiver of query results.
 pub trait Sink {
-    /// An answer with these columns begins.
+    /// Starts a result with these columns.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the output cannot be written.
     fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure>;
 
-    /// Rows of the answer.
+    /// Writes a batch of rows of the current result.
     ///
     /// # Errors
-    /// If they cannot be written, or are too many.
+    /// Fails if the output cannot be written, or if the result exceeds a limit.
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure>;
 
-    /// The answer is complete.
+    /// Ends the current result.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Fails if the output cannot be written.
     fn end(&mut self) -> Result<(), Failure> {
         Ok(())
     }
 
-    /// Shows the rows so far of an answer that goes on.
+    /// Flushes the rows written so far, for a streaming result.
     ///
     /// # Errors
-    /// If they cannot be written.
+    /// Fails if the output cannot be written.
     fn flush(&mut self) -> Result<(), Failure> {
         Ok(())
     }
 }
 
-/// A session: tables and settings that statements made are there for the next ones.
+/// A SQL session. Tables and settings that one statement creates are visible to the following statements.
 pub struct Session {
     context: SessionContext,
     settings: Settings,
     client: Option<Client>,
-    /// Those of the query server, if the session is one of its users.
+    /// The query server's own account, if this session belongs to a user of a query server.
     server_account: Option<Arc<dyn ServerAccount>>,
     /// The values of the placeholders `$1`, `$2` and so on.
     parameters: Vec<ScalarValue>,
@@ -104,19 +104,19 @@ pub struct Session {
     views: Views,
 }
 
-/// Looks at a plan: an error refuses it, and `false` says that it need not run.
+/// A callback that inspects a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
 pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> + 'a;
 
-/// What is known of a statement before it runs.
+/// The parameter types and result columns of a statement.
 #[derive(Debug)]
 pub struct Description {
-    /// The types of its arguments, by their names (`$1`), as far as the statement tells.
+    /// The type of each parameter by name (`$1`), or `None` if the type cannot be inferred.
     pub arguments: BTreeMap<String, Option<DataType>>,
-    /// The columns of its answer.
+    /// The columns of the result.
     pub schema: SchemaRef,
 }
 
-/// Why an attempt at a statement ended early.
+/// The reason why an attempt to run a statement ended early.
 pub(crate) enum Stopped {
     Plan(DataFusionError),
     /// A stored aggregate has vanished before any output, so the statement can run again.
@@ -137,10 +137,10 @@ impl From<Failure> for Stopped {
 }
 
 impl Session {
-    /// A session that connects to a server once a statement needs one.
+    /// Creates a session. It connects to a server when a statement first needs one.
     ///
     /// # Errors
-    /// If there is no place for temporary files.
+    /// Fails if temporary files cannot be set up.
     pub fn new(settings: Settings) -> Result<Self, Failure> {
         let mut config = SessionConfig::new()
             .with_information_schema(true)
@@ -182,10 +182,10 @@ impl Session {
         })
     }
 
-    /// The same over a connection that is there already, with what other sessions have found out.
+    /// Creates a session that uses an existing connection, and shares `cache` with other sessions.
     ///
     /// # Errors
-    /// As [`Session::new`].
+    /// Fails like [`Session::new`].
     pub fn with_client(
         client: Client,
         settings: Settings,
@@ -194,10 +194,10 @@ impl Session {
         Ok(Self { client: Some(client), cache: cache.clone(), ..Self::new(settings)? })
     }
 
-    /// Runs a statement and gives the answer to `sink`.
+    /// Runs a statement and writes its result to `sink`.
     ///
     /// # Errors
-    /// What is wrong with the statement, or what went wrong.
+    /// Fails if the statement is invalid, if its execution fails, or if `sink` fails.
     pub async fn run(
         &mut self,
         statement: &Statement,
@@ -274,19 +274,19 @@ impl Session {
         self.parameters = parameters;
     }
 
-    /// What statements are planned in, with the tables that they know.
+    /// Returns the `DataFusion` context in which statements are planned, with its registered tables.
     #[must_use]
     pub fn into_context(self) -> SessionContext {
         self.context
     }
 
-    /// The same session in another context.
+    /// Replaces the session's `DataFusion` context.
     #[must_use]
     pub fn inside(self, context: SessionContext) -> Self {
         Self { context, ..self }
     }
 
-    /// What a query takes and gives. It is not run.
+    /// Returns the parameter types and result columns of a query without running it.
     ///
     /// # Errors
     /// Fails if the statement cannot be planned.
@@ -307,7 +307,7 @@ impl Session {
         described.ok_or_else(|| Failure::usage("the statement has no plan"))
     }
 
-    /// The statement with the queries of views in the place of their names.
+    /// Returns the statement with the session's views replaced by their queries.
     pub(crate) fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
         let tables: Vec<String> =
             self.named(statement)?.into_iter().map(|(_, name)| name).collect();
@@ -316,7 +316,7 @@ impl Session {
         Ok(statement)
     }
 
-    /// Plans the query of a view.
+    /// Checks that a view can be queried.
     async fn check_view(&mut self, name: &str) -> Result<(), Failure> {
         let name = name.split('.').map(|part| Ident::with_quote('"', part).to_string());
         let name = name.collect::<Vec<_>>().join(".");
@@ -326,7 +326,8 @@ impl Session {
         Ok(())
     }
 
-    /// The same on tables that are found already, if the plan passes. Returns how many records were read from logs.
+    /// Runs a statement on tables that are already resolved, if `inspect` accepts the plan. Returns the number of
+    /// records read from logs.
     pub(crate) async fn run_on(
         &mut self,
         statement: &Statement,
@@ -357,10 +358,10 @@ impl Session {
                 }
             }
         }
-        Err(explain(&external(Gone)))
+        Err(explain(&external(StateUnavailable)))
     }
 
-    /// The tables that a statement names, and what a log of each name would be called.
+    /// Returns the table references of a statement, each with the corresponding log name.
     pub(crate) fn named(
         &self,
         statement: &Statement,
@@ -370,12 +371,12 @@ impl Session {
         Ok(references.map(|reference| (reference.clone(), log_name(&reference))).collect())
     }
 
-    /// Whether a statement has made a table of this name.
-    pub(crate) fn has_made(&self, reference: &TableReference) -> bool {
+    /// Returns whether the session has a table with this name.
+    pub(crate) fn has_table(&self, reference: &TableReference) -> bool {
         self.context.table_exist(reference.clone()).unwrap_or(false)
     }
 
-    /// The connection to a server, which is made once it is needed.
+    /// Returns the client, and connects on first use.
     pub(crate) async fn client(&mut self) -> Result<&Client, ClientError> {
         if self.client.is_none() {
             self.client = Some(bridge::connect(&self.settings, &self.settings.security).await?);
@@ -390,23 +391,23 @@ impl Session {
         inspect: &mut Inspect<'_>,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
-        let makes = !matches!(statement, Statement::Explain(_));
+        let may_write = !matches!(statement, Statement::Explain(_));
         let mut views = Vec::new();
         for (reference, found) in tables {
             if let ResolvedTable::View(view) = found {
                 let declared = view.definition.fields.as_deref().unwrap_or_default();
                 self.register(tables, &view.definition.query, declared)?;
-                views.push((reference, Box::pin(self.view_table(view, makes)).await?));
+                views.push((reference, Box::pin(self.view_table(view, may_write)).await?));
             }
         }
         self.register(tables, &statement, &[])?;
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
-        leave_out_values(&mut statement, |table| {
+        exclude_value_column(&mut statement, |table| {
             let mut found = tables.iter().filter(|(reference, _)| log_name(reference) == table);
             found.any(
-                |(_, found)| matches!(found, ResolvedTable::Log(_, shape) if shape.fields_cover_values()),
+                |(_, found)| matches!(found, ResolvedTable::Log(_, schema) if schema.fields_cover_values()),
             )
         });
         let plan = Box::pin(self.plan(statement)).await?;
@@ -417,11 +418,12 @@ impl Session {
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
         let mut batches = execute(Arc::clone(&plan), context)?;
-        let mut next =
-            batches.next().await.transpose().map_err(|error| match cause::<Gone>(&error) {
+        let mut next = batches.next().await.transpose().map_err(|error| {
+            match cause::<StateUnavailable>(&error) {
                 Some(_) => Stopped::Retry,
                 None => error.into(),
-            })?;
+            }
+        })?;
         sink.begin(&plan.schema())?;
         while let Some(rows) = next {
             sink.write(&rows)?;
@@ -430,7 +432,7 @@ impl Session {
         Ok(records_read(&*plan))
     }
 
-    /// The plan that runs, and what it runs in. A single stream reads a log in its order.
+    /// Returns the physical plan and its task context. With `is_single`, each log is read in order by a single stream.
     pub(crate) async fn physical(
         &self,
         plan: LogicalPlan,
@@ -456,11 +458,11 @@ impl Session {
         state
     }
 
-    /// Makes the tables known to plans, but for views.
+    /// Registers all tables except views in the context.
     fn register(&self, tables: &Tables, statement: &Statement, declared: &[String]) -> Result<()> {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
-            self.make_place(reference);
+            self.ensure_schema(reference);
             if let Some(table) = found.provider(&usage, declared, &time_zone) {
                 self.context.deregister_table(reference.clone())?;
                 self.context.register_table(reference.clone(), table)?;
@@ -469,8 +471,8 @@ impl Session {
         Ok(())
     }
 
-    /// Makes the schema that a name with points seems to have.
-    fn make_place(&self, reference: &TableReference) {
+    /// Creates the catalog and schema that a dotted log name implies.
+    fn ensure_schema(&self, reference: &TableReference) {
         let Some(schema) = reference.schema() else { return };
         let catalog = reference.catalog().unwrap_or(CATALOG);
         let catalog = self.context.catalog(catalog).unwrap_or_else(|| {
@@ -479,12 +481,12 @@ impl Session {
             made
         });
         if catalog.schema(schema).is_none() {
-            // Only providers that keep their schemas elsewhere refuse one.
+            // Only catalog providers that store their schemas elsewhere reject the registration.
             catalog.register_schema(schema, Arc::new(MemorySchemaProvider::new())).ok();
         }
     }
 
-    /// The plan of a statement. A column that is not there under its name is looked for in any case.
+    /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
     pub(crate) async fn plan(&self, mut statement: Statement) -> Result<LogicalPlan> {
         let state = self.context.state();
         for _ in 0..NAMES_MAX {
@@ -498,7 +500,7 @@ impl Session {
             let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
                 return Err(error);
             };
-            // What stands before a point may be a column too, of which the name is a part.
+            // The qualifier may itself be a column, with the name as one of its nested fields.
             let written =
                 [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
             let found = written.into_iter().flatten().find_map(|written| {
@@ -521,28 +523,27 @@ impl Session {
             let before = statement.to_string();
             rename(&mut statement, written, name);
             if statement.to_string() == before {
-                return Err(error); // It was quoted.
+                return Err(error); // The name was quoted, so it is case-sensitive.
             }
         }
         state.statement_to_plan(statement).await
     }
 
-    /// What it may use.
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Where temporary files are made.
+    /// Returns the manager of temporary files.
     pub(crate) fn disk(&self) -> Arc<DiskManager> {
         Arc::clone(&self.context.runtime_env().disk_manager)
     }
 
-    /// The names of the views that this session has made.
+    /// Returns the names of the views created in this session.
     pub(crate) fn view_names(&self) -> impl Iterator<Item = String> {
         self.views.names().map(str::to_owned).collect::<Vec<_>>().into_iter()
     }
 
-    /// The names of the fields that records of logs and files have had in this session.
+    /// Returns the field names of all logs and files that this session has queried.
     #[must_use]
     pub fn fields(&self) -> Vec<String> {
         self.field_names.iter().cloned().collect()
@@ -565,7 +566,7 @@ fn time_zone_setting(statement: &Statement) -> Option<String> {
     Some(text.unwrap_or_else(|| value.to_string()))
 }
 
-/// The arguments of a plan that are numbers of rows.
+/// Returns the names of the parameters that are used in `LIMIT` or `OFFSET`.
 fn limits(plan: &LogicalPlan) -> Vec<String> {
     let own = match plan {
         LogicalPlan::Limit(limit) => [&limit.skip, &limit.fetch],
@@ -578,7 +579,7 @@ fn limits(plan: &LogicalPlan) -> Vec<String> {
     own.chain(plan.inputs().into_iter().flat_map(limits)).collect()
 }
 
-/// The name of a log, which may have points in it.
+/// Returns the log name for a table reference. A log name may contain dots.
 fn log_name(reference: &TableReference) -> String {
     let parts = [reference.catalog(), reference.schema(), Some(reference.table())];
     parts.into_iter().flatten().collect::<Vec<_>>().join(".")

@@ -1,4 +1,4 @@
-//! What a session may use, and where its server is.
+//! The connection settings and resource limits of a session.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,22 +8,22 @@ use pyralog_client::Security;
 /// Settings of a session. `pyralog sql` fills them from its own settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where servers are, `host:port`; tried in this order.
+    /// The `host:port` addresses of the servers, which are tried in order.
     pub servers: Vec<String>,
-    /// How the program logs in there.
+    /// The TLS settings and credentials for the servers.
     pub security: Security,
-    /// How long a server is waited for, and each of its answers.
+    /// The timeout for connecting and for each request.
     pub timeout: Duration,
-    /// Bytes of memory of a query. Sorts, groups and joins that need more go on in temporary files.
+    /// The memory limit of a query, in bytes. Sorts, aggregations and joins that need more spill to temporary files.
     pub memory: usize,
-    /// Longest time of a query; `None` for no limit.
+    /// The time limit of a query, or `None` for no limit.
     pub time: Option<Duration>,
-    /// Most rows of an answer; `None` for no limit.
+    /// The maximum number of rows in a result, or `None` for no limit.
     pub rows: Option<u64>,
     /// Whether statements may read files.
     pub files: bool,
-    /// Streams of a query.
+    /// The number of parallel streams of a query.
     pub threads: usize,
-    /// Where to keep what records are like; `None` forgets it with the session.
+    /// The cache directory for columnar copies and view states, or `None` to store neither.
     pub cache: Option<PathBuf>,
 }

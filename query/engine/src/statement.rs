@@ -1,4 +1,4 @@
-//! Changes to statements before they are planned: names in any case, and what `*` stands for.
+//! Inspects and rewrites statements before planning, for example to resolve the case of names and to expand `*`.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// Lets a visitor change the query of a statement.
+/// Applies a mutating visitor to the query of a statement.
 pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
     let flow = match statement {
         Statement::Statement(statement) => statement.visit(visitor),
@@ -22,11 +22,11 @@ pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
         },
         Statement::CreateExternalTable(_) | Statement::Reset(_) => return,
     };
-    // A visitor that has found what it looks for stops early.
+    // A break only means that the visitor has finished early.
     drop(flow);
 }
 
-/// Writes the unquoted name `from` of a column as `to`, wherever it stands.
+/// Renames every unquoted occurrence of the column name `from` to `to`.
 pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
     struct Rename<'a>(&'a str, &'a str);
     impl VisitorMut for Rename<'_> {
@@ -49,7 +49,7 @@ pub(crate) fn rename(statement: &mut Statement, from: &str, to: &str) {
     visit(statement, &mut Rename(from, to));
 }
 
-/// Writes `a[name]` as `a['name']`, wherever the name is unquoted: that is how columns of answers are called.
+/// Rewrites `a[name]` to `a['name']` wherever the name is unquoted, because result columns are named in the first form.
 pub(crate) fn quote_subscript(statement: &mut Statement, name: &str) {
     struct Quote<'a>(&'a str);
     impl VisitorMut for Quote<'_> {
@@ -72,11 +72,11 @@ pub(crate) fn quote_subscript(statement: &mut Statement, name: &str) {
     visit(statement, &mut Quote(name));
 }
 
-/// Leaves the column `value` out of every `*` that stands for all of one table, if `is_said` says of the table that its other
-/// columns say the same.
-pub(crate) fn leave_out_values(statement: &mut Statement, is_said: impl Fn(&str) -> bool) {
-    struct LeaveOut<F>(F);
-    impl<F: Fn(&str) -> bool> VisitorMut for LeaveOut<F> {
+/// Excludes the column `value` from every plain `*` over a single table, if `is_redundant` returns that the table's
+/// other columns hold the same data.
+pub(crate) fn exclude_value_column(statement: &mut Statement, is_redundant: impl Fn(&str) -> bool) {
+    struct ExcludeValue<F>(F);
+    impl<F: Fn(&str) -> bool> VisitorMut for ExcludeValue<F> {
         type Break = ();
 
         fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
@@ -94,10 +94,10 @@ pub(crate) fn leave_out_values(statement: &mut Statement, is_said: impl Fn(&str)
             ControlFlow::Continue(())
         }
     }
-    visit(statement, &mut LeaveOut(is_said));
+    visit(statement, &mut ExcludeValue(is_redundant));
 }
 
-/// Whether a `*` has nothing behind it.
+/// Returns whether a `*` has no modifiers such as `EXCLUDE`.
 fn is_plain(options: &WildcardAdditionalOptions) -> bool {
     *options
         == WildcardAdditionalOptions {
@@ -106,7 +106,7 @@ fn is_plain(options: &WildcardAdditionalOptions) -> bool {
         }
 }
 
-/// The only table that a `SELECT` is from.
+/// Returns the name of the table that a `SELECT` reads, if it reads exactly one.
 fn only_table(select: &Select) -> Option<String> {
     let [from] = select.from.as_slice() else { return None };
     match &from.relation {
@@ -115,13 +115,13 @@ fn only_table(select: &Select) -> Option<String> {
     }
 }
 
-/// A name as the log server knows it.
+/// Returns a name in the log server's form: unquoted, with its parts joined by dots.
 pub(crate) fn dotted(name: &ObjectName) -> String {
     let parts = name.0.iter().filter_map(|part| part.as_ident());
     parts.map(|ident| ident.value.as_str()).collect::<Vec<_>>().join(".")
 }
 
-/// Names that a statement makes or removes, so that they need not be there.
+/// Returns the names of the tables that a statement creates or drops. These tables need not exist.
 pub(crate) fn made(statement: &Statement) -> Vec<String> {
     match statement {
         Statement::CreateExternalTable(table) => vec![dotted(&table.name)],
@@ -134,7 +134,8 @@ pub(crate) fn made(statement: &Statement) -> Vec<String> {
     }
 }
 
-/// Writes `REFRESH MATERIALIZED VIEW` as `ANALYZE TABLE`, which the parser knows: both make what later queries need.
+/// Rewrites `REFRESH MATERIALIZED VIEW` to `ANALYZE TABLE`, which the parser supports. Both precompute data for later
+/// queries.
 pub(crate) fn name_refresh(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is = |token: &TokenWithSpan, word: &str| matches!(&token.token, Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word));
     for at in 0..tokens.len().saturating_sub(2) {
@@ -152,14 +153,14 @@ pub(crate) fn name_refresh(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
     tokens
 }
 
-/// The log whose copies an `ANALYZE` makes, or the view whose states.
+/// Returns the name of the log or materialized view in an `ANALYZE` statement.
 pub(crate) fn analyzed(statement: &Statement) -> Option<String> {
     let Statement::Statement(statement) = statement else { return None };
     let SqlStatement::Analyze(analyze) = &**statement else { return None };
     analyze.table_name.as_ref().map(dotted)
 }
 
-/// Whether the answer of a statement is a list of tables.
+/// Returns whether a statement lists tables.
 pub(crate) fn lists_tables(statement: &Statement, references: &[TableReference]) -> bool {
     let Statement::Statement(statement) = statement else { return false };
     let listed = |reference: &TableReference| {
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_leaves_out_only_what_the_other_columns_say() {
+    fn a_wildcard_excludes_value_only_if_it_is_redundant() {
         for (sql, expected) in [
             ("SELECT * FROM json", "SELECT * EXCLUDE value FROM json"),
             ("SELECT * FROM a.json AS t", "SELECT * EXCLUDE value FROM a.json AS t"),
@@ -197,7 +198,7 @@ mod tests {
             ),
         ] {
             let mut statement = parsed(sql);
-            leave_out_values(&mut statement, |table| table.ends_with("json"));
+            exclude_value_column(&mut statement, |table| table.ends_with("json"));
             assert_eq!(statement.to_string(), expected);
         }
     }

@@ -1,4 +1,4 @@
-//! Records as a table: what a plan sees of a log or of a file.
+//! The `DataFusion` table provider for the records of logs and text files.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -16,21 +16,20 @@ use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
 use crate::schema::TableColumn;
 
-/// Where the records of a table come from.
+/// A source of records: a log or a set of files.
 #[async_trait]
 pub(crate) trait RecordSource: Debug + Send + Sync {
-    /// Its name for people, which also tells it from others.
+    /// Returns the display name, which is also unique among the sources.
     fn name(&self) -> &str;
 
-    /// Whether its records have partitions, offsets and times.
+    /// Returns whether the records have partitions, offsets and times.
     fn is_log(&self) -> bool;
 
-    /// The records within the bounds in `streams` streams, or fewer if there are not so many. A single stream has them in their
-    /// order.
+    /// Divides the records within `bounds` among at most `streams` tasks. A single task returns the records in order.
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>>;
 }
 
-/// The table.
+/// A table over a [`RecordSource`].
 #[derive(Debug)]
 pub(crate) struct RecordTable {
     origin: Arc<dyn RecordSource>,
@@ -59,13 +58,13 @@ impl TableProvider for RecordTable {
         &self,
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
-        let answer = |filter: &&Expr| {
+        let pushdown = |filter: &&Expr| {
             if self.origin.is_log() && ScanBounds::default().narrow(filter) {
                 return TableProviderFilterPushDown::Exact;
             }
             TableProviderFilterPushDown::Inexact
         };
-        Ok(filters.iter().map(answer).collect())
+        Ok(filters.iter().map(pushdown).collect())
     }
 
     async fn scan(
@@ -83,7 +82,7 @@ impl TableProvider for RecordTable {
             }
             bounds.note(filter, self.origin.is_log());
             let condition = state.create_physical_expr(filter.clone(), &columns);
-            // One that is wrong fails where it is checked.
+            // An invalid condition is ignored here, and fails in the filter that evaluates it.
             conditions.extend(
                 condition
                     .ok()

@@ -1,4 +1,4 @@
-//! Views of a session: queries that stand where their name stands.
+//! Session-local views, whose queries are substituted for their names.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::session::parse;
 use crate::statement::{dotted, visit};
 
-/// The views, by their names in lower case.
+/// The views of a session, keyed by lowercase name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Views(BTreeMap<String, View>);
 
@@ -25,12 +25,11 @@ struct View {
 }
 
 impl Views {
-    /// Their names.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(|view| view.name.as_str())
     }
 
-    /// Puts the queries of views where a statement names them among its `tables`.
+    /// Replaces each reference to a view with the view's query, if the name is in `tables`.
     pub(crate) fn expand(
         &self,
         statement: &mut Statement,
@@ -40,7 +39,7 @@ impl Views {
         impl VisitorMut for Expand<'_> {
             type Break = ();
 
-            // Not before the visit: the query of a view may have a table of the same name in it.
+            // A pre-visit would also expand the substituted query, which may read a table with the view's name.
             fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
                 if let TableFactor::Table { name, alias, args: None, .. } = table
                     && self.1.contains(&dotted(name))
@@ -79,18 +78,18 @@ impl Views {
         Ok(())
     }
 
-    /// Adds the view that a statement makes, and returns its name.
+    /// Adds the view that a statement creates, and returns its name. Returns `None` for any other statement.
     ///
     /// # Errors
-    /// If there is one of this name.
+    /// Fails if the view exists and the statement lacks `OR REPLACE`.
     pub(crate) fn create(&mut self, statement: &Statement) -> Result<Option<String>, Failure> {
         let Statement::Statement(statement) = statement else { return Ok(None) };
         let SqlStatement::CreateView(view) = &**statement else { return Ok(None) };
         let CreateView { name, columns, query, .. } = view;
         let name = dotted(name);
         if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
-            let failure = Failure::usage(format!("there is a view `{name}` already"));
-            return Err(failure.hint("CREATE OR REPLACE VIEW replaces it"));
+            let failure = Failure::usage(format!("view `{name}` already exists"));
+            return Err(failure.hint("use CREATE OR REPLACE VIEW to replace it"));
         }
         let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
         let columns = columns.iter().map(|defined| column(&defined.name)).collect();
@@ -99,7 +98,8 @@ impl Views {
         Ok(Some(name))
     }
 
-    /// Removes the views that a statement drops. `false` if it does not, or if one of them is none of ours.
+    /// Executes a `DROP VIEW` statement. Returns `false` for any other statement, or if one of the names is not a view
+    /// of this session.
     pub(crate) fn drop(&mut self, statement: &Statement) -> bool {
         let Statement::Statement(statement) = statement else { return false };
         let SqlStatement::Drop { object_type: ObjectType::View, names, .. } = &**statement else {

@@ -25,9 +25,9 @@ Examples:
   pyralog sql --serve
 
 Every log is a table with the columns _partition, _offset, _time, _key, _headers and value, and
-with a column for each field of its JSON values. docs/clients/sql.md is the manual.";
+with a column for each field of its JSON values. See docs/clients/sql.md for the manual.";
 
-/// Ask logs and files in SQL
+/// Query logs and files with SQL
 #[derive(Debug, Parser)]
 #[command(name = "pyralog-query", bin_name = "pyralog sql", version, max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -36,45 +36,45 @@ pub(crate) struct Args {
     /// Read the statements from a file
     #[arg(long, short, value_name = "FILE", conflicts_with = "sql")]
     pub(crate) file: Option<PathBuf>,
-    /// The statement is in PRQL: from access | filter status >= 500 | take 10
+    /// Parse the statement as PRQL, for example: from access | filter status >= 500 | take 10
     #[arg(long)]
     pub(crate) prql: bool,
-    /// Go on with the rows of new records as they come; the last statement picks rows of a log
+    /// Stream rows as new records arrive; the last statement may only filter and project one log
     #[arg(long)]
     pub(crate) follow: bool,
     #[command(flatten)]
     pub(crate) http: ServerArgs,
-    /// Form of the answers [default: table; json with --json]
+    /// Output format [default: table; json with --json]
     #[arg(long, value_name = "FORMAT", value_enum)]
     format: Option<FormatArg>,
-    /// Server to talk to, host:port; several are tried in order [default: setting client.servers]
+    /// Server address; several addresses are tried in order [default: setting client.servers]
     #[arg(long, short, value_name = "HOST:PORT", value_delimiter = ',')]
     server: Vec<String>,
-    /// How long to wait for a server and for each of its answers [default: setting client.timeout]
+    /// Timeout for connecting and for each request [default: setting client.timeout]
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
-    /// Memory of a query; one that needs more goes on in temporary files [default: setting query.max_memory]
+    /// Memory limit of a query, above which it spills to disk [default: setting query.max_memory]
     #[arg(long, value_name = "SIZE")]
     max_memory: Option<String>,
-    /// Longest time of a query; 0 = no limit [default: setting query.max_time]
+    /// Time limit of a query; 0 = no limit [default: setting query.max_time]
     #[arg(long, value_name = "DURATION")]
     max_time: Option<String>,
-    /// Most rows of an answer; 0 = no limit [default: setting query.max_rows]
+    /// Maximum number of rows in a result; 0 = no limit [default: setting query.max_rows]
     #[arg(long, value_name = "ROWS")]
     max_rows: Option<String>,
-    /// Threads of a query: those behind users take few
+    /// Number of threads per query; background jobs use few
     #[arg(long, hide = true)]
     threads: Option<usize>,
-    /// Print JSON for programs instead of text for people
+    /// Print JSON instead of human-readable text
     #[arg(long)]
     pub(crate) json: bool,
     /// When to use colours
     #[arg(long, value_name = "WHEN", value_enum, default_value_t)]
     color: ColorWhen,
-    /// `pyralog` reads settings.
+    /// Accepted only to report that this option belongs to `pyralog`, which reads the settings.
     #[arg(long, hide = true)]
     config: Option<PathBuf>,
-    /// As `config`.
+    /// Accepted for the same reason as `config`.
     #[arg(long, hide = true)]
     set: Vec<String>,
 }
@@ -82,35 +82,35 @@ pub(crate) struct Args {
 /// Arguments of the HTTP server.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServerArgs {
-    /// Answer queries over HTTP, and serve the console to browsers
+    /// Serve queries over HTTP, and the web console
     #[arg(long, conflicts_with_all = ["sql", "file", "prql", "follow", "format"])]
     pub(crate) serve: bool,
-    /// Where to listen with --serve [default: 127.0.0.1:7490, or any free port if it is taken]
+    /// Listen address for --serve [default: 127.0.0.1:7490, or any free port if it is taken]
     #[arg(long, value_name = "HOST:PORT", requires = "serve")]
     listen: Option<SocketAddr>,
-    /// Answer psql and drivers of PostgreSQL there too, with --serve: 127.0.0.1:5433
+    /// With --serve, also accept PostgreSQL clients on this address, such as 127.0.0.1:5433
     #[arg(long, value_name = "HOST:PORT", requires = "serve")]
     postgres: Option<SocketAddr>,
     /// PEM file with the certificate for --serve [default: setting tls.certificate, or that of `tls init`]
     #[arg(long, value_name = "FILE", requires_all = ["serve", "tls_key"])]
     tls_certificate: Option<String>,
-    /// PEM file with its private key [default: setting tls.key]
+    /// PEM file with the certificate's private key [default: setting tls.key]
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     tls_key: Option<String>,
-    /// Answer other machines without TLS, and everybody while there are no accounts
+    /// Accept remote clients without TLS, and without a login while no accounts exist
     #[arg(long, requires = "serve")]
     insecure: bool,
-    /// Most bytes of an answer with --serve; 0 = no limit [default: setting query.max_bytes]
+    /// Maximum size of a result with --serve; 0 = no limit [default: setting query.max_bytes]
     #[arg(long, value_name = "SIZE", requires = "serve")]
     max_bytes: Option<String>,
-    /// Queries at a time with --serve [default: setting query.max_queries]
+    /// Maximum number of concurrent queries with --serve [default: setting query.max_queries]
     #[arg(long, value_name = "QUERIES", requires = "serve")]
     max_queries: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum FormatArg {
-    /// A table for people
+    /// A human-readable table
     Table,
     /// A JSON object for each row
     Json,
@@ -134,7 +134,7 @@ enum ColorWhen {
 }
 
 impl Args {
-    /// The form of the answers.
+    /// Returns the output format.
     pub(crate) fn format(&self) -> Format {
         match self.format {
             None if self.json => Format::Json,
@@ -146,8 +146,8 @@ impl Args {
         }
     }
 
-    /// Whether messages have colours.
-    pub(crate) fn is_painted(&self) -> bool {
+    /// Returns whether messages are coloured.
+    pub(crate) fn is_colored(&self) -> bool {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         match self.color {
             ColorWhen::Auto => io::stderr().is_terminal() && !no_color,
@@ -156,10 +156,11 @@ impl Args {
         }
     }
 
-    /// The settings: flags first, then the variables that `pyralog sql` passes on, then defaults.
+    /// Returns the settings. Flags override the environment variables set by `pyralog sql`, which override the
+    /// defaults.
     pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         if self.config.is_some() || !self.set.is_empty() {
-            let failure = Failure::usage("--config and --set stand before the statement");
+            let failure = Failure::usage("--config and --set must come before `sql`");
             return Err(failure.hint("pyralog --config FILE sql …"));
         }
         let servers = match self.server.as_slice() {
@@ -198,7 +199,7 @@ impl Args {
 }
 
 impl ServerArgs {
-    /// The settings of the server, from the same places.
+    /// Returns the settings of the query server, with the same precedence as [`Args::settings`].
     pub(crate) fn settings(&self) -> Result<ServerSettings, Failure> {
         let bytes =
             setting(self.max_bytes.as_ref(), "query.max_bytes").as_ref().map(size).transpose()?;
@@ -221,7 +222,7 @@ impl ServerArgs {
         })
     }
 
-    /// The certificate that is named, or else that of `pyralog tls init` in the data directory.
+    /// Returns the configured certificate, or else the one that `pyralog tls init` created in the data directory.
     fn certificates(&self) -> Result<Certificates, Failure> {
         let path = |flag, key| {
             setting(flag, key).filter(|(_, path)| !path.is_empty()).map(|it| PathBuf::from(it.1))
@@ -232,7 +233,7 @@ impl ServerArgs {
             client_ca: None,
         };
         match Certificates::watch(&config, path(None, "server.data_dir").as_deref()) {
-            // The log server's files may belong to another user, and this machine needs no TLS.
+            // The log server's files may belong to another user, and local connections do not need TLS.
             Err(error) if self.tls_certificate.is_none() => {
                 eprintln!("warning: TLS is off: {error}");
                 Ok(Certificates::default())
@@ -242,7 +243,7 @@ impl ServerArgs {
     }
 }
 
-/// How the program logs in, by the variables that `pyralog sql` passes on.
+/// Returns the TLS settings and credentials from the environment variables set by `pyralog sql`.
 fn security() -> Result<Security, Failure> {
     let tls = match (
         variable("PYRALOG__CLIENT__CERTIFICATE"),
@@ -258,12 +259,12 @@ fn security() -> Result<Security, Failure> {
     let security = encrypting(tls);
     match (variable("PYRALOG_USER"), variable("PYRALOG_PASSWORD")) {
         (Some(user), Some(password)) => Ok(security.with_password(&user, &password)),
-        (Some(_), None) => Err(Failure::usage("PYRALOG_USER is set, and PYRALOG_PASSWORD is not")),
+        (Some(_), None) => Err(Failure::usage("PYRALOG_USER is set, but PYRALOG_PASSWORD is not")),
         (None, _) => Ok(security),
     }
 }
 
-/// Which authorities the program trusts, if it uses TLS. This does not say who it is itself.
+/// Returns the trusted certificate authorities if TLS is enabled. The result has no client certificate.
 fn trusted() -> Result<Option<Tls>, Failure> {
     let is_on = variable("PYRALOG__CLIENT__TLS").is_some_and(|value| value == "true")
         || variable("PYRALOG__CLIENT__CERTIFICATE").is_some();
@@ -283,46 +284,47 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// A setting by its name: from the flag, or the variable that `pyralog sql` passes on.
+/// Returns the key and value of a setting, from the flag or else from the environment variable set by `pyralog sql`.
 fn setting(flag: Option<&String>, key: &str) -> Option<(String, String)> {
     let variable = format!("PYRALOG__{}", key.to_uppercase().replace('.', "__"));
     let value = flag.cloned().or_else(|| std::env::var(variable).ok())?;
     Some((key.to_owned(), value))
 }
 
-/// Our folder where the desktop's rules want files of this kind: where `variable` says, or else in `usual` at home.
+/// Returns Pyralog's directory in an XDG base directory: the one in `variable`, or else `usual` in the home directory.
 pub(crate) fn folder(variable: &str, usual: &str) -> Option<PathBuf> {
     let named = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let place = named(variable).or_else(|| Some(named("HOME")?.join(usual)))?;
     Some(place.join("pyralog"))
 }
 
-fn wrong((key, value): &(String, String), expected: &str) -> Failure {
-    Failure::usage(format!("{key}: {value:?} is no {expected}"))
+fn invalid((key, value): &(String, String), expected: &str) -> Failure {
+    Failure::usage(format!("{key}: {value:?} is not a {expected}"))
 }
 
 fn duration(setting: &(String, String)) -> Result<Duration, Failure> {
     if setting.1 == "0" {
         return Ok(Duration::ZERO);
     }
-    humantime::parse_duration(&setting.1).map_err(|_| wrong(setting, "duration, such as 30s or 5m"))
+    humantime::parse_duration(&setting.1)
+        .map_err(|_| invalid(setting, "duration, such as 30s or 5m"))
 }
 
 fn number(setting: &(String, String)) -> Result<u64, Failure> {
-    setting.1.replace('_', "").parse().map_err(|_| wrong(setting, "number"))
+    setting.1.replace('_', "").parse().map_err(|_| invalid(setting, "number"))
 }
 
 fn size(setting: &(String, String)) -> Result<usize, Failure> {
     let bytes = parse_size(setting.1.trim().trim_start_matches('+'))
         .ok()
         .and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.ok_or_else(|| wrong(setting, "size, such as 512MiB or 4GiB"))
+    bytes.ok_or_else(|| invalid(setting, "size, such as 512MiB or 4GiB"))
 }
 
 fn memory(setting: &(String, String)) -> Result<usize, Failure> {
     match size(setting)? {
         bytes if bytes >= MEMORY_MIN => Ok(bytes),
-        _ => Err(wrong(setting, &format!("size of at least {} MiB", MEMORY_MIN >> 20))),
+        _ => Err(invalid(setting, &format!("size of at least {} MiB", MEMORY_MIN >> 20))),
     }
 }
 
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_arguments_are_sound() {
+    fn the_argument_definitions_are_valid() {
         Args::command().debug_assert();
     }
 
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_none_is_refused_by_name() {
+    fn an_invalid_limit_is_rejected_by_name() {
         for (arguments, key) in [
             (["--max-memory", "1MiB"], "query.max_memory"),
             (["--max-memory", "lots"], "query.max_memory"),

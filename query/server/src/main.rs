@@ -19,11 +19,11 @@ use terminal_size::{Width, terminal_size_of};
 
 use args::Args;
 
-/// How far queries stand back for other programs of their machine: the log server keeps its pace while they take what is left.
+/// The nice value of the process. Queries run at low priority, so that they do not slow a log server on the same host.
 const NICE: i32 = 15;
 
 fn main() -> ExitCode {
-    rustix::process::nice(NICE).ok(); // Where it is refused, queries run as others do.
+    rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run_and_report);
     thread.ok().and_then(|it| it.join().ok()).unwrap_or(ExitCode::FAILURE)
@@ -33,27 +33,27 @@ fn run_and_report() -> ExitCode {
     let args = Args::parse();
     let Err((failure, sql)) = run(&args) else { return ExitCode::SUCCESS };
     if failure.status() != Status::Ok {
-        complain(&args, &failure, &sql);
+        report_failure(&args, &failure, &sql);
     }
     ExitCode::from(failure.status() as u8)
 }
 
-/// Runs the statements; a failure comes with the text that it is about.
+/// Runs the statements. A failure is returned together with the SQL text that it refers to.
 fn run(args: &Args) -> Result<(), (Failure, String)> {
-    let plainly = |failure| (failure, String::new());
-    let settings = args.settings().map_err(plainly)?;
+    let without_sql = |failure| (failure, String::new());
+    let settings = args.settings().map_err(without_sql)?;
     if args.http.serve {
-        return serve(args, settings).map_err(plainly);
+        return serve(args, settings).map_err(without_sql);
     }
     let (format, stdout) = (args.format(), io::stdout());
     if format.is_binary() && stdout.is_terminal() {
-        let failure = Failure::usage("this form is for files, and standard output is a terminal");
-        return Err(plainly(failure.hint("add > FILE")));
+        let failure = Failure::usage("cannot write a binary format to a terminal");
+        return Err(without_sql(failure.hint("redirect the output with > FILE")));
     }
     let width = terminal_size_of(&stdout).map(|(Width(width), _)| usize::from(width));
-    let Some(sql) = text(args).map_err(plainly)? else {
-        let complain = |failure: &Failure, sql: &str| complain(args, failure, sql);
-        return shell::run(&settings, format, width, complain).map_err(plainly);
+    let Some(sql) = text(args).map_err(without_sql)? else {
+        let report_failure = |failure: &Failure, sql: &str| report_failure(args, failure, sql);
+        return shell::run(&settings, format, width, report_failure).map_err(without_sql);
     };
     let sql = if args.prql { prql::compile(&sql).map_err(|failure| (failure, sql))? } else { sql };
     let mut printer = Printer::new(stdout.lock(), format, width, settings.rows);
@@ -86,7 +86,7 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
     }
 }
 
-/// The command with which psql connects and checks the certificate.
+/// Returns a psql command line that connects and verifies the certificate.
 fn psql_line(certificate: &Certificate, address: SocketAddr, name: Option<&String>) -> String {
     let (host, port) = (certificate.host(address.ip(), name), address.port());
     let authority = certificate.authority.as_ref().and_then(|file| path::absolute(file).ok());
@@ -97,7 +97,7 @@ fn psql_line(certificate: &Certificate, address: SocketAddr, name: Option<&Strin
     )
 }
 
-/// The text with the statements; `None` if a person is to type them.
+/// Returns the SQL text to run, or `None` if the interactive shell should start.
 fn text(args: &Args) -> Result<Option<String>, Failure> {
     let unreadable =
         |what: &str, error: &io::Error| Failure::usage(format!("cannot read {what}: {error}"));
@@ -115,7 +115,7 @@ fn text(args: &Args) -> Result<Option<String>, Failure> {
     text.map(Some).map_err(|error| unreadable("standard input", &error))
 }
 
-/// The threads that queries run on.
+/// Starts the thread pool that runs queries.
 fn bridge(settings: &Settings) -> Result<Bridge, Failure> {
     Bridge::start(settings.threads)
         .map_err(|error| Failure::new(Status::Failure, format!("cannot start threads: {error}")))
@@ -129,7 +129,7 @@ fn statements(
 ) -> Result<(), Failure> {
     let statements = parse(sql)?;
     let Some((last, first)) = statements.split_last() else {
-        return Err(Failure::usage("there is no statement"));
+        return Err(Failure::usage("the input contains no statement"));
     };
     let (bridge, mut session) =
         (bridge(settings)?, Session::new(settings.clone())?.with_progress(progress::listener()));
@@ -143,8 +143,8 @@ fn statements(
 }
 
 /// Prints a failure to standard error, as `pyralog` does.
-fn complain(args: &Args, failure: &Failure, sql: &str) {
-    let log_in = "`pyralog login USER` logs in, and so do PYRALOG_USER and PYRALOG_PASSWORD";
+fn report_failure(args: &Args, failure: &Failure, sql: &str) {
+    let log_in = "log in with `pyralog login USER`, or set PYRALOG_USER and PYRALOG_PASSWORD";
     let hint = failure.advice().or(failure.needs_login().then_some(log_in));
     if args.json {
         let error = serde_json::json!({ "error": {
@@ -157,7 +157,7 @@ fn complain(args: &Args, failure: &Failure, sql: &str) {
         return;
     }
     let paint = |code: &str, word: &str| {
-        if args.is_painted() { format!("\u{1b}[{code}m{word}\u{1b}[0m") } else { word.to_owned() }
+        if args.is_colored() { format!("\u{1b}[{code}m{word}\u{1b}[0m") } else { word.to_owned() }
     };
     eprintln!("{} {}", paint("1;31", "error:"), plain(failure.message()));
     for line in failure.marked(sql).iter().flat_map(|marked| marked.lines()) {

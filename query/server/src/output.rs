@@ -1,4 +1,4 @@
-//! Answers as text for people and as data for programs.
+//! Writes query results in human-readable and machine-readable formats.
 
 mod csv;
 mod document;
@@ -22,16 +22,16 @@ use pyralog_engine::session::Sink;
 pub(crate) use postgres::{EPOCH_DAYS, EPOCH_US, Forms, description, message, string};
 pub use pyralog_text::terminal::plain;
 
-/// The forms of an answer.
+/// The output format of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// A table for people.
+    /// A human-readable table.
     Table,
     /// A JSON object for each row.
     Json,
-    /// One JSON document, with the columns.
+    /// One JSON document that includes the column names and types.
     Document,
-    /// Comma-separated values with a line of names.
+    /// Comma-separated values with a header line.
     Csv,
     /// Messages of the `PostgreSQL` protocol.
     Postgres,
@@ -42,31 +42,31 @@ pub enum Format {
 }
 
 impl Format {
-    /// Whether it is no text.
+    /// Returns whether the format is binary, and therefore unsuitable for a terminal.
     #[must_use]
     pub fn is_binary(self) -> bool {
         matches!(self, Self::Parquet | Self::Arrow)
     }
 }
 
-/// Writes answers to `W`. The first bytes of each are held back, so that it can begin again.
+/// Writes results to `W`. The start of each result is buffered, so that a query that fails early writes no output.
 #[derive(Debug)]
 pub struct Printer<W: Write> {
     format: Format,
-    /// Columns of the terminal, if it is one.
+    /// The width of the terminal, if the output is a terminal.
     width: Option<usize>,
     rows_max: Option<u64>,
     rows: u64,
     out: W,
-    answer: Option<Answer>,
-    /// Whether part of the answer has left.
+    encoder: Option<Encoder>,
+    /// Whether part of the result has been written to `out`.
     has_begun: bool,
-    /// The forms of columns, for [`Format::Postgres`].
+    /// The wire formats of the columns, for [`Format::Postgres`].
     forms: Forms,
 }
 
-/// An answer on its way into a buffer.
-enum Answer {
+/// An encoder that writes the current result into a buffer.
+enum Encoder {
     Table(table::Table),
     Json(JsonWriter<Vec<u8>, LineDelimited>),
     Document(document::Document),
@@ -76,41 +76,42 @@ enum Answer {
     Arrow(Box<StreamWriter<Vec<u8>>>),
 }
 
-impl std::fmt::Debug for Answer {
+impl std::fmt::Debug for Encoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Answer")
+        f.write_str("Encoder")
     }
 }
 
 fn unwritable(error: &io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        return Failure::new(Status::Ok, ""); // The reader has seen enough, as `head` does.
+        // The reader closed the pipe on purpose, as `head` does.
+        return Failure::new(Status::Ok, "");
     }
-    Failure::new(Status::Failure, format!("cannot write the answer: {error}"))
+    Failure::new(Status::Failure, format!("cannot write the result: {error}"))
 }
 
 impl<W: Write> Printer<W> {
-    /// A printer for answers of at most so many rows.
+    /// Creates a printer that rejects results with more than `rows_max` rows.
     pub fn new(out: W, format: Format, width: Option<usize>, rows_max: Option<u64>) -> Self {
         let forms = Forms::default();
-        Self { format, width, rows_max, rows: 0, out, answer: None, has_begun: false, forms }
+        Self { format, width, rows_max, rows: 0, out, encoder: None, has_begun: false, forms }
     }
 
-    /// The same with columns in these forms.
+    /// Sets the wire formats of the columns.
     pub(crate) fn with_forms(self, forms: Forms) -> Self {
         Self { forms, ..self }
     }
 
-    /// Lets what was gathered leave, if it is much or `is_last`.
-    fn pour(&mut self, is_last: bool) -> Result<(), Failure> {
-        let held = match &mut self.answer {
-            Some(Answer::Json(writer)) => writer.get_mut(),
-            Some(Answer::Csv(writer)) => &mut writer.text,
-            Some(Answer::Document(document)) => &mut document.text,
-            Some(Answer::Postgres(messages)) => &mut messages.text,
-            Some(Answer::Parquet(writer)) => writer.inner_mut(),
-            Some(Answer::Arrow(writer)) => writer.get_mut(),
-            Some(Answer::Table(table)) => &mut table.text,
+    /// Writes the buffer to `out` if it is full, if output has already started, or if `is_last` is set.
+    fn drain(&mut self, is_last: bool) -> Result<(), Failure> {
+        let held = match &mut self.encoder {
+            Some(Encoder::Json(writer)) => writer.get_mut(),
+            Some(Encoder::Csv(writer)) => &mut writer.text,
+            Some(Encoder::Document(document)) => &mut document.text,
+            Some(Encoder::Postgres(messages)) => &mut messages.text,
+            Some(Encoder::Parquet(writer)) => writer.inner_mut(),
+            Some(Encoder::Arrow(writer)) => writer.get_mut(),
+            Some(Encoder::Table(table)) => &mut table.text,
             None => return Ok(()),
         };
         if is_last || held.len() >= HELD_BYTES || (self.has_begun && !held.is_empty()) {
@@ -127,26 +128,26 @@ impl<W: Write> Sink for Printer<W> {
         (self.rows, self.has_begun) = (0, false);
         if schema.fields().is_empty() && !matches!(self.format, Format::Document | Format::Postgres)
         {
-            return Ok(()); // A statement without an answer.
+            return Ok(()); // The statement has no result.
         }
         let buffer = Vec::new();
-        self.answer = Some(match self.format {
-            Format::Table => Answer::Table(table::Table::new(schema, self.width)),
-            Format::Csv => Answer::Csv(csv::Csv::new(schema)),
+        self.encoder = Some(match self.format {
+            Format::Table => Encoder::Table(table::Table::new(schema, self.width)),
+            Format::Csv => Encoder::Csv(csv::Csv::new(schema)),
             Format::Postgres => {
-                Answer::Postgres(postgres::Messages::new(schema, self.forms.clone()))
+                Encoder::Postgres(postgres::Messages::new(schema, self.forms.clone()))
             }
-            Format::Document => Answer::Document(document::Document::new(schema)),
+            Format::Document => Encoder::Document(document::Document::new(schema)),
             Format::Json => {
-                Answer::Json(WriterBuilder::new().with_explicit_nulls(true).build(buffer))
+                Encoder::Json(WriterBuilder::new().with_explicit_nulls(true).build(buffer))
             }
             Format::Parquet => {
                 let schema = SchemaRef::clone(schema);
                 let writer =
                     ArrowWriter::try_new(buffer, schema, Some(parquet_properties().build()))?;
-                Answer::Parquet(Box::new(writer))
+                Encoder::Parquet(Box::new(writer))
             }
-            Format::Arrow => Answer::Arrow(Box::new(StreamWriter::try_new(buffer, schema)?)),
+            Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, schema)?)),
         });
         Ok(())
     }
@@ -154,46 +155,46 @@ impl<W: Write> Sink for Printer<W> {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         self.rows += rows.num_rows() as u64;
         if let Some(most) = self.rows_max.filter(|most| self.rows > *most) {
-            let message = format!("the answer has more than {most} rows");
+            let message = format!("the result has more than {most} rows");
             return Err(Failure::new(Status::Failure, message).hint(
-                "LIMIT asks for fewer; --max-rows, or the setting query.max_rows, allows more",
+                "add a LIMIT, or raise the limit with --max-rows or the setting query.max_rows",
             ));
         }
-        match &mut self.answer {
-            Some(Answer::Table(table)) => table.write(rows)?,
-            Some(Answer::Json(writer)) => writer.write(rows)?,
-            Some(Answer::Csv(writer)) => writer.write(rows)?,
-            Some(Answer::Document(document)) => document.write(rows)?,
-            Some(Answer::Postgres(messages)) => messages.write(rows)?,
-            Some(Answer::Parquet(writer)) => writer.write(rows)?,
-            Some(Answer::Arrow(writer)) => writer.write(rows)?,
+        match &mut self.encoder {
+            Some(Encoder::Table(table)) => table.write(rows)?,
+            Some(Encoder::Json(writer)) => writer.write(rows)?,
+            Some(Encoder::Csv(writer)) => writer.write(rows)?,
+            Some(Encoder::Document(document)) => document.write(rows)?,
+            Some(Encoder::Postgres(messages)) => messages.write(rows)?,
+            Some(Encoder::Parquet(writer)) => writer.write(rows)?,
+            Some(Encoder::Arrow(writer)) => writer.write(rows)?,
             None => {}
         }
-        self.pour(false)
+        self.drain(false)
     }
 
     fn end(&mut self) -> Result<(), Failure> {
-        match &mut self.answer {
-            Some(Answer::Table(table)) => table.finish()?,
-            Some(Answer::Json(writer)) => writer.finish()?,
-            Some(Answer::Document(document)) => document.finish(),
-            Some(Answer::Postgres(messages)) => messages.finish(),
-            Some(Answer::Csv(_)) | None => {}
-            Some(Answer::Parquet(writer)) => drop(writer.finish()?),
-            Some(Answer::Arrow(writer)) => writer.finish()?,
+        match &mut self.encoder {
+            Some(Encoder::Table(table)) => table.finish()?,
+            Some(Encoder::Json(writer)) => writer.finish()?,
+            Some(Encoder::Document(document)) => document.finish(),
+            Some(Encoder::Postgres(messages)) => messages.finish(),
+            Some(Encoder::Csv(_)) | None => {}
+            Some(Encoder::Parquet(writer)) => drop(writer.finish()?),
+            Some(Encoder::Arrow(writer)) => writer.finish()?,
         }
-        self.pour(true)?;
-        (self.answer, self.has_begun) = (None, false);
+        self.drain(true)?;
+        (self.encoder, self.has_begun) = (None, false);
         self.out.flush().map_err(|error| unwritable(&error))
     }
 
     fn flush(&mut self) -> Result<(), Failure> {
-        match &mut self.answer {
-            Some(Answer::Table(table)) => table.finish()?,
-            Some(Answer::Parquet(writer)) => writer.flush()?,
+        match &mut self.encoder {
+            Some(Encoder::Table(table)) => table.finish()?,
+            Some(Encoder::Parquet(writer)) => writer.flush()?,
             _ => {}
         }
-        self.pour(true)?;
+        self.drain(true)?;
         self.out.flush().map_err(|error| unwritable(&error))
     }
 }

@@ -1,4 +1,4 @@
-//! The interactive shell: statements over several lines, with history and completion.
+//! The interactive shell, with multi-line statements, history and completion.
 
 use std::borrow::Cow;
 use std::io::{self, Write as _};
@@ -16,17 +16,17 @@ use rustyline::{Context, Editor, Helper};
 
 const HELP: &str = "\
   SELECT …;        a statement ends with a semicolon
-  \\d               the logs and views
-  \\d NAME          the columns of a log or file
-  \\f FORMAT        table, json or csv
-  \\q               quit; Ctrl-C ends a query only";
+  \\d               list the logs and views
+  \\d NAME          show the columns of a log or file
+  \\f FORMAT        set the output format: table, json or csv
+  \\q               quit; Ctrl-C only cancels the running query";
 
-/// Words that are completed beside names.
+/// The keywords, functions and system columns that are completed in addition to table and field names.
 const WORDS: &str = "SELECT FROM WHERE GROUP BY ORDER LIMIT HAVING JOIN LEFT ON AS AND OR NOT IN IS NULL LIKE BETWEEN CASE WHEN \
 THEN ELSE END DISTINCT UNION ALL WITH EXPLAIN ANALYZE COPY TO INTERVAL DESC count sum avg min max date_trunc now _partition _offset \
 _time _key _headers value";
 
-/// What the editor knows of the language.
+/// The line editor's helper, which completes words and detects the end of a statement.
 #[derive(Default)]
 struct Language {
     names: Vec<String>,
@@ -52,7 +52,7 @@ impl Validator for Language {
     }
 }
 
-/// Whether an input is a command or ends with a statement.
+/// Returns whether the input is a backslash command or ends with a complete statement.
 fn is_complete(input: &str) -> bool {
     let input = input.trim();
     input.is_empty() || input.starts_with('\\') || input.ends_with(';')
@@ -71,7 +71,7 @@ impl Completer for Language {
     }
 }
 
-/// Where the last word of a line begins, and what it may become.
+/// Returns the start of the last word of a line, and the completions of that word.
 fn completed(names: &[String], line: &str) -> (usize, Vec<String>) {
     let start = line
         .rfind(|c: char| !c.is_alphanumeric() && c != '_')
@@ -85,14 +85,14 @@ fn completed(names: &[String], line: &str) -> (usize, Vec<String>) {
     (start, found)
 }
 
-/// The file with earlier inputs.
+/// Returns the path of the history file.
 fn history() -> Option<PathBuf> {
     let folder = crate::args::folder("XDG_STATE_HOME", ".local/state")?;
     std::fs::create_dir_all(&folder).ok()?;
     Some(folder.join("sql-history"))
 }
 
-/// A shell at work.
+/// The state of a running shell.
 struct Shell<'a> {
     bridge: Bridge,
     session: Session,
@@ -101,15 +101,15 @@ struct Shell<'a> {
     width: Option<usize>,
 }
 
-/// Reads and runs statements until the input ends. Failures go to `complain`, with the text that they are about.
+/// Reads and runs statements until the input ends. Each failure is passed to `report_failure` with its SQL text.
 ///
 /// # Errors
-/// If the terminal cannot be used.
+/// Fails if the terminal cannot be used.
 pub(crate) fn run(
     settings: &Settings,
     format: Format,
     width: Option<usize>,
-    complain: impl Fn(&Failure, &str),
+    report_failure: impl Fn(&Failure, &str),
 ) -> Result<(), Failure> {
     let unusable = |error: ReadlineError| {
         Failure::new(Status::Failure, format!("cannot read from the terminal: {error}"))
@@ -117,7 +117,7 @@ pub(crate) fn run(
     let mut editor = Editor::<Language, DefaultHistory>::new().map_err(unusable)?;
     let history = history();
     if let Some(path) = &history {
-        editor.load_history(path).ok(); // There is none at first.
+        editor.load_history(path).ok(); // The file does not exist on first use.
     }
     let bridge = crate::bridge(settings)?;
     let session = Session::new(settings.clone())?.with_progress(crate::progress::listener());
@@ -140,12 +140,12 @@ pub(crate) fn run(
         }
         editor.add_history_entry(input).map_err(unusable)?;
         if let Some(path) = &history {
-            editor.save_history(path).ok(); // It is a convenience.
+            editor.save_history(path).ok(); // The history is not essential.
         }
-        if let Err(failure) = shell.answer(input)
+        if let Err(failure) = shell.execute(input)
             && failure.status() != Status::Ok
         {
-            complain(&failure, input);
+            report_failure(&failure, input);
         }
         editor.set_helper(Some(Language { names: shell.names() }));
     }
@@ -153,7 +153,7 @@ pub(crate) fn run(
 }
 
 impl Shell<'_> {
-    fn answer(&mut self, input: &str) -> Result<(), Failure> {
+    fn execute(&mut self, input: &str) -> Result<(), Failure> {
         let command = input.trim_end_matches(';').trim();
         let sql = match command.split_once(' ').unwrap_or((command, "")) {
             ("\\?", _) => {
@@ -170,13 +170,13 @@ impl Shell<'_> {
                     "table" => Format::Table,
                     "json" => Format::Json,
                     "csv" => Format::Csv,
-                    _ => return Err(Failure::usage("the forms are table, json and csv")),
+                    _ => return Err(Failure::usage("the format must be table, json or csv")),
                 };
                 return Ok(());
             }
             (other, _) if other.starts_with('\\') => {
                 return Err(
-                    Failure::usage(format!("there is no command {other}")).hint("\\? lists them")
+                    Failure::usage(format!("unknown command {other}")).hint("type \\? for help")
                 );
             }
             _ => input.to_owned(),
@@ -186,7 +186,7 @@ impl Shell<'_> {
         for statement in parse(&sql)? {
             self.bridge.run(self.settings.time, self.session.run(&statement, &mut printer))?;
         }
-        io::stdout().flush().ok(); // A terminal that is gone shows at the next input.
+        io::stdout().flush().ok(); // A closed terminal is detected by the next read.
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Shell<'_> {
         Ok(tables)
     }
 
-    /// Names that may be completed. Without a server there are fewer.
+    /// Returns the table and field names for completion. Table names are omitted if the server is unavailable.
     fn names(&mut self) -> Vec<String> {
         let mut names = self.tables().unwrap_or_default();
         names.extend(self.session.fields());

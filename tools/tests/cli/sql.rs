@@ -22,7 +22,7 @@ fn without_the_program_it_says_how_to_build_it() {
     assert!(message.contains("cargo build --release -p pyralog-query"), "{message}");
     assert!(message.contains("minutes"), "{message}");
     let help = installed(folder.path()).args(["sql", "--help"]).output().unwrap();
-    assert!(help.status.success() && help.stdout.starts_with(b"Ask logs and files in SQL"));
+    assert!(help.status.success() && help.stdout.starts_with(b"Query logs and files with SQL"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Values of one kind, gathered into an Arrow array.
+//! Builds an Arrow array from JSON values of one type.
 
 use std::sync::Arc;
 
@@ -12,25 +12,26 @@ use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
 use super::cursor::{Cursor, Malformed, text_of};
 use super::kind::{Kind, integer, parse};
 
-/// Why a value is not in its column.
+/// The reason why a value could not be added to its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// The text is no JSON there.
+pub(crate) enum ValueError {
+    /// The text is not valid JSON.
     Malformed,
-    /// The column is of a narrower kind.
-    Misfit,
+    /// The value does not fit the column's type.
+    TypeMismatch,
 }
 
-impl From<Malformed> for Refused {
+impl From<Malformed> for ValueError {
     fn from(_: Malformed) -> Self {
         Self::Malformed
     }
 }
 
-/// A growing array. After a value was refused as malformed it is whole, and has that value or not; after a misfit it is of no use.
+/// An array builder. After a malformed value, the builder is still consistent and may or may not contain that value.
+/// After a type mismatch, it must be discarded.
 #[derive(Debug)]
 pub(crate) enum Column {
-    /// For [`Kind::Null`]: anything else does not fit.
+    /// A column of [`Kind::Null`], which accepts only nulls.
     Nothing(StringViewBuilder),
     Bool(BooleanBuilder),
     Int(Int64Builder),
@@ -44,17 +45,17 @@ pub(crate) enum Column {
     List(Box<ListColumn>),
 }
 
-/// Objects as structs.
+/// A builder that stores JSON objects as structs.
 #[derive(Debug)]
 pub(crate) struct ObjectColumn {
     fields: ArrowFields,
     parts: Vec<(String, Column)>,
-    /// Whether the last part takes what is no object.
+    /// Whether the last part holds the values that are not objects.
     has_other: bool,
     nulls: NullBufferBuilder,
 }
 
-/// Lists.
+/// A builder that stores JSON arrays as lists.
 #[derive(Debug)]
 pub(crate) struct ListColumn {
     field: FieldRef,
@@ -64,7 +65,7 @@ pub(crate) struct ListColumn {
 }
 
 impl Column {
-    /// An empty column for values of this kind.
+    /// Creates an empty column for values of this type.
     pub(crate) fn new(kind: &Kind) -> Self {
         match kind {
             Kind::Null => Self::Nothing(StringViewBuilder::new()),
@@ -92,7 +93,7 @@ impl Column {
         }
     }
 
-    /// How many values it has.
+    /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         use datafusion::arrow::array::ArrayBuilder as _;
         match self {
@@ -106,7 +107,7 @@ impl Column {
         }
     }
 
-    /// Adds null.
+    /// Appends a null.
     pub(crate) fn push_null(&mut self) {
         match self {
             Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
@@ -124,15 +125,16 @@ impl Column {
         }
     }
 
-    /// Makes it `length` values long, with nulls.
+    /// Pads the column with nulls to `length` values.
     pub(crate) fn fill(&mut self, length: usize) {
         while self.len() < length {
             self.push_null();
         }
     }
 
-    /// Adds the value at the cursor, which moves behind it. Of a value that is malformed midway, what could be read may be added.
-    pub(crate) fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    /// Appends the value at the cursor and advances past it. If the value is malformed, its valid prefix may be
+    /// appended.
+    pub(crate) fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match cursor.peek() {
             b'"' => self.push_text(cursor),
             b'{' | b'[' => self.push_container(cursor),
@@ -140,7 +142,7 @@ impl Column {
         }
     }
 
-    fn push_text(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    fn push_text(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match self {
             Self::Text(texts) | Self::Mixed(texts) => {
                 texts.append_value(cursor.text()?.decoded());
@@ -152,7 +154,7 @@ impl Column {
         }
     }
 
-    fn push_container(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    fn push_container(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         match self {
             Self::List(lists) if cursor.peek() == b'[' => lists.push(cursor),
             Self::List(lists) => lists.push_one(|items| items.push_container(cursor)),
@@ -165,13 +167,15 @@ impl Column {
         }
     }
 
-    /// Adds a value that is no string and no container.
-    fn push_token(&mut self, token: &[u8]) -> Result<(), Refused> {
+    /// Appends a value that is not a string, an object or an array.
+    fn push_token(&mut self, token: &[u8]) -> Result<(), ValueError> {
         match self {
             column if token == b"null" => column.push_null(),
             Self::List(lists) => return lists.push_one(|items| items.push_token(token)),
             Self::Object(objects) => return objects.push_other(|other| other.push_token(token)),
-            Self::Int(numbers) => numbers.append_value(integer(token).ok_or(Refused::Misfit)?),
+            Self::Int(numbers) => {
+                numbers.append_value(integer(token).ok_or(ValueError::TypeMismatch)?);
+            }
             Self::Mixed(texts) => texts.append_value(text_of(token)),
             column => match (column, Kind::of_token(token)) {
                 (Self::Bool(bools), Kind::Bool) => bools.append_value(token == b"true"),
@@ -181,13 +185,13 @@ impl Column {
                 (Self::Whole(numbers), Kind::Small | Kind::Int | Kind::Whole) => {
                     numbers.append_option(parse(token));
                 }
-                _ => return Err(Refused::Misfit),
+                _ => return Err(ValueError::TypeMismatch),
             },
         }
         Ok(())
     }
 
-    /// The array, which leaves the column empty.
+    /// Returns the array and resets the column.
     pub(crate) fn finish(&mut self) -> ArrayRef {
         match self {
             Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => {
@@ -216,25 +220,25 @@ impl Column {
 }
 
 /// Returns the reason why the value at the cursor is not in its column. A truncated value does not count as a mismatch.
-fn mismatch(cursor: &mut Cursor<'_>) -> Refused {
-    cursor.raw().map_or(Refused::Malformed, |_| Refused::Misfit)
+fn mismatch(cursor: &mut Cursor<'_>) -> ValueError {
+    cursor.raw().map_or(ValueError::Malformed, |_| ValueError::TypeMismatch)
 }
 
 impl ObjectColumn {
-    fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         let row = self.nulls.len();
         let read = self.push_parts(cursor, row);
         self.close(row);
         read
     }
 
-    fn push_parts(&mut self, cursor: &mut Cursor<'_>, row: usize) -> Result<(), Refused> {
+    fn push_parts(&mut self, cursor: &mut Cursor<'_>, row: usize) -> Result<(), ValueError> {
         let named = self.parts.len() - usize::from(self.has_other);
         let (mut is_first, mut hint) = (true, 0);
         cursor.take(b'{');
         while let Some(name) = cursor.field(&mut is_first)? {
             let from = |start: usize| (start..named).find(|at| name.is(&self.parts[*at].0));
-            let index = from(hint).or_else(|| from(0)).ok_or(Refused::Misfit)?;
+            let index = from(hint).or_else(|| from(0)).ok_or(ValueError::TypeMismatch)?;
             hint = index + 1;
             let part = &mut self.parts[index].1;
             if part.len() > row {
@@ -246,14 +250,14 @@ impl ObjectColumn {
         Ok(())
     }
 
-    /// Adds what stands in the place of an object.
+    /// Appends a value that is not an object to the part reserved for such values.
     fn push_other(
         &mut self,
-        push: impl FnOnce(&mut Column) -> Result<(), Refused>,
-    ) -> Result<(), Refused> {
+        push: impl FnOnce(&mut Column) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
         let row = self.nulls.len();
         let other = self.parts.last_mut().filter(|_| self.has_other);
-        push(&mut other.ok_or(Refused::Misfit)?.1)?;
+        push(&mut other.ok_or(ValueError::TypeMismatch)?.1)?;
         self.close(row);
         Ok(())
     }
@@ -265,13 +269,13 @@ impl ObjectColumn {
 }
 
 impl ListColumn {
-    fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    fn push(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         let read = self.push_items(cursor);
         self.close(true);
         read
     }
 
-    fn push_items(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Refused> {
+    fn push_items(&mut self, cursor: &mut Cursor<'_>) -> Result<(), ValueError> {
         let mut is_first = true;
         cursor.take(b'[');
         while cursor.item(&mut is_first)? {
@@ -280,19 +284,19 @@ impl ListColumn {
         Ok(())
     }
 
-    /// Adds a value that is no list as a list of one.
+    /// Appends a value that is not an array as a list with one item.
     fn push_one(
         &mut self,
-        push: impl FnOnce(&mut Column) -> Result<(), Refused>,
-    ) -> Result<(), Refused> {
+        push: impl FnOnce(&mut Column) -> Result<(), ValueError>,
+    ) -> Result<(), ValueError> {
         push(&mut self.items)?;
         self.close(true);
         Ok(())
     }
 
-    /// Ends a list behind the items that were added.
+    /// Ends the current list after the items that have been appended.
     fn close(&mut self, is_valid: bool) {
-        // Batches are cut long before: see `limits::BATCH_BYTES_MAX`.
+        // `limits::BATCH_BYTES_MAX` ends a batch long before the offset can overflow.
         let end = i32::try_from(self.items.len()).expect("a batch has fewer items");
         self.ends.push(end);
         self.nulls.append(is_valid);

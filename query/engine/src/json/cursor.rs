@@ -1,44 +1,44 @@
-//! A position in the text of a JSON document, and steps over its tokens.
+//! A cursor that tokenizes the text of a JSON document.
 
 use std::borrow::Cow;
 
-/// The text is not JSON at the cursor. What was read before stays valid.
+/// The text at the cursor is not valid JSON. The values read before it remain valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// A string as it is written, without its quotes.
+/// A JSON string without its quotes, and with its escapes not yet decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Text<'a> {
     /// The bytes between the quotes.
     pub(crate) raw: &'a [u8],
-    /// Whether there is a backslash in it.
+    /// Whether the string contains a backslash.
     pub(crate) is_escaped: bool,
 }
 
 impl<'a> Text<'a> {
-    /// What the string says. Bytes that are no UTF-8 become U+FFFD.
+    /// Returns the decoded string. Invalid UTF-8 is replaced by U+FFFD.
     pub(crate) fn decoded(self) -> Cow<'a, str> {
         if self.is_escaped { Cow::Owned(unescaped(self.raw)) } else { text_of(self.raw) }
     }
 
-    /// Whether the string says `name`.
+    /// Returns whether the decoded string equals `name`.
     pub(crate) fn is(self, name: &str) -> bool {
         if self.is_escaped {
             return unescaped(self.raw) == name;
         }
-        // Most names differ in length or in the first byte: that costs no call.
+        // Most names differ in their length or first byte, and checking those avoids a call to `memcmp`.
         let name = name.as_bytes();
         self.raw.len() == name.len() && self.raw.first() == name.first() && self.raw == name
     }
 }
 
-/// Bytes as text. Those that are no UTF-8 become U+FFFD.
+/// Converts bytes to a string. Invalid UTF-8 is replaced by U+FFFD.
 pub(crate) fn text_of(bytes: &[u8]) -> Cow<'_, str> {
-    // The usual case, in a fraction of the time that a search for what is none takes.
+    // For valid UTF-8, which is the common case, `from_utf8` is much faster than `from_utf8_lossy`.
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
-/// Replaces escapes. Those that are none, and halves of pairs, become U+FFFD.
+/// Decodes escape sequences. Invalid escapes and unpaired surrogates are replaced by U+FFFD.
 fn unescaped(raw: &[u8]) -> String {
     let mut out = Vec::with_capacity(raw.len());
     let mut rest = raw;
@@ -62,7 +62,7 @@ fn unescaped(raw: &[u8]) -> String {
     String::from_utf8(out).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into())
 }
 
-/// The character behind `\u`, whose second half may follow as another escape.
+/// Decodes the digits after `\u`. If they are a high surrogate, also consumes the escape with the low surrogate.
 fn unicode(rest: &mut &[u8]) -> char {
     let unit = |text: &[u8]| {
         let digits = std::str::from_utf8(text.get(..4)?).ok()?;
@@ -90,24 +90,24 @@ pub(crate) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// At the first token of `text`.
+    /// Creates a cursor at the first token of `text`.
     pub(crate) fn new(text: &'a [u8]) -> Self {
         let mut cursor = Self { rest: text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text) };
         cursor.skip_space();
         cursor
     }
 
-    /// The first byte of the next token, 0 at the end.
+    /// Returns the first byte of the next token, or 0 at the end.
     pub(crate) fn peek(&self) -> u8 {
         self.rest.first().copied().unwrap_or_default()
     }
 
-    /// Bytes that are left.
+    /// Returns the number of remaining bytes.
     pub(crate) fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// Whether only white space is left.
+    /// Returns whether only whitespace remains.
     pub(crate) fn is_at_end(&mut self) -> bool {
         self.skip_space();
         self.rest.is_empty()
@@ -119,7 +119,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Takes `token`, if it comes next, and the white space behind it.
+    /// Consumes `token` and the whitespace after it. Returns `false` if `token` is not next.
     pub(crate) fn take(&mut self, token: u8) -> bool {
         match self.rest.split_first() {
             Some((first, rest)) if *first == token => {
@@ -131,7 +131,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Takes `text`, if it comes next, and the white space behind it.
+    /// Consumes `text` and the whitespace after it. Returns `false` if `text` is not next.
     #[inline]
     pub(crate) fn skip(&mut self, text: &[u8]) -> bool {
         let Some(rest) = self.rest.strip_prefix(text) else { return false };
@@ -140,12 +140,12 @@ impl<'a> Cursor<'a> {
         true
     }
 
-    /// What lies between this position and a later one in the same text.
+    /// Returns the bytes between this cursor and a later cursor in the same text.
     pub(crate) fn until(&self, later: &Self) -> &'a [u8] {
         &self.rest[..self.rest.len() - later.rest.len()]
     }
 
-    /// The next string.
+    /// Reads a string.
     pub(crate) fn text(&mut self) -> Result<Text<'a>, Malformed> {
         let [b'"', inside @ ..] = self.rest else { return Err(Malformed) };
         let (mut end, mut is_escaped) = (0, false);
@@ -168,8 +168,8 @@ impl<'a> Cursor<'a> {
         Ok(Text { raw: &inside[..end], is_escaped })
     }
 
-    /// The name of the next field of an object whose `{` was taken, with the colon; `None` behind the last one, with the `}`.
-    /// `is_first` is so before the first field.
+    /// Reads the next field name and its colon, in an object whose `{` has been consumed. After the last field,
+    /// consumes the `}` and returns `None`. `is_first` must be `true` before the first field.
     pub(crate) fn field(&mut self, is_first: &mut bool) -> Result<Option<Text<'a>>, Malformed> {
         if self.take(b'}') {
             return Ok(None);
@@ -181,7 +181,7 @@ impl<'a> Cursor<'a> {
         if self.take(b':') { Ok(Some(name)) } else { Err(Malformed) }
     }
 
-    /// Whether another value follows in a list whose `[` was taken.
+    /// Returns whether another item follows, in an array whose `[` has been consumed.
     pub(crate) fn item(&mut self, is_first: &mut bool) -> Result<bool, Malformed> {
         if self.take(b']') {
             return Ok(false);
@@ -198,7 +198,7 @@ impl<'a> Cursor<'a> {
         self.raw().and_then(|token| if self.rest.is_empty() { Err(Malformed) } else { Ok(token) })
     }
 
-    /// The next value as it is written.
+    /// Consumes the next value and returns its JSON text.
     pub(crate) fn raw(&mut self) -> Result<&'a [u8], Malformed> {
         let start = self.rest;
         let length = match self.peek() {
@@ -231,7 +231,7 @@ const ENDS: [bool; 256] = {
     ends
 };
 
-/// Length of the object or list that a text begins with: brackets are counted, and strings stepped over.
+/// Returns the length of the object or array at the start of `text`, by counting the brackets outside strings.
 fn container(text: &[u8]) -> Result<usize, Malformed> {
     let (mut at, mut depth) = (0, 0_usize);
     while let Some(byte) = text.get(at) {
@@ -250,7 +250,8 @@ fn container(text: &[u8]) -> Result<usize, Malformed> {
             },
             b'{' | b'[' => depth += 1,
             b'}' | b']' => {
-                depth -= 1; // The first byte is a bracket, and at zero it ends.
+                // This cannot underflow: the first byte is an opening bracket, and the loop ends at zero.
+                depth -= 1;
                 if depth == 0 {
                     return Ok(at);
                 }
@@ -261,11 +262,12 @@ fn container(text: &[u8]) -> Result<usize, Malformed> {
     Err(Malformed)
 }
 
-/// Bytes before the first quote or backslash: eight at a time, which for the short strings of records beats a call of `memchr2`.
+/// Returns the number of bytes before the first quote or backslash. It checks eight bytes at a time, which is faster
+/// than calling `memchr2` for the short strings that are typical of records.
 fn quote_or_backslash(text: &[u8]) -> usize {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGHS: u64 = 0x8080_8080_8080_8080;
-    // The lowest bit that is set belongs to the first byte that is zero; bits above it may be wrong.
+    // The lowest set bit marks the first zero byte. Higher bits may be false positives.
     let zeros = |word: u64| word.wrapping_sub(ONES) & !word & HIGHS;
     let (words, tail) = text.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The reader against `serde_json`: what it finds, and that no text makes it panic.
+//! Tests that the JSON reader agrees with `serde_json`, and that no input makes it panic.
 
 use datafusion::arrow::array::ArrayRef;
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::*;
 
-/// Records with few names, so that fields meet values of every kind.
+/// Records with few distinct field names, so that each field gets values of many types.
 #[derive(Clone, Debug)]
 struct Records(Vec<Value>);
 
@@ -50,7 +50,7 @@ impl Arbitrary for Records {
     }
 }
 
-/// What a column of this kind shows for a value.
+/// Returns the expected representation of `value` in a column of this type.
 fn shown(kind: &Kind, value: &Value) -> Value {
     match (kind, value) {
         (_, Value::Null) => Value::Null,
@@ -78,7 +78,7 @@ fn shown(kind: &Kind, value: &Value) -> Value {
     }
 }
 
-/// A value of a column.
+/// Returns one value of a column as JSON.
 fn found(kind: &Kind, column: &ArrayRef, row: usize) -> Value {
     let options = EncoderOptions::default().with_explicit_nulls(true);
     let field = kind.field("x");
@@ -175,13 +175,16 @@ fn a_part_of_an_object_is_read_without_the_rest() {
     let mut reader =
         Reader::new(&[(path(&["c", "d"]), kind.clone()), (path(&["c", "e", "f"]), kind)]);
     for record in [
-        r#"{"a":[1,{"c":2}],"c":{"x":"}\"{","e":{"f":"1"},"d":"2"},"c":0 and what lies behind"#,
+        r#"{"a":[1,{"c":2}],"c":{"x":"}\"{","e":{"f":"1"},"d":"2"},"c":0 and trailing text"#,
         r#"{"c":"no object"}"#,
         "no record",
     ] {
         assert!(reader.push(Some(record.as_bytes())), "{record}");
     }
-    assert!(!reader.push(Some(br#"{"c":{"d":7}}"#)), "a number among strings is a misfit");
+    assert!(
+        !reader.push(Some(br#"{"c":{"d":7}}"#)),
+        "a number in a string column is a type mismatch"
+    );
     let columns = reader.finish();
     let texts = |column: &ArrayRef| -> Vec<Value> {
         (0..3).map(|row| found(&Kind::Text, column, row)).collect()

@@ -13,21 +13,21 @@ use crate::session::parse;
 use crate::session::rights;
 use crate::statement::dotted;
 
-/// A view or table as its creator has described it.
+/// The definition of a materialized view or declared table.
 #[derive(Clone, Debug)]
 pub(crate) struct Definition {
     pub(crate) name: String,
     pub(crate) query: Statement,
-    /// Whether the query is about the logs as they were.
+    /// Whether the query reads an earlier state of its logs (`AS OF`).
     pub(crate) is_past: bool,
-    /// The query as it was defined.
+    /// The SQL text of the query, before any `AS OF` is applied.
     pub(crate) text: String,
     /// The fields that a declared table expects; `None` for a materialized view.
     pub(crate) fields: Option<Vec<String>>,
 }
 
 impl Definition {
-    /// What a statement defines; `None` if it is of another version.
+    /// Parses a stored definition. Returns `None` if it is invalid, for example because another release wrote it.
     pub(crate) fn of(sql: &str) -> Option<Self> {
         let statement = parse(sql).ok()?.pop()?;
         if let Some(table) = declared::declared(&statement) {
@@ -45,7 +45,7 @@ impl Definition {
         Self { name, text: query.to_string(), query, is_past: false, fields }
     }
 
-    /// The same of its tables as they were at a moment.
+    /// Applies `AS OF moment` to these tables of the query.
     pub(crate) fn at(mut self, tables: &[String], moment: &str) -> Self {
         moment::set(&mut self.query, tables, moment);
         Self { is_past: true, ..self }

@@ -1,7 +1,8 @@
-//! Where a plan has states: the first phase of each aggregate of the records of a log.
+//! Rewrites a view's plan to use stored states for the first phase of each aggregate over a log.
 //!
-//! `DataFusion` aggregates in two phases. The first one makes a *partial state* of some records, the second one an answer of all states.
-//! So the state of a span of offsets can be kept, and the second phase does not see where a state comes from:
+//! `DataFusion` aggregates in two phases. The first phase computes a *partial state* from some records, and the second
+//! combines all states into the result. The second phase does not depend on where a state comes from, so the state of a
+//! span of offsets can be stored and reused:
 //!
 //! ```text
 //! AggregateExec: Single             AggregateExec: Final
@@ -39,39 +40,39 @@ use datafusion::physical_plan::{ExecutionPlan, collect};
 use futures_util::stream::{self, StreamExt as _};
 
 use super::states::{self, Span, States};
-use super::stored::Stored;
+use super::stored::StateScan;
 use crate::bridge::pause;
 use crate::copies::{lock, room};
 use crate::error::external;
 use crate::limits::MERGED_BYTES_MAX;
-use crate::log::{LogScanTask, PartitionRange, shared_out};
+use crate::log::{LogScanTask, PartitionRange, divide_ranges};
 use crate::scan::Scan;
 
-/// An aggregate of the records of a log.
+/// One aggregate over the records of a log, with its stored states.
 struct Part {
     aggregate: AggregateExec,
     ranges: LogScanTask,
     states: States,
 }
 
-/// The scan that an aggregate reads, if each row that it takes depends on one record only.
+/// Returns the scan below an aggregate, if each input row of the aggregate depends on only one record.
 fn scan_of(aggregate: &AggregateExec) -> Option<&Scan> {
     let mut input = aggregate.input();
     while input.fetch().is_none() {
         if let Some(scan) = input.downcast_ref::<Scan>() {
             return Some(scan);
         }
-        let is_by_record = input.is::<FilterExec>()
+        let is_per_record = input.is::<FilterExec>()
             || input.is::<ProjectionExec>()
             || input.is::<UnnestExec>()
             || input.is::<SortExec>()
             || input.is::<CooperativeExec>();
-        input = input.children().into_iter().next().filter(|_| is_by_record)?;
+        input = input.children().into_iter().next().filter(|_| is_per_record)?;
     }
     None
 }
 
-/// The first phase of an aggregate of records that last.
+/// Matches the first phase of an aggregate over a log whose derived data may be cached.
 fn first_phase(plan: &Arc<dyn ExecutionPlan>) -> Option<(&AggregateExec, &Scan, &LogScanTask)> {
     let aggregate = plan.downcast_ref::<AggregateExec>();
     let aggregate =
@@ -80,23 +81,24 @@ fn first_phase(plan: &Arc<dyn ExecutionPlan>) -> Option<(&AggregateExec, &Scan, 
     Some((aggregate, scan, scan.ranges().filter(|ranges| ranges.identity.is_some())?))
 }
 
-/// Whether no record is read but by aggregates that have states.
+/// Returns whether the plan reads records only through aggregates whose states can be stored.
 pub(super) fn has_states(plan: &Arc<dyn ExecutionPlan>) -> bool {
     first_phase(plan).is_some()
         || (!plan.children().is_empty() && plan.children().into_iter().all(has_states))
 }
 
-/// A plan whose aggregates have states in a folder.
-pub(super) struct Kept {
+/// A plan whose aggregates store their states in a directory.
+pub(super) struct MaterializedPlan {
     plan: Arc<dyn ExecutionPlan>,
     folder: PathBuf,
     parts: Vec<Part>,
-    /// Records are read in so many streams.
+    /// The number of streams that read records.
     streams: usize,
 }
 
-impl Kept {
-    /// Finds the states of a plan. `definition` is what it was made from, beside the logs.
+impl MaterializedPlan {
+    /// Finds the stored states of a plan. `definition` must include everything except the logs that determines the
+    /// result.
     pub(super) fn find(
         plan: Arc<dyn ExecutionPlan>,
         (folder, definition): (PathBuf, &str),
@@ -109,7 +111,8 @@ impl Kept {
             };
             let mut hasher = DefaultHasher::new();
             let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
-            (program, definition, parts.len(), &ranges.identity, scan.wanted()).hash(&mut hasher);
+            (program, definition, parts.len(), &ranges.identity, scan.fingerprint())
+                .hash(&mut hasher);
             let states = States::find(folder.clone(), hasher.finish());
             let (aggregate, ranges) = (aggregate.clone(), ranges.clone());
             parts.push(Part { aggregate, ranges, states });
@@ -118,35 +121,36 @@ impl Kept {
         Ok(Self { plan, folder, parts, streams })
     }
 
-    /// Removes the states of records that the logs have lost.
+    /// Removes the states of records that have been deleted from the logs.
     pub(super) fn forget(&mut self) {
         for part in &mut self.parts {
             part.states.forget(&part.ranges.pieces);
         }
     }
 
-    /// Makes the states that are missing. While another process makes them, it waits or leaves it at
-    /// that.
+    /// Computes the missing states. If another process holds the lock, waits for it if `waits` is set, and otherwise
+    /// returns without computing them.
     pub(super) async fn make(&mut self, context: &Arc<TaskContext>, waits: bool) -> Result<()> {
         while self.parts.iter().any(Part::lacks_states) {
-            let lock = lock(&self.folder).ok(); // Nothing can be written there if it fails.
+            // An error means that the directory is not writable.
+            let lock = lock(&self.folder).ok();
             let is_taken = matches!(lock, Some(None));
             if is_taken && waits {
                 pause().await;
             }
-            self.parts.iter_mut().for_each(|part| part.states.look());
+            self.parts.iter_mut().for_each(|part| part.states.reload());
             if is_taken && waits {
                 continue;
             }
             if let Some(Some(_lock)) = lock {
-                return self.make_alone(context).await;
+                return self.make_locked(context).await;
             }
             break;
         }
         Ok(())
     }
 
-    async fn make_alone(&mut self, context: &Arc<TaskContext>) -> Result<()> {
+    async fn make_locked(&mut self, context: &Arc<TaskContext>) -> Result<()> {
         let mut room = self.folder.parent().map_or(0, room);
         for part in &mut self.parts {
             part.make(context, self.streams, &mut room).await?;
@@ -156,14 +160,14 @@ impl Kept {
         Ok(())
     }
 
-    /// The plan with states in the place of records, as far as there are any.
+    /// Returns the plan that reads stored states instead of records wherever they exist.
     pub(super) fn plan(self) -> Result<Arc<dyn ExecutionPlan>> {
         let mut parts = self.parts.iter();
         let replaced =
             self.plan.transform_down(|node| match first_phase(&node).and_then(|_| parts.next()) {
                 Some(part) => {
-                    let answer = part.answer(self.streams)?;
-                    Ok(Transformed::new(answer, true, TreeNodeRecursion::Jump))
+                    let replacement = part.replacement(self.streams)?;
+                    Ok(Transformed::new(replacement, true, TreeNodeRecursion::Jump))
                 }
                 None => Ok(Transformed::no(node)),
             });
@@ -172,7 +176,7 @@ impl Kept {
 }
 
 impl Part {
-    /// The states of these records.
+    /// Returns a plan that computes the partial aggregate of these ranges.
     fn partial(&self, pieces: Vec<PartitionRange>) -> Result<Arc<dyn ExecutionPlan>> {
         let aggregate = &self.aggregate;
         let mut ranges = self.ranges.clone();
@@ -188,7 +192,7 @@ impl Part {
         self.phase(AggregateMode::Partial, group, input.data)
     }
 
-    /// A phase of the aggregate, without the hints that its limit gives.
+    /// Creates one phase of the aggregate, without the optimizer hints derived from a `LIMIT`.
     fn phase(
         &self,
         mode: AggregateMode,
@@ -203,20 +207,20 @@ impl Part {
 
     fn stored(&self, spans: &[Span]) -> Result<Arc<dyn ExecutionPlan>> {
         let files = spans.iter().map(|span| self.states.path(*span)).collect();
-        let records = spans.iter().map(|span| span.piece().len()).sum();
-        Ok(Arc::new(Stored::new(files, records, &self.partial(Vec::new())?.schema())))
+        let records = spans.iter().map(|span| span.range().len()).sum();
+        Ok(Arc::new(StateScan::new(files, records, &self.partial(Vec::new())?.schema())))
     }
 
-    /// What stands in the place of the aggregate.
-    fn answer(&self, streams: usize) -> Result<Arc<dyn ExecutionPlan>> {
+    /// Returns the plan that replaces the aggregate: it combines the stored states with the remaining records.
+    fn replacement(&self, streams: usize) -> Result<Arc<dyn ExecutionPlan>> {
         let (mut spans, mut rest) = (Vec::new(), Vec::new());
-        for piece in &self.ranges.pieces {
-            let (found, left) = self.states.cut(piece);
+        for range in &self.ranges.pieces {
+            let (found, left) = self.states.cut(range);
             spans.extend(found);
             rest.extend(left);
         }
         let mut inputs = vec![self.stored(&spans)?];
-        for pieces in shared_out(rest, streams) {
+        for pieces in divide_ranges(rest, streams) {
             inputs.push(self.partial(pieces)?);
         }
         let states = Arc::new(CoalescePartitionsExec::new(UnionExec::try_new(inputs)?));
@@ -228,13 +232,13 @@ impl Part {
         }
     }
 
-    /// Whether there are records to be read that a state could stand for.
+    /// Returns whether any complete span of records has no state yet.
     fn lacks_states(&self) -> bool {
         let mut pieces = self.ranges.pieces.iter();
-        pieces.any(|piece| !self.states.missing(piece).0.is_empty())
+        pieces.any(|range| !self.states.missing(range).0.is_empty())
     }
 
-    /// Makes the states that are missing, for as long as there is room.
+    /// Computes the missing states until the disk budget `room` is exhausted.
     async fn make(
         &mut self,
         context: &Arc<TaskContext>,
@@ -242,8 +246,8 @@ impl Part {
         room: &mut u64,
     ) -> Result<()> {
         let (mut read, mut merged) = (Vec::new(), Vec::new());
-        for piece in &self.ranges.pieces {
-            let (small, large) = self.states.missing(piece);
+        for range in &self.ranges.pieces {
+            let (small, large) = self.states.missing(range);
             read.extend(small);
             merged.extend(large);
         }
@@ -256,7 +260,7 @@ impl Part {
         Ok(())
     }
 
-    /// Makes the states of spans from their records, and returns those that are made.
+    /// Computes the states of spans from their records, and returns the spans whose states were stored.
     async fn read(
         &self,
         spans: Vec<Span>,
@@ -264,23 +268,24 @@ impl Part {
         (tasks, room): (usize, &mut u64),
     ) -> Result<Vec<Span>> {
         let states = stream::iter(spans).map(async |span| {
-            let plan = self.partial(vec![span.piece()])?;
-            let kept = keep(plan, Arc::clone(context), self.states.path(span));
-            let kept = SpawnedTask::spawn(kept).join().await.map_err(external)??;
-            Ok::<_, DataFusionError>((span, kept))
+            let plan = self.partial(vec![span.range()])?;
+            let stored_bytes = store_state(plan, Arc::clone(context), self.states.path(span));
+            let stored_bytes =
+                SpawnedTask::spawn(stored_bytes).join().await.map_err(external)??;
+            Ok::<_, DataFusionError>((span, stored_bytes))
         });
         let (mut states, mut made) = (pin!(states.buffer_unordered(tasks)), Vec::new());
         while *room > 0
             && let Some(state) = states.next().await
         {
-            let (span, kept) = state?;
-            made.extend(kept.map(|_| span));
-            *room = kept.map_or(0, |bytes| room.saturating_sub(bytes));
+            let (span, stored_bytes) = state?;
+            made.extend(stored_bytes.map(|_| span));
+            *room = stored_bytes.map_or(0, |bytes| room.saturating_sub(bytes));
         }
         Ok(made)
     }
 
-    /// Makes one state of those of the parts of a span. Without it, an answer takes the parts.
+    /// Merges the states of a span's parts into one state. If that is skipped or fails, queries read the parts.
     async fn merge(&mut self, span: Span, context: &Arc<TaskContext>) {
         let parts: Vec<Span> = span.parts().collect();
         let bytes = |part: &Span| fs::metadata(self.states.path(*part)).map(|file| file.len());
@@ -293,14 +298,14 @@ impl Part {
             self.phase(AggregateMode::PartialReduce, group, parts)
         });
         let Ok(plan) = merged else { return };
-        if let Ok(Some(_)) = keep(plan, Arc::clone(context), self.states.path(span)).await {
+        if let Ok(Some(_)) = store_state(plan, Arc::clone(context), self.states.path(span)).await {
             self.states.add(span);
         }
     }
 }
 
-/// Keeps the rows of a plan in a file, and returns its length; `None` if the disk does not take it.
-async fn keep(
+/// Runs a plan and stores its rows in a file. Returns the file's length, or `None` if it could not be written.
+async fn store_state(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
     path: PathBuf,

@@ -1,10 +1,12 @@
-//! The files with the states of a view, each for a *span* of offsets.
+//! The state files of a materialized view, each of which covers one *span* of offsets.
 //!
-//! A span of level 0 has [`SPAN_RECORDS`] offsets, one of each next level as many as [`SPAN_PARTS`] of the level below. It begins at a
-//! multiple of its length. So two spans have nothing in common, or one is part of the other, and each record is in one state of an answer.
+//! A span of level 0 has [`SPAN_RECORDS`] offsets, and a span of a higher level consists of [`SPAN_PARTS`] spans of the
+//! level below. Every span starts at a multiple of its length. Two spans are therefore either disjoint or nested, so a
+//! query can count each record exactly once.
 //!
-//! The name of a file says the plan that it belongs to, the partition, the level and the number of the span; there is no other list. It is
-//! complete and synced before it gets its name, so one that is there is whole after any crash.
+//! A file's name contains the hash of its plan, and the partition, level and number of its span. There is no other
+//! index. A file is written and fsynced under a temporary name and then renamed, so a crash never leaves a partial
+//! state.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,16 +23,16 @@ pub(crate) struct Span {
     number: u64,
 }
 
-/// Offsets of a span.
+/// Returns the number of offsets in a span of this level.
 fn length(level: u32) -> u64 {
     SPAN_RECORDS * SPAN_PARTS.pow(level)
 }
 
 impl Span {
-    /// The largest spans within a piece, in its order.
-    fn within(piece: &PartitionRange) -> Vec<Self> {
-        let (partition, end) = (piece.partition.get(), piece.offsets.end.get());
-        let mut start = piece.offsets.start.get().next_multiple_of(SPAN_RECORDS);
+    /// Returns the largest spans that fit within a range, in offset order.
+    fn within(range: &PartitionRange) -> Vec<Self> {
+        let (partition, end) = (range.partition.get(), range.offsets.end.get());
+        let mut start = range.offsets.start.get().next_multiple_of(SPAN_RECORDS);
         let mut spans = Vec::new();
         while start + SPAN_RECORDS <= end {
             let fits =
@@ -42,7 +44,7 @@ impl Span {
         spans
     }
 
-    /// The spans of the level below that it consists of.
+    /// Returns the spans of the next lower level that this span consists of.
     pub(crate) fn parts(self) -> impl Iterator<Item = Self> {
         let Self { partition, level, number } = self;
         let first = number * SPAN_PARTS;
@@ -50,8 +52,8 @@ impl Span {
         numbers.map(move |number| Self { partition, level: level.saturating_sub(1), number })
     }
 
-    /// The records that it stands for.
-    pub(crate) fn piece(self) -> PartitionRange {
+    /// Returns the range of offsets that the span covers.
+    pub(crate) fn range(self) -> PartitionRange {
         let start = self.number * length(self.level);
         PartitionRange::new(self.partition, start..start + length(self.level))
     }
@@ -65,7 +67,7 @@ pub(crate) struct States {
     stored: BTreeSet<Span>,
 }
 
-/// The states in a folder: their plans, spans and paths.
+/// Lists the plan hash, span and path of each state file in a directory.
 fn files(folder: &Path) -> impl Iterator<Item = (u64, Span, PathBuf)> {
     fs::read_dir(folder).into_iter().flatten().flatten().filter_map(|entry| {
         let name = entry.file_name();
@@ -78,31 +80,31 @@ fn files(folder: &Path) -> impl Iterator<Item = (u64, Span, PathBuf)> {
     })
 }
 
-/// Removes the states of all other plans, and what a crash has left.
+/// Removes the states of all plans other than `plans`, and temporary files left by a crash.
 pub(crate) fn clean(folder: &Path, plans: &[u64]) {
     let others = files(folder).filter(|(plan, ..)| !plans.contains(plan));
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let parts = entries.filter(|path| path.extension().is_some_and(|ending| ending == "part"));
     for path in others.map(|(.., path)| path).chain(parts) {
-        fs::remove_file(path).ok(); // The next one tries again.
+        fs::remove_file(path).ok(); // The next cleanup tries again.
     }
 }
 
 impl States {
-    /// Those in a folder; none if there is no such folder.
+    /// Lists the states of a plan in a directory. A missing directory has no states.
     pub(crate) fn find(folder: PathBuf, plan: u64) -> Self {
         let mut states = Self { folder, plan, stored: BTreeSet::new() };
-        states.look();
+        states.reload();
         states
     }
 
-    /// Finds out which there are now.
-    pub(crate) fn look(&mut self) {
+    /// Reloads the list of states from the directory.
+    pub(crate) fn reload(&mut self) {
         let own = files(&self.folder).filter(|(found, ..)| *found == self.plan);
         self.stored = own.map(|(_, span, _)| span).collect();
     }
 
-    /// The number that tells the plan from others.
+    /// Returns the hash that identifies the plan.
     pub(crate) fn plan(&self) -> u64 {
         self.plan
     }
@@ -116,8 +118,8 @@ impl States {
         self.stored.contains(&span)
     }
 
-    /// Adds a state that was made. The smallest ones are many, and go when they were merged. The others stay: what lies before the end of
-    /// a span may be truncated.
+    /// Registers a newly stored state. If its parts are of level 0, they are removed, because such states are numerous.
+    /// Larger parts are kept, because they remain usable if the log is truncated within the span.
     pub(crate) fn add(&mut self, span: Span) {
         self.stored.insert(span);
         for part in span.parts().filter(|part| part.level == 0) {
@@ -127,25 +129,26 @@ impl States {
 
     fn remove(&mut self, span: Span) {
         if self.stored.remove(&span) {
-            fs::remove_file(self.path(span)).ok(); // It is of no use, and of no harm.
+            fs::remove_file(self.path(span)).ok(); // A leftover file is harmless.
         }
     }
 
-    /// Removes the states of records that are not there any more: those before the pieces.
+    /// Removes the states that cover deleted records, that is, those that start before `pieces`.
     pub(crate) fn forget(&mut self, pieces: &[PartitionRange]) {
-        let is_there = |span: &Span| {
+        let is_retained = |span: &Span| {
             let mut of_partition =
-                pieces.iter().filter(|piece| piece.partition.get() == span.partition);
-            of_partition.any(|piece| piece.offsets.start <= span.piece().offsets.start)
+                pieces.iter().filter(|range| range.partition.get() == span.partition);
+            of_partition.any(|range| range.offsets.start <= span.range().offsets.start)
         };
-        let gone: Vec<Span> = self.stored.iter().copied().filter(|span| !is_there(span)).collect();
+        let gone: Vec<Span> =
+            self.stored.iter().copied().filter(|span| !is_retained(span)).collect();
         for span in gone {
             self.remove(span);
         }
     }
 
-    /// The states for a piece, and what they leave of it.
-    pub(crate) fn cut(&self, piece: &PartitionRange) -> (Vec<Span>, Vec<PartitionRange>) {
+    /// Returns the spans within a range that have states, and the ranges that those spans do not cover.
+    pub(crate) fn cut(&self, range: &PartitionRange) -> (Vec<Span>, Vec<PartitionRange>) {
         fn collect(states: &States, span: Span, found: &mut Vec<Span>) {
             if states.has(span) {
                 found.push(span);
@@ -155,12 +158,12 @@ impl States {
                 }
             }
         }
-        let (mut found, mut rest, mut left) = (Vec::new(), Vec::new(), piece.clone());
-        for span in Span::within(piece) {
+        let (mut found, mut rest, mut left) = (Vec::new(), Vec::new(), range.clone());
+        for span in Span::within(range) {
             collect(self, span, &mut found);
         }
         for span in &found {
-            let offsets = span.piece().offsets;
+            let offsets = span.range().offsets;
             if left.offsets.start < offsets.start {
                 rest.push(PartitionRange {
                     partition: left.partition,
@@ -173,13 +176,14 @@ impl States {
         (found, rest)
     }
 
-    /// The spans of a piece that have no state: those whose records are to be read, and then those whose parts are to be merged.
-    pub(crate) fn missing(&self, piece: &PartitionRange) -> (Vec<Span>, Vec<Span>) {
+    /// Returns the spans of a range that have no state: first those to compute from records, then those to merge from
+    /// their parts.
+    pub(crate) fn missing(&self, range: &PartitionRange) -> (Vec<Span>, Vec<Span>) {
         fn want(states: &States, span: Span, (read, merged): (&mut Vec<Span>, &mut Vec<Span>)) {
             if states.has(span) {
                 return;
             }
-            // The records of small spans are read at once, if none of them has a state.
+            // A span of level 1 is computed directly from its records if none of its parts has a state.
             if span.level == 0 || (span.level == 1 && !span.parts().any(|part| states.has(part))) {
                 read.push(span);
                 return;
@@ -190,7 +194,7 @@ impl States {
             merged.push(span);
         }
         let (mut read, mut merged) = (Vec::new(), Vec::new());
-        for span in Span::within(piece) {
+        for span in Span::within(range) {
             want(self, span, (&mut read, &mut merged));
         }
         (read, merged)
@@ -214,12 +218,12 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_spans_are_wanted_and_their_parts_first() {
-        let piece = PartitionRange::new(0, 15 * SPAN - 1..33 * SPAN + 1);
-        assert_eq!(Span::within(&piece), [span(0, 15), span(1, 1), span(0, 32)]);
-        let (read, merged) = states(&[]).missing(&piece);
+    fn missing_spans_are_maximal_and_follow_their_parts() {
+        let range = PartitionRange::new(0, 15 * SPAN - 1..33 * SPAN + 1);
+        assert_eq!(Span::within(&range), [span(0, 15), span(1, 1), span(0, 32)]);
+        let (read, merged) = states(&[]).missing(&range);
         assert_eq!((read, merged), (vec![span(0, 15), span(1, 1), span(0, 32)], vec![]));
-        let (read, merged) = states(&[span(0, 15), span(0, 16)]).missing(&piece);
+        let (read, merged) = states(&[span(0, 15), span(0, 16)]).missing(&range);
         assert_eq!(read.first(), Some(&span(0, 17)));
         assert_eq!((read.len(), merged), (16, vec![span(1, 1)]));
         let (read, merged) = states(&[]).missing(&PartitionRange::new(0, 0..length(2)));
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn states_go_with_their_records() {
+    fn obsolete_states_are_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         let plan = |number| States::find(path.to_owned(), number);
@@ -249,20 +253,20 @@ mod tests {
         fn each_record_is_in_one_state_or_is_read(
             start: u16, length: u16, stored: Vec<(u8, u8)>
         ) -> bool {
-            // A few records more or less than whole spans.
+            // The range is usually not aligned to spans.
             let start = u64::from(start) * SPAN / 64;
-            let piece = PartitionRange::new(0, start..start + u64::from(length) * SPAN / 64);
+            let range = PartitionRange::new(0, start..start + u64::from(length) * SPAN / 64);
             let stored = stored.iter().map(|(level, number)| span(u32::from(level % 3), (*number).into()));
-            let (found, rest) = states(&stored.collect::<Vec<_>>()).cut(&piece);
-            let mut all: Vec<PartitionRange> = found.into_iter().map(Span::piece).chain(rest).collect();
+            let (found, rest) = states(&stored.collect::<Vec<_>>()).cut(&range);
+            let mut all: Vec<PartitionRange> = found.into_iter().map(Span::range).chain(rest).collect();
             all.sort_by_key(|part| part.offsets.start);
-            let mut next = piece.offsets.start;
+            let mut next = range.offsets.start;
             let are_adjacent = all.iter().all(|part| {
                 let is_next = part.offsets.start == next && !part.offsets.is_empty();
                 next = part.offsets.end;
                 is_next
             });
-            are_adjacent && next == piece.offsets.end
+            are_adjacent && next == range.offsets.end
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reading the states of a view as rows of a plan.
+//! The plan node that reads the stored states of a materialized view.
 
 use std::fmt;
 use std::fs::OpenOptions;
@@ -20,41 +20,41 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures_util::stream;
 
-use crate::error::{Gone, external};
+use crate::error::{StateUnavailable, external};
 use crate::scan::{leaf_plan_methods, properties};
 
 /// A scan of states.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StateScan {
     files: Vec<PathBuf>,
-    /// Records that they stand for.
+    /// The number of records that the states cover.
     records: u64,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
-impl Stored {
+impl StateScan {
     pub(crate) fn new(files: Vec<PathBuf>, records: u64, schema: &SchemaRef) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
         Self { files, records, properties: properties(schema, 1), metrics }
     }
 }
 
-/// The rows of a state.
+/// Reads the rows of a state file.
 fn read(path: &Path, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ArrowError> {
     let file = OpenOptions::new().read(true).open(path)?;
     let rows = FileReader::try_new(BufReader::new(file), None)?;
-    // The columns have to be of the same types; the plan knows best whether they may be null.
+    // The column types must match, but nullability is taken from the plan's schema.
     rows.map(|rows| RecordBatch::try_new(Arc::clone(schema), rows?.columns().to_vec())).collect()
 }
 
-impl DisplayAs for Stored {
+impl DisplayAs for StateScan {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "States: records={}, files={}", self.records, self.files.len())
     }
 }
 
-impl ExecutionPlan for Stored {
+impl ExecutionPlan for StateScan {
     fn name(&self) -> &'static str {
         "States"
     }
@@ -68,9 +68,9 @@ impl ExecutionPlan for Stored {
             if let Ok(rows) = read(&path, &schema) {
                 return rows.into_iter().map(Ok).collect();
             }
-            // Another process has removed it, or it is damaged. Then it is made again.
+            // The file is corrupt, or another process has removed it. The retry recomputes the state.
             std::fs::remove_file(path).ok();
-            vec![Err(external(Gone))]
+            vec![Err(external(StateUnavailable))]
         });
         let rows = rows.inspect(move |rows| {
             metrics.record_output(rows.as_ref().map_or(0, RecordBatch::num_rows));

@@ -1,4 +1,4 @@
-//! What a statement names and what is not there: searched, or explained.
+//! Error messages and suggestions for logs, functions and fields that do not exist.
 
 use datafusion::common::DataFusionError;
 use pyralog_client::Permission;
@@ -10,7 +10,7 @@ use crate::moment;
 use datafusion::sql::parser::Statement;
 
 impl Session {
-    /// As [`explain`], with the name of a log that is like one that is not there.
+    /// Converts an error like [`explain`], and suggests a similar name for an unknown log or function.
     pub(crate) async fn explain(&mut self, error: &DataFusionError) -> Failure {
         let failure = explain(error);
         if let Some(name) = failure.message().strip_prefix("Invalid function '") {
@@ -23,7 +23,9 @@ impl Session {
             let near = nearest(&name, &names).map(|near| format!("did you mean `{near}`?"));
             let failure = failure.renamed(format!("there is no function `{name}`"));
             return failure.hint(
-                near.unwrap_or_else(|| "docs/clients/sql.md says where they are listed".into()),
+                near.unwrap_or_else(|| {
+                    "see docs/clients/sql.md for the available functions".into()
+                }),
             );
         }
         let missing =
@@ -40,7 +42,7 @@ impl Session {
         self.no_log(&missing).await.at(failure.place())
     }
 
-    /// Says that there is no such log, and which ones are like it.
+    /// Returns the error for an unknown log, with a hint that suggests existing logs.
     pub(crate) async fn no_log(&mut self, missing: &str) -> Failure {
         let tables = match self.client {
             Some(_) => self.tables().await.unwrap_or_default(),
@@ -50,9 +52,9 @@ impl Session {
         let hint = match nearest(missing, &names) {
             Some(name) => format!("did you mean `{name}`?"),
             None if names.is_empty() => {
-                format!("there are no logs yet; `pyralog log create {missing}` makes one")
+                format!("no logs exist yet; create one with `pyralog log create {missing}`")
             }
-            None => format!("there are {}", listed(&names)),
+            None => format!("available tables: {}", listed(&names)),
         };
         Failure::usage(format!("there is no log `{missing}`")).hint(hint)
     }

@@ -1,4 +1,4 @@
-//! The tables that a statement names, found where they are: logs, now or at a moment, and files.
+//! Resolves the table names of a statement to logs, files and materialized views.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,12 +27,12 @@ use crate::statement::{lists_tables, made};
 use crate::stores::is_url;
 
 impl Session {
-    /// The logs and files that a statement names.
+    /// Resolves all tables that a statement refers to.
     pub(crate) async fn find_tables(&mut self, statement: &Statement) -> Result<Tables, Failure> {
         let named = self.named(statement)?;
         let references: Vec<_> = named.iter().map(|(reference, _)| reference.clone()).collect();
         let (mut tables, made) = (Tables::new(), made(statement));
-        // The context for clients of PostgreSQL has no such schema, and lists its tables itself.
+        // The context for PostgreSQL clients does not have this schema, and lists its tables itself.
         let has_logs = self.context.catalog(CATALOG).is_some_and(|it| it.schema(SCHEMA).is_some());
         if has_logs && lists_tables(statement, &references) {
             for name in self.tables().await? {
@@ -42,7 +42,7 @@ impl Session {
         }
         for (reference, name) in named {
             let is_known = made.contains(&name)
-                || self.has_made(&reference)
+                || self.has_table(&reference)
                 || self.context.table_function(reference.table()).is_ok()
                 || reference.schema() == Some("information_schema")
                 || matches!(tables.get(&reference), Some(ResolvedTable::Log(..)));
@@ -59,7 +59,7 @@ impl Session {
             if found.is_some() {
                 tables.extend(found.map(|found| (reference, found)));
             } else if let Some((view, logs)) = self.find_view(&name).await? {
-                // A log that the statement names too is this one, so that both have the same records.
+                // If the statement also reads one of these logs directly, it shares the view's snapshot.
                 tables.extend(logs);
                 tables.insert(reference, ResolvedTable::View(view));
             }
@@ -70,7 +70,7 @@ impl Session {
 
     async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {
         if !self.settings.files {
-            let text = "this server reads logs, and no files: `pyralog sql` reads them";
+            let text = "this server does not read files: use `pyralog sql` to query them";
             return Err(DataFusionError::Plan(text.to_owned()));
         }
         if !is_url(name) {
@@ -90,7 +90,7 @@ impl Session {
         Ok(ResolvedTable::Binary(Arc::new(ListingTable::try_new(config)?)))
     }
 
-    /// A log, now or at a moment.
+    /// Opens a log for reading, at its current state or at the state given by an `AS OF` expression.
     pub(crate) async fn find_log(
         &mut self,
         name: &str,
@@ -145,16 +145,16 @@ impl Session {
         Ok(())
     }
 
-    /// The moment that a text says.
+    /// Evaluates the expression of an `AS OF` clause.
     async fn moment(&self, text: &str) -> Result<Moment, Failure> {
         if let Some(offsets) = Moment::offsets(text) {
             return Ok(offsets);
         }
-        let answer = self.context.sql(&format!("SELECT {text}")).await;
-        let answer = match answer {
-            Ok(answer) => answer.collect().await,
+        let result = self.context.sql(&format!("SELECT {text}")).await;
+        let result = match result {
+            Ok(result) => result.collect().await,
             Err(error) => Err(error),
         };
-        Moment::time(text, &answer.map_err(|error| explain(&error))?)
+        Moment::time(text, &result.map_err(|error| explain(&error))?)
     }
 }

@@ -1,7 +1,8 @@
-//! What the account of a session may do.
+//! Authorization of a session's statements.
 //!
-//! The log server judges every request of the session's client. It does not see what comes from copies, states of views and shapes,
-//! which all accounts of this machine share. These are found by a [`Log`], and a statement gets one only from [`Session::open_log`].
+//! The log server authorizes every request of the session's client. It does not see reads of columnar copies, view
+//! states and cached schemas, which all accounts on this host share. These can only be reached through a [`Log`], and a
+//! statement obtains one only from [`Session::open_log`], which checks the permission.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,16 +37,18 @@ pub async fn rights(client: &Client) -> Result<Rights, ClientError> {
 }
 
 impl Session {
-    /// The same session of a query server, whose own account reads the definitions of views for users who may not.
+    /// Attaches the query server's account, which reads view definitions on behalf of users who may not read the
+    /// catalog.
     #[must_use]
     pub fn served_by(self, account: Arc<dyn ServerAccount>) -> Self {
         Self { server_account: Some(account), ..self }
     }
 
-    /// The log of this name, in any case if only one fits. `None` if there is none that the account may know of.
+    /// Opens a log. Without an exact match, the name is matched case-insensitively if that is unambiguous. Returns
+    /// `None` if no such log is visible to the account.
     ///
     /// # Errors
-    /// If the account lacks this permission on it, or what any call can meet.
+    /// Fails if the account lacks `permission` on the log, or with a connection, timeout or server error.
     pub(crate) async fn open_log(
         &mut self,
         name: &str,
@@ -54,7 +57,7 @@ impl Session {
         let rights = self.rights().await?;
         let client = self.client().await.map_err(refused)?;
         let mut opened = None;
-        // The name may be that of a view, which must not be a refusal in the audit log.
+        // The name may belong to a view, and looking it up must not cause a denial in the audit log.
         if rights.show(Scope::Log, name) {
             opened = match Log::open(client, name).await {
                 Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => None,
@@ -73,7 +76,8 @@ impl Session {
         Ok(Some(log))
     }
 
-    /// Refuses a log that was not found, unless the account has this permission on its name and so may know that it is not there.
+    /// Fails unless the account has `permission` on the name of a log that was not found. Only such an account may
+    /// learn that the log does not exist.
     pub(crate) async fn require(
         &mut self,
         permission: Permission,
@@ -82,12 +86,12 @@ impl Session {
         let Err(refusal) = self.rights().await?.require(permission, Scope::Log, name) else {
             return Ok(());
         };
-        // The log server refuses this too, and writes that into the audit log.
+        // Send a request that the log server also denies, so that the denial appears in the audit log.
         self.client().await.map_err(refused)?.metadata(name).await.ok();
         Err(refusal.into())
     }
 
-    /// The materialized views and declared tables that the account may know of, by their names in lower case.
+    /// Returns the materialized views and declared tables that are visible to the account, keyed by lowercase name.
     pub(crate) async fn definitions(&mut self) -> Result<BTreeMap<String, Definition>, Failure> {
         let Some((client, _)) = self.catalog_client(Permission::Read).await? else {
             return Ok(BTreeMap::new());
@@ -112,7 +116,7 @@ impl Session {
     }
 
     /// Returns a client that has `permission` on the catalog, and its rights. This is the session's own client, or else
-    /// that of the query server.
+    /// the query server's client.
     pub(super) async fn catalog_client(
         &mut self,
         permission: Permission,
@@ -129,7 +133,7 @@ impl Session {
         }
     }
 
-    /// What the account may do now.
+    /// Returns the account's current rights.
     pub(super) async fn rights(&mut self) -> Result<Rights, Failure> {
         rights(self.client().await.map_err(refused)?).await.map_err(refused)
     }

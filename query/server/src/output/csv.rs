@@ -1,4 +1,4 @@
-//! Comma-separated values (RFC 4180), which spreadsheets open without running anything.
+//! Comma-separated values (RFC 4180), protected against formula injection in spreadsheets.
 
 use datafusion::arrow::array::{Array, RecordBatch};
 use datafusion::arrow::datatypes::SchemaRef;
@@ -7,13 +7,13 @@ use datafusion::arrow::error::ArrowError;
 use super::text::{Texts, is_text};
 use datafusion::arrow::json::writer::EncoderOptions;
 
-/// An answer in the making.
+/// An encoder for a result in CSV format.
 #[derive(Debug)]
 pub(super) struct Csv {
     pub(super) text: Vec<u8>,
 }
 
-/// Appends a cell with the quotes that it needs.
+/// Appends a cell, and quotes it if necessary.
 fn cell(value: &str, line: &mut String) {
     if !value.contains(['"', ',', '\n', '\r']) && !value.starts_with(' ') && !value.ends_with(' ') {
         line.push_str(value);
@@ -24,21 +24,22 @@ fn cell(value: &str, line: &mut String) {
     line.push('"');
 }
 
-/// Appends text of users. A spreadsheet takes what begins like a formula for one and runs it; behind an apostrophe it stays text.
+/// Appends untrusted text. A spreadsheet would execute text that starts like a formula, so such text is prefixed with
+/// an apostrophe.
 fn user_cell(value: &str, line: &mut String) {
     let is_formula =
         value.starts_with(['=', '+', '-', '@', '\t', '\r']) && value.parse::<f64>().is_err();
     if is_formula {
         cell(&format!("'{value}"), line);
     } else if value.is_empty() {
-        line.push_str("\"\""); // Nothing at all is null.
+        line.push_str("\"\""); // An unquoted empty cell means null.
     } else {
         cell(value, line);
     }
 }
 
 impl Csv {
-    /// With the line of names.
+    /// Creates an encoder and writes the header line.
     pub(super) fn new(schema: &SchemaRef) -> Self {
         let mut line = String::new();
         for (index, field) in schema.fields().iter().enumerate() {

@@ -1,6 +1,7 @@
-//! An answer as one JSON document, for programs that want its columns too.
+//! Encodes a result as one JSON document, for programs that also need the column names and types.
 //!
-//! `{"columns":[{"name":…,"type":…}],"rows":[[…],…],"count":…}`. A row is a list, because two columns may have the same name.
+//! The format is `{"columns":[{"name":…,"type":…}],"rows":[[…],…],"count":…}`. A row is an array, because two columns
+//! may have the same name.
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
@@ -8,7 +9,7 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
 use serde_json::json;
 
-/// The name of a type, which does not depend on how a plan keeps its values.
+/// Returns the name of a type, independent of its physical representation in the plan.
 fn name(kind: &DataType) -> String {
     match kind {
         DataType::Utf8View | DataType::LargeUtf8 => "Utf8".to_owned(),
@@ -17,7 +18,7 @@ fn name(kind: &DataType) -> String {
     }
 }
 
-/// An answer in the making. Between two batches, its text ends behind a row.
+/// An encoder for a result as a JSON document. Between batches, its text ends after a complete row.
 #[derive(Debug)]
 pub(super) struct Document {
     pub(super) text: Vec<u8>,
@@ -25,7 +26,7 @@ pub(super) struct Document {
 }
 
 impl Document {
-    /// With the columns.
+    /// Creates an encoder and writes the column list.
     pub(super) fn new(schema: &SchemaRef) -> Self {
         let columns = schema
             .fields()

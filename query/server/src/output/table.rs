@@ -1,4 +1,4 @@
-//! A table for people: columns as wide as what is in them, numbers to the right.
+//! The human-readable table format. Columns are sized to their content, and numbers are right-aligned.
 
 use datafusion::arrow::array::{Array, RecordBatch};
 use datafusion::arrow::datatypes::SchemaRef;
@@ -10,30 +10,31 @@ use super::plain;
 use super::text::Texts;
 use datafusion::arrow::json::writer::EncoderOptions;
 
-/// Rows that decide how wide the columns are. Later ones are printed in the same widths, so that a long answer needs no memory.
+/// The number of rows that determine the column widths. Later rows use the same widths, so that a long result need not
+/// be buffered.
 const MEASURED_ROWS: usize = 1000;
 
-/// Columns of a terminal that a cell keeps, however narrow it is.
+/// The width below which a column is not narrowed to fit the terminal.
 const CELL_MIN: usize = 8;
 
 /// Spaces between two columns.
 const GAP: usize = 2;
 
-/// An answer in the making.
+/// An encoder for a result in table format.
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) text: Vec<u8>,
     names: Vec<String>,
     is_number: Vec<bool>,
-    /// Columns of the terminal.
+    /// The width of the terminal.
     width: Option<usize>,
     /// Rows that are not printed yet.
     rows: Vec<Vec<String>>,
-    /// The widths, once they are decided.
+    /// The column widths, once they have been determined.
     widths: Option<Vec<usize>>,
-    /// Whether the answer is a plan, which is text already.
+    /// Whether the result is a query plan, which is printed verbatim.
     is_plan: bool,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl Table {
@@ -48,7 +49,7 @@ impl Table {
             width,
             rows: Vec::new(),
             widths: None,
-            is_cut: false,
+            is_truncated: false,
         }
     }
 
@@ -81,20 +82,21 @@ impl Table {
         Ok(())
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "as the writers of the other forms")]
+    #[expect(clippy::unnecessary_wraps, reason = "it matches the encoders of the other formats")]
     pub(super) fn finish(&mut self) -> Result<(), ArrowError> {
         if !self.is_plan {
             self.print();
         }
-        if self.is_cut {
+        if self.is_truncated {
             self.text.extend_from_slice(
-                "… wider than the terminal: --format json or csv has all\n".as_bytes(),
+                "… truncated to fit the terminal: use --format json or csv for full values\n"
+                    .as_bytes(),
             );
         }
         Ok(())
     }
 
-    /// Prints the rows so far, and before the first ones the names.
+    /// Prints the buffered rows. The first call also prints the header.
     fn print(&mut self) {
         let rows = std::mem::take(&mut self.rows);
         let widths = self.widths.take().unwrap_or_else(|| {
@@ -111,7 +113,7 @@ impl Table {
         self.widths = Some(widths);
     }
 
-    /// The width of each column: that of its longest cell, less where the terminal is too narrow.
+    /// Returns the width of each column: that of its widest cell, reduced if the terminal is too narrow.
     fn measured(&self, rows: &[Vec<String>]) -> Vec<usize> {
         let widest = |index: usize| rows.iter().map(|row| row[index].width()).max().unwrap_or(0);
         let names = self.names.iter().enumerate();
@@ -126,7 +128,7 @@ impl Table {
             let words =
                 widths.iter_mut().zip(&self.is_number).filter(|(_, is_number)| !**is_number);
             let Some((longest, _)) = words.max().filter(|(longest, _)| **longest > CELL_MIN) else {
-                break; // It wraps.
+                break; // No column can shrink further, so the lines wrap.
             };
             *longest -= over.min((*longest - CELL_MIN).div_ceil(2));
         }
@@ -138,13 +140,13 @@ impl Table {
         for (index, (cell, width)) in cells.iter().zip(widths).enumerate() {
             let is_last = index + 1 == widths.len();
             let must_fit = self.width.is_some() && cell.width() > *width;
-            let cell = if must_fit { cut(cell, *width) } else { cell.clone() };
-            self.is_cut |= must_fit;
+            let cell = if must_fit { truncate(cell, *width) } else { cell.clone() };
+            self.is_truncated |= must_fit;
             let pad = " ".repeat(width.saturating_sub(cell.width()));
-            let (before, behind) = if self.is_number[index] { (&*pad, "") } else { ("", &*pad) };
+            let (before, after) = if self.is_number[index] { (&*pad, "") } else { ("", &*pad) };
             line.push_str(before);
             line.push_str(&cell);
-            line.push_str(behind);
+            line.push_str(after);
             line.push_str(if is_last { "" } else { "  " });
         }
         self.text.extend_from_slice(line.trim_end().as_bytes());
@@ -152,8 +154,8 @@ impl Table {
     }
 }
 
-/// The beginning of a cell in `width` columns.
-fn cut(cell: &str, width: usize) -> String {
+/// Truncates a cell to `width` terminal columns, including an ellipsis.
+fn truncate(cell: &str, width: usize) -> String {
     let mut kept = String::new();
     for c in cell.chars() {
         kept.push(c);
@@ -192,21 +194,21 @@ mod tests {
     }
 
     #[test]
-    fn words_stand_left_and_numbers_right() {
+    fn text_is_left_aligned_and_numbers_right_aligned() {
         let text = printed(&["a", "日本"], vec![Some(7), None], None);
         assert_eq!(text, "name  count\n────  ─────\na         7\n日本\n");
     }
 
     #[test]
-    fn text_of_users_moves_no_cursor() {
+    fn control_characters_are_escaped() {
         let text = printed(&["a\u{1b}[2Jb\nc"], vec![Some(1)], None);
         assert!(text.contains("a\\u{1b}[2Jb\\u{a}c"), "{text}");
     }
 
     #[test]
-    fn cells_are_cut_to_the_terminal_and_numbers_stay_whole() {
+    fn text_is_truncated_to_the_terminal_but_numbers_are_not() {
         let text = printed(&[&"x".repeat(100)], vec![Some(1234)], Some(30));
         assert!(text.lines().take(3).all(|line| line.width() <= 30), "{text}");
-        assert!(text.contains("x…   1234") && text.ends_with("has all\n"), "{text}");
+        assert!(text.contains("x…   1234") && text.ends_with("full values\n"), "{text}");
     }
 }

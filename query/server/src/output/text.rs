@@ -1,4 +1,4 @@
-//! Values as text.
+//! Formats Arrow values as text.
 
 use datafusion::arrow::array::{Array, ArrayRef};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
@@ -7,7 +7,7 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 
-/// Writes the values of a column.
+/// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
     /// Objects and lists, as JSON.
@@ -17,7 +17,7 @@ pub(super) enum Texts<'a> {
 const OPTIONS: FormatOptions<'static> = FormatOptions::new().with_display_error(false);
 
 impl<'a> Texts<'a> {
-    /// For this column.
+    /// Creates a formatter with the default options.
     pub(super) fn new(
         field: &'a FieldRef,
         column: &'a ArrayRef,
@@ -26,7 +26,7 @@ impl<'a> Texts<'a> {
         Self::formatted(field, column, (options, &OPTIONS))
     }
 
-    /// The same with times in another form.
+    /// Creates a formatter with custom formats for times.
     pub(super) fn formatted(
         field: &'a FieldRef,
         column: &'a ArrayRef,
@@ -38,7 +38,7 @@ impl<'a> Texts<'a> {
         Ok(Self::Plain(ArrayFormatter::try_new(column, times)?))
     }
 
-    /// Appends the value of a row that is not null.
+    /// Appends the value of a row, which must not be null.
     pub(super) fn write(&mut self, row: usize, text: &mut String) -> Result<(), ArrowError> {
         match self {
             Self::Plain(values) => values.value(row).write(text),
@@ -52,7 +52,7 @@ impl<'a> Texts<'a> {
     }
 }
 
-/// Whether a column holds text of users.
+/// Returns whether a column may hold arbitrary text from users.
 pub(super) fn is_text(field: &Field) -> bool {
     !field.data_type().is_primitive() && *field.data_type() != DataType::Boolean
 }

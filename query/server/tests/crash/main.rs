@@ -1,7 +1,8 @@
-//! Kills the log server and the program for queries at any moment, and asks whether a materialized view is still its query.
+//! Kills the log server and the query process at random points, and checks that a materialized view still equals its
+//! defining query.
 //!
-//! The binary is both the test and the log server: `serve <directory>` runs until it is killed. Records arrive all the time. What happens
-//! is drawn from a fixed seed; a moment is a number of records that were acknowledged since.
+//! The binary is both the test and the log server: `serve <directory>` runs until it is killed. Records are appended
+//! continuously. The schedule comes from a fixed seed, and measures time in acknowledged records.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::ffi::OsStr;
@@ -16,10 +17,10 @@ use pyralog_shard::{DataConfig, Server, ServerConfig};
 
 const ROUNDS: u64 = 8;
 
-/// Records that are acknowledged at a time.
+/// The number of records per flush.
 const STEP: u64 = 1000;
 
-/// So often, then no more come until the process is killed.
+/// The number of flushes after which the appending process idles until it is killed.
 const STEPS: u64 = 20;
 
 const QUERY: &str =
@@ -30,7 +31,7 @@ fn main() {
     match arguments.get(1).map(String::as_str) {
         Some("serve") => serve(Path::new(&arguments[2])),
         Some("append") => append(&arguments[2]),
-        _ => a_view_is_its_query_after_a_kill_at_any_moment(),
+        _ => a_view_matches_its_query_after_random_kills(),
     }
 }
 
@@ -52,7 +53,7 @@ fn serve(data: &Path) {
     server.join().unwrap();
 }
 
-/// Appends records until killed; says so of every few that are acknowledged.
+/// Appends records and prints a line after each acknowledged flush, then idles until killed.
 fn append(server: &str) {
     let client = Client::connect([server], ClientConfig::default()).unwrap();
     client.create_or_open_log("a", LogConfig { partitions: 2, ..LogConfig::default() }).unwrap();
@@ -71,14 +72,14 @@ fn append(server: &str) {
     }
 }
 
-/// A process that does not outlive the test, and what it prints.
+/// A child process and its output. The process is killed when this value is dropped.
 struct Process {
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl Drop for Process {
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     fn drop(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -92,7 +93,7 @@ impl Process {
         Self { child, output }
     }
 
-    /// This binary in another role.
+    /// Starts this binary in another role.
     fn this(role: &str, argument: impl AsRef<OsStr>) -> Self {
         Self::start(Command::new(std::env::current_exe().unwrap()).arg(role).arg(argument))
     }
@@ -104,7 +105,7 @@ impl Process {
     }
 }
 
-/// The program for queries, which keeps what it makes in `folder`.
+/// Returns a `pyralog-query` command that uses `folder` as its cache directory.
 fn query(folder: &Path, server: &str, sql: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
     command.args([sql, "--server", server, "--format", "csv"]).env_clear();
@@ -112,46 +113,46 @@ fn query(folder: &Path, server: &str, sql: &str) -> Command {
     command
 }
 
-fn ask(folder: &Path, server: &str, sql: &str) -> String {
+fn run_query(folder: &Path, server: &str, sql: &str) -> String {
     let output = query(folder, server, sql).output().unwrap();
     assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn a_view_is_its_query_after_a_kill_at_any_moment() {
+fn a_view_matches_its_query_after_random_kills() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
     let mut server = Process::this("serve", &data);
     let mut address = server.line();
     Process::this("append", &address).line();
-    ask(folder, &address, &format!("CREATE MATERIALIZED VIEW v AS {QUERY}"));
+    run_query(folder, &address, &format!("CREATE MATERIALIZED VIEW v AS {QUERY}"));
     let mut seed = 11_u64;
-    let mut throw = |sides: u64| {
+    let mut below = |sides: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % sides
     };
     for round in 0..ROUNDS {
         let mut appending = Process::this("append", &address);
         let wait = |appending: &mut Process, steps| (0..steps).for_each(|_| drop(appending.line()));
-        wait(&mut appending, 1 + throw(STEPS / 2));
+        wait(&mut appending, 1 + below(STEPS / 2));
         let refreshing =
             Process::start(&mut query(folder, &address, "REFRESH MATERIALIZED VIEW v"));
-        wait(&mut appending, throw(STEPS / 2));
-        if throw(2) == 0 {
+        wait(&mut appending, below(STEPS / 2));
+        if below(2) == 0 {
             drop(server);
             server = Process::this("serve", &data);
             address = server.line();
             appending = Process::this("append", &address);
-            wait(&mut appending, throw(3));
+            wait(&mut appending, below(3));
         }
         drop(refreshing);
-        // Records go on to arrive; a statement reads the log as of one moment.
+        // Records are still being appended, but both sides of one statement read the same snapshot.
         let differences = format!(
             "(SELECT * FROM v EXCEPT ALL ({QUERY})) UNION ALL (({QUERY}) EXCEPT ALL SELECT * FROM v)"
         );
-        assert_eq!(ask(folder, &address, &differences), "k,c,s,d\n", "round {round}");
+        assert_eq!(run_query(folder, &address, &differences), "k,c,s,d\n", "round {round}");
     }
-    let plan = ask(folder, &address, "EXPLAIN SELECT * FROM v");
+    let plan = run_query(folder, &address, "EXPLAIN SELECT * FROM v");
     assert!(plan.contains("States: records=") && !plan.contains("records=0,"), "{plan}");
-    println!("a view was its query after {ROUNDS} kills");
+    println!("the view matched its query after {ROUNDS} kills");
 }

@@ -405,7 +405,7 @@ fn listings_and_refusals_do_not_tell_what_exists() {
     assert!(shown.contains("orders") && !shown.contains("secret"), "{shown}");
     let headers = header(ANN) + "Content-Type: application/sql\r\n";
     let hint = world.program.ask("POST /sql", &headers, "SELECT 1 FROM secrets").json();
-    assert_eq!(hint["hint"], "there are `orders`, `order_sums`");
+    assert_eq!(hint["hint"], "available tables: `orders`, `order_sums`");
     let refusals = |name: &str| {
         let sql = format!("SELECT 1 FROM {name}");
         let mut all = DOORS.map(|(door, ..)| world.sql(door, ANN, &sql)).to_vec();

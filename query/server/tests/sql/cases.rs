@@ -1,9 +1,10 @@
-//! Golden cases: logs, statements and their answers. `UPDATE_GOLDEN=1 cargo test -p pyralog-query --test sql` rewrites them.
+//! Golden tests: logs, statements and their expected results. `UPDATE_GOLDEN=1 cargo test -p pyralog-query --test sql`
+//! rewrites the results.
 //!
 //! ```text
-//! log NAME PARTITIONS     one record a line, up to an empty line
-//! query                   a statement, `----`, and its answer as CSV
-//! sorted                  the same, with the rows in the order of their text
+//! log NAME PARTITIONS     one record per line, until an empty line
+//! query                   a statement, `----`, and its result as CSV
+//! sorted                  like `query`, but the rows are sorted as text
 //! ```
 
 use std::fmt::Write as _;
@@ -14,7 +15,7 @@ use pyralog_shard::DataConfig;
 
 use crate::server::Served;
 
-/// The answer to a statement, or its failure as people see it.
+/// Returns the result of a statement, or its error as the command line prints it.
 pub(crate) fn answer(served: &Served, sql: &str, format: Format) -> String {
     let failure = match served.ask(sql, format) {
         Ok(text) => return text,
@@ -37,7 +38,7 @@ fn sorted(text: &str) -> String {
     rows.iter().fold(format!("{names}\n"), |text, row| text + row + "\n")
 }
 
-/// Runs a file of cases and returns it with the answers of now.
+/// Runs a file of cases and returns its text with the actual results.
 fn rerun(served: &Served, text: &str) -> String {
     let mut now = String::new();
     for block in text.split("\n\n") {
@@ -83,12 +84,12 @@ fn golden_on(served: &Served, name: &str) {
 }
 
 #[test]
-fn columns_are_found() {
+fn columns_are_inferred() {
     golden("columns.slt");
 }
 
 #[test]
-fn records_that_do_not_fit_are_in_the_answer() {
+fn fields_that_change_type_keep_all_values() {
     golden("changing.slt");
 }
 
@@ -108,7 +109,7 @@ fn unnest_and_asof_joins_are_planned() {
 }
 
 #[test]
-fn ranges_are_read_and_nothing_else() {
+fn range_conditions_are_pushed_down() {
     golden("ranges.slt");
 }
 
@@ -118,7 +119,7 @@ fn rows_become_records() {
 }
 
 #[test]
-fn a_log_is_there_as_it_was() {
+fn as_of_reads_an_earlier_state() {
     golden("moments.slt");
 }
 
@@ -128,14 +129,14 @@ fn views_are_queries_with_a_name() {
 }
 
 #[test]
-fn materialized_views_are_the_answers_of_their_queries() {
+fn materialized_views_match_their_queries() {
     let folder = tempfile::tempdir().unwrap();
     let on_disk = Served::start_with(DataConfig::Dir(folder.path().to_owned()));
     golden_on(&on_disk, "materialized.slt");
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_have_spans_and_hints() {
     golden("mistakes.slt");
 }
 

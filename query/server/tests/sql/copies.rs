@@ -1,4 +1,4 @@
-//! Columnar copies: the same answers as from the log, and nothing that the log does not have.
+//! Tests that columnar copies give the same results as the log, and do not retain deleted records.
 
 use std::fs;
 
@@ -7,10 +7,10 @@ use pyralog_shard::DataConfig;
 
 use crate::server::Served;
 
-/// Records that are two chunks and a rest.
+/// The number of records: two chunks and a remainder.
 const RECORDS: u64 = (2 << 16) + 1000;
 
-const QUESTIONS: [&str; 17] = [
+const QUERIES: [&str; 17] = [
     "SELECT count(meta.x), max(changing), count(*) FILTER (WHERE changing <> 1) FROM a",
     "SELECT o, meta FROM a WHERE n IN (1, 2, 70000)",
     "SELECT count(*) FROM a",
@@ -45,60 +45,60 @@ fn record(n: u64) -> String {
 }
 
 #[test]
-fn copies_answer_as_the_log_does() {
+fn copies_give_the_same_results_as_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
     let records: Vec<String> = (0..RECORDS).map(record).collect();
     served.fill("a", 1, records.iter().map(String::as_str));
-    let ask = |sql: &str, with_copies: bool| {
+    let query = |sql: &str, with_copies: bool| {
         let cache = with_copies.then(|| folder.path().to_owned());
         let (mut session, _) = served.session_in(cache);
         served.ask_in(&mut session, sql, Format::Csv).unwrap()
     };
-    let agree = |questions: &[&str]| {
-        for sql in questions {
-            assert_eq!(ask(sql, true), ask(sql, false), "{sql}");
+    let agree = |queries: &[&str]| {
+        for sql in queries {
+            assert_eq!(query(sql, true), query(sql, false), "{sql}");
         }
     };
-    assert_eq!(ask("ANALYZE a", true), "count\n131072\n");
-    assert_eq!(ask("ANALYZE a", true), "count\n0\n", "each copy is made once");
-    let plan = ask("EXPLAIN ANALYZE SELECT sum(n) FROM a", true);
+    assert_eq!(query("ANALYZE a", true), "count\n131072\n");
+    assert_eq!(query("ANALYZE a", true), "count\n0\n", "each copy is written once");
+    let plan = query("EXPLAIN ANALYZE SELECT sum(n) FROM a", true);
     assert!(plan.contains("copied)"), "{plan}");
     assert!(plan.contains("rows_copied=131.1 K") && plan.contains("records_read=1.00 K"), "{plan}");
-    agree(&QUESTIONS);
+    agree(&QUERIES);
     for (condition, skipped) in
         [("n < 9", "65.54 K"), ("id = 'id-70001'", "65.54 K"), ("late = 9", "131.1 K")]
     {
-        let plan = ask(&format!("EXPLAIN ANALYZE SELECT n FROM a WHERE {condition}"), true);
+        let plan = query(&format!("EXPLAIN ANALYZE SELECT n FROM a WHERE {condition}"), true);
         assert!(plan.contains(&format!("rows_skipped={skipped}")), "{plan}");
     }
 
     served.truncate("a", 0, 65_600);
-    agree(&QUESTIONS[..2]);
-    ask("ANALYZE a", true);
+    agree(&QUERIES[..2]);
+    query("ANALYZE a", true);
     let logs = fs::read_dir(folder.path().join("copies")).unwrap().flatten();
     let log = logs.map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
     let left: Vec<_> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().file_name()).collect();
     assert_eq!(left, ["0-1.parquet"]);
 
-    // What is no copy any more is as good as none.
+    // A corrupt copy is treated as missing.
     fs::write(log.join("0-1.parquet"), "PAR1").unwrap();
-    agree(&QUESTIONS[..1]);
+    agree(&QUERIES[..1]);
 }
 
 #[test]
-fn nothing_of_an_encrypted_log_is_kept() {
+fn an_encrypted_log_is_never_cached() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_encrypting(folder.path(), "a");
     let cache = folder.path().join("cache");
     let (mut session, _) = served.session_in(Some(cache.clone()));
-    let mut ask = |sql: &str| served.ask_in(&mut session, sql, Format::Csv);
-    // Far more than a frame of the temporary file, and a field that a look at the log misses.
+    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv);
+    // The rows span many frames of the encrypted temporary file, and only one of them has the field `rare`.
     let rows = "SELECT value AS n, CASE value WHEN 33333 THEN 1 END AS rare FROM range(70000)";
-    assert_eq!(ask(&format!("INSERT INTO a {rows}")).unwrap(), "count\n70000\n");
-    assert_eq!(ask("SELECT n FROM a WHERE rare = 1").unwrap(), "n\n33333\n");
+    assert_eq!(query(&format!("INSERT INTO a {rows}")).unwrap(), "count\n70000\n");
+    assert_eq!(query("SELECT n FROM a WHERE rare = 1").unwrap(), "n\n33333\n");
     for sql in ["ANALYZE a", "CREATE MATERIALIZED VIEW v AS SELECT sum(n) FROM a"] {
-        assert!(ask(sql).unwrap_err().advice().unwrap().contains("encrypted"), "{sql}");
+        assert!(query(sql).unwrap_err().advice().unwrap().contains("encrypted"), "{sql}");
     }
     assert_eq!(fs::read_dir(cache).map_or(0, Iterator::count), 0);
 }

@@ -150,7 +150,7 @@ fn only_queries_of_logs_get_in_and_no_page_of_another_site() {
     let program = Program::start(&served, &[]);
     let file = tempfile::NamedTempFile::with_suffix(".csv").unwrap();
     for (sql, expected) in [
-        (&*format!("SELECT * FROM '{}'", file.path().display()), "reads logs, and no files"),
+        (&*format!("SELECT * FROM '{}'", file.path().display()), "does not read files"),
         ("COPY access TO 'x.csv'", "answers queries"),
         ("EXPLAIN ANALYZE COPY access TO 'x.csv'", "answers queries"),
         ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x.csv'", "answers queries"),

@@ -1,4 +1,4 @@
-//! The manual: every statement in it, and the answer that it shows.
+//! Runs every statement in the SQL manual, and checks the result that the manual shows.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -9,8 +9,8 @@ use pyralog_shard::DataConfig;
 use crate::cases::answer;
 use crate::server::Served;
 
-/// The manual with the answers of now. A log is what stands between `<<'END'` lines of a shell example; a statement is a block of SQL,
-/// and the block of text behind it the answer.
+/// Returns the manual with the actual results. The `<<'END'` here-documents of shell examples fill the logs. Each `sql`
+/// block is a statement, and the `text` block after it is its result.
 fn rerun(text: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));

@@ -17,13 +17,13 @@ fn run(arguments: &[&str]) -> Output {
     program(arguments).output().unwrap()
 }
 
-/// Standard output of a run that went well.
+/// Asserts that a run succeeded, and returns its standard output.
 fn text(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Standard error of a run that ended with `code`.
+/// Asserts that a run exited with `code`, and returns its standard error.
 fn failed(output: &Output, code: i32) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{stderr}");
@@ -41,7 +41,7 @@ fn the_help_is_what_pyralog_shows() {
 }
 
 #[test]
-fn every_form_has_the_same_rows() {
+fn every_format_has_the_same_rows() {
     let folder = tempfile::tempdir().unwrap();
     let sql = "SELECT 1 AS a, 'x' AS b UNION ALL SELECT 2, NULL ORDER BY a";
     assert_eq!(text(run(&[sql])), "a  b\n─  ─\n1  x\n2\n");
@@ -58,7 +58,7 @@ fn every_form_has_the_same_rows() {
 }
 
 #[test]
-fn folders_that_are_named_after_a_value_are_a_column() {
+fn partition_directories_become_a_column() {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().display();
     let rows = "SELECT 1 AS n, 'a' AS kind UNION ALL SELECT 2, 'b'";
@@ -83,10 +83,10 @@ fn statements_come_from_files_and_standard_input() {
 }
 
 #[test]
-fn exit_codes_tell_what_went_wrong() {
+fn exit_codes_identify_the_kind_of_error() {
     failed(&run(&["SELEC 1"]), 2);
     failed(&run(&["--file", "missing.sql"]), 2);
-    // Nothing listens there any more.
+    // The listener is dropped, so the port is closed.
     let closed = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let (closed, sql) = (closed.unwrap().to_string(), "SELECT * FROM a");
     let stderr = failed(&run(&[sql, "--server", &closed, "--timeout", "100ms"]), 3);
@@ -96,7 +96,7 @@ fn exit_codes_tell_what_went_wrong() {
 }
 
 #[test]
-fn limits_are_kept_and_named() {
+fn limits_are_enforced_and_named_in_errors() {
     let many = "SELECT value FROM generate_series(1, 100000)";
     let stderr = failed(&run(&[many, "--max-rows", "10"]), 1);
     assert!(stderr.contains("more than 10 rows") && stderr.contains("query.max_rows"), "{stderr}");

@@ -1,4 +1,4 @@
-//! A server in this process, and statements that it is asked.
+//! The test fixture: an in-process log server, and methods that run statements against it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use pyralog_shard::{DataConfig, Server, ServerConfig};
 /// The first microsecond of 2026.
 const YEAR_2026_US: i64 = 1_767_225_600_000_000;
 
-/// A server with its records in memory.
+/// An in-process log server. By default, it keeps its records in memory.
 pub(crate) struct Served {
     server: Server,
     pub(crate) client: Client,
@@ -27,12 +27,12 @@ impl Served {
         Self::start_with(DataConfig::MemoryOnly { max_memory: 1 << 30 })
     }
 
-    /// The same with its records where `data` says.
+    /// Starts a server with the storage configuration `data`.
     pub(crate) fn start_with(data: DataConfig) -> Self {
         Self::start_as(ServerConfig { data, ..ServerConfig::default() })
     }
 
-    /// The same with a data directory and a master key in `folder`, and this encrypted log.
+    /// Starts a server with its data directory and master key in `folder`, and creates the encrypted log `log`.
     pub(crate) fn start_encrypting(folder: &Path, log: &str) -> Self {
         std::fs::write(folder.join("master"), "secret".repeat(8)).unwrap();
         let data = DataConfig::Dir(folder.join("data"));
@@ -62,7 +62,8 @@ impl Served {
         self.server.addresses().listen.to_string()
     }
 
-    /// Makes a log and appends a record for each value, to partitions in turn, as if one came each second of 2026.
+    /// Creates a log if necessary, and appends one record per value to the partitions in round-robin order. The
+    /// records' times are one second apart, from the start of 2026.
     pub(crate) fn fill<'v>(
         &self,
         log: &str,
@@ -92,12 +93,12 @@ impl Served {
         self.client.delete_log(log).unwrap();
     }
 
-    /// A new session, and what it may use.
+    /// Returns a new session and its settings.
     pub(crate) fn session(&self) -> (Session, Settings) {
         self.session_in(None)
     }
 
-    /// The same with a folder for what it keeps.
+    /// Returns a new session with the cache directory `cache`, and its settings.
     pub(crate) fn session_in(&self, cache: Option<PathBuf>) -> (Session, Settings) {
         let settings = Settings {
             servers: vec![self.address()],
@@ -113,12 +114,12 @@ impl Served {
         (Session::new(settings.clone()).unwrap(), settings)
     }
 
-    /// The answers to the statements of a text.
+    /// Runs the statements of `sql` in a new session, and returns their results.
     pub(crate) fn ask(&self, sql: &str, format: Format) -> Result<String, Failure> {
         self.ask_in(&mut self.session().0, sql, format)
     }
 
-    /// The same in a session that goes on.
+    /// Runs the statements of `sql` in an existing session, and returns their results.
     pub(crate) fn ask_in(
         &self,
         session: &mut Session,
