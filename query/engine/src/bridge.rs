@@ -146,6 +146,7 @@ pub async fn bounded(
         () = limit => {
             let time = humantime::format_duration(longest.unwrap_or_default());
             Err(Failure::new(Status::Failure, format!("the query was ended after {time}"))
+                .with_sqlstate("57014")
                 .hint("--max-time 10m, or the setting query.max_time, gives it more"))
         }
         done = AssertUnwindSafe(query).catch_unwind() => done.unwrap_or_else(|_| {

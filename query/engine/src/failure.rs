@@ -1,5 +1,7 @@
 //! Why a statement did not succeed: exit code, message, the place in the SQL, and what to do.
 
+mod sqlstate;
+
 use std::fmt::Write as _;
 
 use datafusion::arrow::error::ArrowError;
@@ -40,13 +42,21 @@ pub struct Failure {
     hint: Option<String>,
     /// Why the log server has refused, if it has.
     code: Option<ErrorCode>,
+    sqlstate: Option<[u8; 5]>,
 }
 
 impl Failure {
     /// A failure with a message in one line, without a full stop.
     #[must_use]
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), place: None, hint: None, code: None }
+        Self {
+            status,
+            message: message.into(),
+            place: None,
+            hint: None,
+            code: None,
+            sqlstate: None,
+        }
     }
 
     /// A mistake in what was asked.
@@ -60,6 +70,18 @@ impl Failure {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Sets the five-character SQLSTATE code (appendix A of the `PostgreSQL` manual). An empty code removes it.
+    #[must_use]
+    pub fn with_sqlstate(self, code: &str) -> Self {
+        Self { sqlstate: code.as_bytes().try_into().ok(), ..self }
+    }
+
+    /// Returns the SQLSTATE code, if the failure has a more specific code than its status implies.
+    #[must_use]
+    pub fn sqlstate(&self) -> Option<&str> {
+        str::from_utf8(self.sqlstate.as_ref()?).ok()
     }
 
     /// The same with a place.
@@ -184,7 +206,7 @@ pub fn explain(error: &DataFusionError) -> Failure {
             explain_text(status, &root.strip_backtrace())
         }
     };
-    Failure { place, ..failure }
+    Failure { place, ..failure }.with_sqlstate(sqlstate::classify(error).unwrap_or_default())
 }
 
 /// What the planner says, without its prefix, and its suggestion as the hint.

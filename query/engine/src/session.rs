@@ -50,7 +50,7 @@ use crate::statement::{
     analyzed, is_whole, leave_out_values, name_refresh, quote_subscript, rename, visit,
 };
 use crate::stores::Stores;
-use crate::views::Views;
+pub use crate::views::Views;
 use missing::missing_field;
 pub use rights::{ServerAccount, rights};
 
@@ -246,6 +246,11 @@ impl Session {
     /// Sets the values of the placeholders `$1`, `$2` and so on for the following statements.
     pub fn bind(&mut self, parameters: Vec<ScalarValue>) {
         self.parameters = parameters;
+    }
+
+    /// Returns the session's views. The query server keeps them between the statements of a connection.
+    pub fn views_mut(&mut self) -> &mut Views {
+        &mut self.views
     }
 
     /// What statements are planned in, with the tables that they know.

@@ -15,7 +15,7 @@ use crate::statement::{dotted, visit};
 
 /// The views, by their names in lower case.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Views(BTreeMap<String, View>);
+pub struct Views(BTreeMap<String, View>);
 
 #[derive(Clone, Debug)]
 struct View {
@@ -26,8 +26,14 @@ struct View {
 
 impl Views {
     /// Their names.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(|view| view.name.as_str())
+    }
+
+    /// Returns the total length of the SQL text of the views, including the text of the views that they use.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.values().map(|view| view.query.to_string().len()).sum()
     }
 
     /// Puts the queries of views where a statement names them among its `tables`.
@@ -90,7 +96,7 @@ impl Views {
         let name = dotted(name);
         if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
             let failure = Failure::usage(format!("there is a view `{name}` already"));
-            return Err(failure.hint("CREATE OR REPLACE VIEW replaces it"));
+            return Err(failure.hint("CREATE OR REPLACE VIEW replaces it").with_sqlstate("42P07"));
         }
         let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
         let columns = columns.iter().map(|defined| column(&defined.name)).collect();

@@ -71,7 +71,7 @@ impl Session {
             }
             None => format!("there are {}", listed(&names)),
         };
-        Failure::usage(format!("there is no log `{missing}`")).hint(hint)
+        Failure::usage(format!("there is no log `{missing}`")).hint(hint).with_sqlstate("42P01")
     }
 }
 
