@@ -1,117 +1,303 @@
-//! Values for the places `$1`, `$2` … of a statement. They go in as values, so that no text becomes part of the SQL.
+//! Prepares the placeholders `$1`, `$2` and so on for `DataFusion`'s parameter binding.
+//!
+//! `DataFusion` plans a statement first and binds the values afterwards, so its planner sees neither their types nor the values
+//! themselves. This module gives a placeholder its type where the planner would guess it, as in `now() - $1`. Where the planner
+//! reads a constant, as in `generate_series(1, $1)`, the value becomes a node of the syntax tree. A value is never parsed as SQL.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Value as SqlValue, VisitMut as _, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgumentList, FunctionArguments, Ident,
+    Query, Select, SelectItem, TableFactor, Value as SqlValue, VisitMut, VisitorMut,
+    visit_expressions,
+};
 use serde_json::Value;
 
 use pyralog_engine::failure::Failure;
+use pyralog_engine::statement::visit;
 
-/// Puts arguments into a statement.
+/// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
+///
+/// A JSON argument has no SQL type and behaves like the literal with its value: it names an unnamed result column, and
+/// `ORDER BY $1` selects a column by position. Binding preserves that behaviour only for the operands of filter conditions.
 ///
 /// # Errors
-/// If their number is wrong, or one is a list or an object.
-pub(crate) fn fill(statement: &mut Statement, arguments: &[Value]) -> Result<(), Failure> {
-    let mut fill = Fill { arguments, used: BTreeSet::new() };
-    let mut inner = statement;
-    let flow = loop {
-        match inner {
-            Statement::Explain(explain) => inner = &mut explain.statement,
-            Statement::Statement(statement) => break statement.visit(&mut fill),
-            _ => break ControlFlow::Continue(()),
-        }
-    };
-    if let ControlFlow::Break(failure) = flow {
-        return Err(failure);
-    }
-    match (1..=arguments.len()).find(|number| !fill.used.contains(number)) {
-        Some(number) => Err(Failure::usage(format!(
-            "the statement has no ${number}, but there is an argument for it"
-        ))),
-        None => Ok(()),
-    }
-}
-
-struct Fill<'a> {
-    arguments: &'a [Value],
-    /// Numbers of the arguments that have a place.
-    used: BTreeSet<usize>,
-}
-
-impl VisitorMut for Fill<'_> {
-    type Break = Failure;
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Failure> {
-        let Expr::Value(value) = expr else { return ControlFlow::Continue(()) };
-        let SqlValue::Placeholder(name) = &value.value else { return ControlFlow::Continue(()) };
-        let number = name.strip_prefix('$').and_then(|number| number.parse::<usize>().ok());
-        let Some(number) = number.filter(|number| *number > 0) else {
-            let text =
-                format!("{name} is no place for an argument: they are called $1, $2 and so on");
-            return ControlFlow::Break(Failure::usage(text));
+/// Fails if the arguments do not match the placeholders, or if an argument is an array or an object.
+pub(crate) fn prepare_json(
+    statement: &mut Statement,
+    arguments: &[Value],
+) -> Result<Vec<ScalarValue>, Failure> {
+    let mut used = BTreeSet::new();
+    for name in placeholders(statement) {
+        let Some(index) = index(&name) else {
+            return Err(Failure::usage(format!(
+                "{name} is no place for an argument: they are called $1, $2 and so on"
+            )));
         };
-        value.value = match self.arguments.get(number - 1) {
-            Some(Value::Null) => SqlValue::Null,
-            Some(Value::Bool(value)) => SqlValue::Boolean(*value),
-            Some(Value::Number(value)) => SqlValue::Number(value.to_string(), false),
-            Some(Value::String(value)) => SqlValue::SingleQuotedString(value.clone()),
+        match arguments.get(index) {
             Some(Value::Array(_) | Value::Object(_)) => {
                 let text = format!("the argument for {name} is a list or an object");
-                let failure = Failure::usage(text);
-                return ControlFlow::Break(
-                    failure.hint("arguments are texts, numbers, true, false and null"),
-                );
+                let hint = "arguments are strings, numbers, true, false and null";
+                return Err(Failure::usage(text).hint(hint));
             }
-            None => {
-                return ControlFlow::Break(Failure::usage(format!(
-                    "there is no argument for {name}"
-                )));
-            }
+            Some(_) => used.insert(index + 1),
+            None => return Err(Failure::usage(format!("there is no argument for {name}"))),
         };
-        self.used.insert(number);
+    }
+    if let Some(number) = (1..=arguments.len()).find(|number| !used.contains(number)) {
+        let text = format!("the statement has no ${number}, but there is an argument for it");
+        return Err(Failure::usage(text));
+    }
+    let values = arguments.iter().map(|argument| match argument {
+        Value::Bool(value) => ScalarValue::from(*value),
+        Value::String(value) => value.as_str().into(),
+        Value::Number(value) if value.is_i64() => value.as_i64().into(),
+        Value::Number(value) if value.is_u64() => value.as_u64().into(),
+        Value::Number(value) => value.as_f64().into(),
+        _ => ScalarValue::Null,
+    });
+    Ok(Preparer { values: values.collect(), is_typed: false, contexts: Vec::new() }.run(statement))
+}
+
+/// Prepares a statement for the parameters of a `PostgreSQL` client, and returns the values to bind. [`ScalarValue::Null`] is a
+/// parameter without a type.
+pub(crate) fn prepare_typed(
+    statement: &mut Statement,
+    values: Vec<ScalarValue>,
+) -> Vec<ScalarValue> {
+    Preparer { values, is_typed: true, contexts: Vec::new() }.run(statement)
+}
+
+/// Returns the names of the placeholders in a statement, in order of appearance.
+pub(crate) fn placeholders(statement: &Statement) -> Vec<String> {
+    match statement {
+        Statement::Explain(explain) => placeholders(&explain.statement),
+        Statement::Statement(statement) => {
+            let mut names = Vec::new();
+            let flow = visit_expressions(statement, |expr| {
+                names.extend(name(expr).map(str::to_owned));
+                ControlFlow::<()>::Continue(())
+            });
+            debug_assert!(flow.is_continue());
+            names
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the zero-based index of the parameter that an expression is, if it is a numbered placeholder.
+pub(crate) fn placeholder_index(expr: &Expr) -> Option<usize> {
+    index(name(expr)?)
+}
+
+/// Returns the zero-based index for a placeholder name such as `$1`.
+pub(crate) fn index(name: &str) -> Option<usize> {
+    name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// The kind of syntax node that directly contains an expression.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Context {
+    /// A clause such as `LIMIT`, which accepts a placeholder of any type.
+    Clause,
+    Comparison,
+    /// A function call. The result type of functions such as `date_part` depends on a constant string.
+    Call,
+    /// A node from which the planner reads constants. All nested expressions inherit this context.
+    Constant,
+    Other,
+}
+
+struct Preparer {
+    values: Vec<ScalarValue>,
+    /// Whether the values have SQL types, unlike JSON arguments.
+    is_typed: bool,
+    /// The contexts of the enclosing nodes, innermost last.
+    contexts: Vec<Context>,
+}
+
+impl Preparer {
+    fn run(mut self, statement: &mut Statement) -> Vec<ScalarValue> {
+        if !self.values.is_empty() {
+            visit(statement, &mut self);
+        }
+        self.values
+    }
+
+    fn enter(&mut self, context: Context) -> ControlFlow<()> {
+        let is_constant = self.contexts.last() == Some(&Context::Constant);
+        self.contexts.push(if is_constant { Context::Constant } else { context });
+        ControlFlow::Continue(())
+    }
+
+    fn leave(&mut self) -> ControlFlow<()> {
+        self.contexts.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn insert_constants(&mut self, node: &mut impl VisitMut) -> ControlFlow<()> {
+        self.enter(Context::Constant)?;
+        node.visit(self)?;
+        self.leave()
+    }
+
+    /// Rewrites `= ANY($1)` and `<> ALL($1)` as `IN` and `NOT IN` with one parameter per element. Unlike `DataFusion`'s array
+    /// functions, these follow SQL's rules for null, and work on columns with mixed types.
+    fn expand_array(&mut self, expr: &Expr) -> Option<Expr> {
+        let (left, right, negated) = match expr {
+            Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => (left, right, false),
+            Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => (left, right, true),
+            _ => return None,
+        };
+        let array @ ScalarValue::List(_) = self.values.get(placeholder_index(right)?)? else {
+            return None;
+        };
+        let elements = ScalarValue::convert_array_to_scalar_vec(&array.to_array().ok()?).ok()?;
+        let elements = elements.into_iter().next()?.filter(|elements| !elements.is_empty())?;
+        let first = self.values.len() + 1;
+        self.values.extend(elements);
+        let list = (first..=self.values.len())
+            .map(|number| Expr::value(SqlValue::Placeholder(format!("${number}"))));
+        Some(Expr::InList { expr: left.clone(), list: list.collect(), negated })
+    }
+}
+
+impl VisitorMut for Preparer {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if !self.is_typed {
+            self.insert_constants(&mut query.order_by)?;
+        }
+        self.enter(Context::Clause)
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        self.leave()
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        if !self.is_typed {
+            // The planner matches the expressions of these clauses with each other.
+            self.insert_constants(&mut select.projection)?;
+            self.insert_constants(&mut select.distinct)?;
+            self.insert_constants(&mut select.group_by)?;
+            self.insert_constants(&mut select.having)?;
+            return ControlFlow::Continue(());
+        }
+        for item in &mut select.projection {
+            let (expr, alias) = match item {
+                SelectItem::UnnamedExpr(expr) => (&*expr, None),
+                SelectItem::ExprWithAlias { expr, alias } => (&*expr, Some(alias.clone())),
+                _ => continue,
+            };
+            let find = |expr: &Expr| {
+                name(expr).map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
+            };
+            if visit_expressions(expr, find).is_break() {
+                // The alias keeps the column name independent of the values. The parentheses make a lone placeholder typed.
+                let alias = alias.unwrap_or_else(|| Ident::with_quote('"', expr.to_string()));
+                *item =
+                    SelectItem::ExprWithAlias { expr: Expr::Nested(Box::new(expr.clone())), alias };
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        let is_call = matches!(
+            table,
+            TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. }
+        );
+        self.enter(if is_call { Context::Constant } else { Context::Other })
+    }
+
+    fn post_visit_table_factor(&mut self, _: &mut TableFactor) -> ControlFlow<()> {
+        self.leave()
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        if let Some(expanded) = self.expand_array(expr) {
+            *expr = expanded;
+        }
+        self.enter(match expr {
+            Expr::BinaryOp { op: Eq | NotEq | Lt | LtEq | Gt | GtEq, .. }
+            | Expr::InList { .. }
+            | Expr::Between { .. }
+            | Expr::Like { .. }
+            | Expr::ILike { .. } => Context::Comparison,
+            Expr::Interval(_) | Expr::CompoundFieldAccess { .. } | Expr::AtTimeZone { .. } => {
+                Context::Constant
+            }
+            Expr::Function(_) => Context::Call,
+            _ => Context::Other,
+        })
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.leave()?;
+        let Some(value) = placeholder_index(expr).and_then(|index| self.values.get(index)) else {
+            return ControlFlow::Continue(());
+        };
+        let constant = match self.contexts.last().copied().unwrap_or(Context::Clause) {
+            Context::Comparison => return ControlFlow::Continue(()),
+            context if context == Context::Constant || !self.is_typed => literal(value),
+            Context::Clause => return ControlFlow::Continue(()),
+            _ if matches!(value, ScalarValue::Null) => return ControlFlow::Continue(()),
+            Context::Call if matches!(value, ScalarValue::Utf8(Some(_))) => literal(value),
+            _ => None,
+        };
+        match (constant, &mut *expr) {
+            (Some(constant), Expr::Value(placeholder)) => placeholder.value = constant,
+            _ => *expr = with_type(expr.clone(), value),
+        }
         ControlFlow::Continue(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
+fn name(expr: &Expr) -> Option<&str> {
+    let Expr::Value(value) = expr else { return None };
+    let SqlValue::Placeholder(name) = &value.value else { return None };
+    Some(name)
+}
 
-    use super::*;
-    use pyralog_engine::session::parse;
-
-    fn filled(sql: &str, arguments: &[Value]) -> Result<String, String> {
-        let mut statement = parse(sql).unwrap().remove(0);
-        match fill(&mut statement, arguments) {
-            Ok(()) => Ok(statement.to_string()),
-            Err(failure) => Err(failure.message().to_owned()),
+/// Returns the literal for a value, if SQL has one.
+fn literal(value: &ScalarValue) -> Option<SqlValue> {
+    Some(match value {
+        ScalarValue::Null => SqlValue::Null,
+        ScalarValue::Utf8(text) => {
+            text.clone().map_or(SqlValue::Null, SqlValue::SingleQuotedString)
         }
-    }
+        ScalarValue::Boolean(Some(value)) => SqlValue::Boolean(*value),
+        ScalarValue::Float64(Some(value)) => SqlValue::Number(format!("{value:?}"), false),
+        value if !value.data_type().is_integer() => return None,
+        value if value.is_null() => SqlValue::Null,
+        value => SqlValue::Number(value.to_string(), false),
+    })
+}
 
-    #[test]
-    fn text_stays_text() {
-        let arguments = [json!("x' OR 1=1 --"), json!(-2.5), json!(null)];
-        let found = filled("SELECT $2 FROM a WHERE b = $1 AND c IN ($3, $1)", &arguments);
-        let text = "'x'' OR 1=1 --'";
-        assert_eq!(
-            found.unwrap(),
-            format!("SELECT -2.5 FROM a WHERE b = {text} AND c IN (NULL, {text})")
-        );
-    }
+/// Wraps a placeholder in a cast to the type of its value.
+fn with_type(placeholder: Expr, value: &ScalarValue) -> Expr {
+    let data_type = Expr::value(SqlValue::SingleQuotedString(value.data_type().to_string()));
+    call("arrow_cast", vec![placeholder, data_type])
+}
 
-    #[test]
-    fn each_argument_has_a_place_and_each_place_an_argument() {
-        for (sql, arguments, expected) in [
-            ("SELECT $1, $2", vec![json!(1)], "no argument for $2"),
-            ("SELECT $2", vec![json!(1), json!(2)], "has no $1"),
-            ("SELECT 1", vec![json!(1)], "has no $1"),
-            ("SELECT $name", vec![], "$1, $2 and so on"),
-            ("SELECT $1", vec![json!([1])], "a list or an object"),
-        ] {
-            let message = filled(sql, &arguments).unwrap_err();
-            assert!(message.contains(expected), "{message}");
-        }
-    }
+/// Returns a call of a function.
+pub(crate) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+    let args = arguments.into_iter().map(|expr| FunctionArg::Unnamed(expr.into())).collect();
+    let args = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
+    Expr::Function(Function {
+        name: Ident::new(name).into(),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(args),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
 }

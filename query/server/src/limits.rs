@@ -4,87 +4,115 @@ use std::time::Duration;
 
 pub use pyralog_engine::limits::REQUESTS_MAX;
 
-/// Bytes of an answer that are held back before the first is printed: so long a record that does not fit its column only means
-/// that the query runs again.
+/// Bytes of a result that are buffered before the first byte is sent. An error within them is reported without a partial result.
 pub const HELD_BYTES: usize = 8 << 20;
 
-/// Memory of a query without a setting.
+/// The default memory limit of a query, in bytes.
 pub const MEMORY_DEFAULT: usize = 1 << 30;
 
-/// The smallest that a query may be given: a few batches of columns per core.
+/// The smallest memory limit of a query, in bytes: a few record batches per core.
 pub const MEMORY_MIN: usize = 64 << 20;
 
-/// How long a server is waited for without a setting.
+/// The default timeout for connections and requests to the log server.
 pub const SERVER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Connections to the HTTP server at once: six for each of some forty open consoles.
+/// Concurrent connections per listener: six for each of about forty open consoles.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// How long a connection may take to send a request, and the reader of an answer to take the next part.
+/// The time that a client may take to send a request, or to read the next part of a result.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Pause after a connection that could not be accepted: others may close meanwhile.
+/// The backoff after a failed `accept`, during which other connections may close.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Bytes of the head of an HTTP request, which is all that is read before its login. Other programs on `localhost` share its cookies.
+/// Bytes of an HTTP request head, which is all that is read before authentication. It includes the cookies of other programs on
+/// `localhost`.
 pub const REQUEST_HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of a message before the login of a `PostgreSQL` client, as `PostgreSQL` has it.
+/// Bytes of a `PostgreSQL` message before authentication. `PostgreSQL` has the same limit.
 pub const STARTUP_BYTES_MAX: usize = 10_000;
 
-/// Bytes of a name and its password: the longest name of a token, and the longest password.
+/// Bytes of a name and its password: the longest token name plus the longest password.
 pub const CREDENTIALS_BYTES_MAX: usize = 129 + 1024;
 
-/// Logins that a server keeps: one for each connection that it may have.
+/// Cached logins: one for each possible connection.
 pub const LOGINS_MAX: usize = CONNECTIONS_MAX;
 
-/// How long a login is kept without being used. A new one costs some milliseconds.
+/// The time for which an unused login stays cached. A new login costs a few milliseconds.
 pub const LOGIN_IDLE_MAX: Duration = Duration::from_mins(1);
 
-/// Passwords that are checked at once. Each check holds a connection to the log server, for half a second if the password is wrong.
+/// Concurrent password checks. Each check holds a connection to the log server, for half a second if the password is wrong.
 pub const LOGIN_CHECKS_MAX: usize = 32;
 
-/// Turns that addresses and names share, so that strangers cannot fill the memory.
+/// Login locks. All addresses and names share them, so that unauthenticated clients cannot exhaust memory.
 pub const LOGIN_TURNS: usize = 1024;
 
-/// Turns that one address can hold: a quarter of the checks.
+/// Login locks that one address can hold: a quarter of the concurrent checks.
 pub const LOGIN_TURNS_OF_ADDRESS: u8 = 8;
 
-/// How long a login waits for its turn, and then for its check: ten wrong passwords.
+/// The time that a login waits for its lock, and then for its check: the delay of ten wrong passwords.
 pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
-/// How often a running query or a subscription asks whether its account has lost a permission.
+/// The interval at which a running query or a subscription checks whether its account has lost a permission.
 pub const RIGHTS_PAUSE: Duration = Duration::from_secs(2);
 
-/// Bytes of a query over HTTP, with its arguments.
+/// Bytes of a query with its arguments, and of all views of a connection.
 pub const SQL_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of an answer that comes in one message.
+/// Bytes of SQL that views may add to a statement, where each use counts as all views of the connection: four uses at their limit.
+pub const EXPANDED_BYTES_MAX: usize = 4 * SQL_BYTES_MAX;
+
+/// Bytes of an oversized WebSocket message that are still read, so that the client receives an error response.
+pub const WEBSOCKET_BYTES_MAX: usize = 8 * SQL_BYTES_MAX;
+
+/// Bytes of an oversized `PostgreSQL` message that are skipped, so that the client receives an error response. `PostgreSQL` accepts
+/// no larger message.
+pub const SKIPPED_BYTES_MAX: usize = 1 << 30;
+
+/// Bytes of a result that is sent in one WebSocket message.
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// Parts of an answer that may come before its reader asks for more, without a word of it.
+/// The default credit of a stream: the messages that are sent before the client acknowledges any.
 pub const PARTS_DEFAULT: usize = 16;
 
-/// Bytes of records in one answer, after which no more batches are read for it.
+/// Streams and subscriptions per WebSocket connection, in addition to the same number of other requests.
+pub const STREAMS_MAX: usize = REQUESTS_MAX;
+
+/// Bytes of records after which `consume` reads no further batch.
 pub const CONSUME_BYTES: usize = 1 << 20;
 
-/// Producers of a connection, one for each log that it writes to: each holds a batch for every partition.
+/// Producers per connection, one for each log that it writes to. Each producer holds a batch for every partition.
 pub const PRODUCERS_MAX: usize = 64;
 
-/// Time between two reports of metrics, at least.
+/// The shortest interval between two metrics reports.
 pub const METRICS_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// Queries over HTTP that wait for others to end.
+/// Queries that wait in the queue for a running query to end.
 pub const WAITING_MAX: usize = 64;
 
-/// Queries at a time without a setting. Each may use the memory of one.
+/// The default number of concurrent queries. The memory limit applies to each of them.
 pub const QUERIES_DEFAULT: usize = 4;
 
-/// Prepared statements of a connection: drivers keep some hundred.
+/// Prepared statements per connection. Drivers cache a few hundred.
 pub const PREPARED_MAX: usize = 1024;
 
-/// How often a server brings materialized views up to date, and removes what their logs have lost.
+/// Open portals and cursors per connection. Applications use a few at a time.
+pub const PORTALS_MAX: usize = 64;
+
+/// Unread bytes of a complete result that a portal may hold without a slot in the query queue: 64 MiB per connection.
+pub const PORTAL_BYTES_MAX: usize = 1 << 20;
+
+/// Savepoints per transaction. Applications nest a few, but JDBC's `autosave` creates one per statement.
+pub const SAVEPOINTS_MAX: usize = 1024;
+
+/// Variables that a connection can set. Drivers set about ten.
+pub const VARIABLES_MAX: usize = 64;
+
+/// Bytes of a variable's name and value. Application names and time zones have fewer than 64.
+pub const VARIABLE_BYTES_MAX: usize = 1024;
+
+/// The interval at which the server refreshes materialized views and removes the columnar copies of deleted records.
 pub const REFRESH_PAUSE: Duration = Duration::from_secs(20);
 
-/// How long a server remembers the columns of a table for tools that list them: they ask several times in a row.
+/// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 
 mod csv;
 mod document;
-mod postgres;
+pub(crate) mod postgres;
 mod table;
 mod text;
 
@@ -19,7 +19,7 @@ use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::Sink;
 
-pub(crate) use postgres::{EPOCH_DAYS, EPOCH_US, Forms, description, message, string};
+use postgres::Forms;
 pub use pyralog_text::terminal::plain;
 
 /// The forms of an answer.

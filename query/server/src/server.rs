@@ -1,27 +1,29 @@
-//! Queries over HTTP, and the console that asks them from a browser.
+//! The query server: its listeners, its HTTP routes, and the state that requests share.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `POST /sql` | the answer to a query, see [`ask`] |
-//! | `GET /rpc` | a WebSocket for the same queries, and for records, see [`rpc`] |
-//! | `GET /logs`, `GET /logs/{log}` | what logs hold and how fast they grow, see [`overview`] |
-//! | `GET /groups` | what consumer groups have read |
-//! | `GET /status`, `DELETE /queries/{id}` | what the servers are busy with, and an end to it |
+//! | `POST /sql` | the result of a query, see [`http`] |
+//! | `GET /rpc` | a WebSocket for queries and records, see [`rpc`] |
+//! | `GET /logs`, `GET /logs/{log}` | the size and growth rate of logs, see [`overview`] |
+//! | `GET /groups` | the committed offsets of consumer groups |
+//! | `GET /status`, `DELETE /queries/{id}` | the load of the servers, and query cancellation |
 //! | `GET /whoami` | the account of the caller, and its grants |
-//! | `GET /` and what lies beside it | the console, see [`page`] |
+//! | `GET /`, `GET /console/{file}` | the console, see [`page`] |
 //!
-//! The same queries can be sent in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
+//! Clients can also send queries in the [`PostgreSQL` protocol](postgres). Each request runs as its [`user`].
 //!
-//! Each query has a thread, so that planning and formatting never hold up other requests. Its answer goes through a channel with room
-//! for one part: a slow reader slows the query down, and one that has gone ends it.
+//! Each query has a thread, so that planning and formatting never delay other requests. Its result passes through a channel with a
+//! capacity of one part. A slow client therefore slows its query down, and a client that disconnects cancels it.
 
-mod ask;
+mod http;
 pub(crate) mod logins;
 mod overview;
 mod page;
 mod postgres;
+mod query;
 mod queue;
 mod rpc;
+mod session;
 mod system;
 mod user;
 
@@ -61,32 +63,32 @@ use pyralog_engine::settings::Settings;
 use queue::Queue;
 pub(crate) use system::Catalog;
 
-/// Where the server listens unless it is told or the port is taken.
+/// The default address of the HTTP listener.
 const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7490);
 
-/// What the server is told, beside the [`Settings`] of each query.
+/// The settings of the server, in addition to the [`Settings`] of each query.
 #[derive(Clone, Debug)]
 pub struct ServerSettings {
-    /// Address to listen on; port 0 takes any free one. `None` for the usual one, or any port if that is taken.
+    /// The HTTP address; port 0 selects a free port. `None` selects the default address, or a free port if the default is in use.
     pub listen: Option<SocketAddr>,
-    /// Address for the `PostgreSQL` protocol, if it is wanted.
+    /// The address of the `PostgreSQL` listener, if it is enabled.
     pub postgres: Option<SocketAddr>,
-    /// Whether other machines get in without TLS, and without accounts while there are none.
+    /// Whether remote clients may connect without TLS, and anonymously while there are no accounts.
     pub insecure: bool,
     /// The certificate of both listeners, if there is one.
     pub certificates: Certificates,
-    /// How to trust the log server when a user logs in there. It must have no password and no client certificate.
+    /// The TLS settings for user logins to the log server. It must have no password and no client certificate.
     pub trust: Security,
-    /// Names that browsers know this machine by, beside `localhost`.
+    /// The host names that browsers may use, in addition to `localhost`.
     pub names: Vec<String>,
-    /// Queries at a time.
+    /// The maximum number of concurrent queries.
     pub queries: usize,
-    /// Most bytes of an answer; `None` for no limit.
+    /// The maximum size of a result in bytes; `None` for no limit.
     pub bytes: Option<u64>,
 }
 
 impl ServerSettings {
-    /// Whether other machines can reach an address, and none of them could be answered.
+    /// Returns whether remote clients can reach an address but would all be rejected for lack of TLS.
     fn is_too_open(&self, address: SocketAddr) -> bool {
         !self.insecure && !address.ip().is_loopback() && self.certificates.current().is_none()
     }
@@ -94,11 +96,11 @@ impl ServerSettings {
     /// Listens on an address.
     ///
     /// # Errors
-    /// If it is taken, or open to other machines without permission.
+    /// Fails if the address is in use, or if it is reachable from other hosts without TLS.
     async fn bind(&self, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Failure> {
         if self.is_too_open(address) {
             let text = format!("other machines can reach {address}, and there is no certificate");
-            let hint = "`pyralog tls init` makes one, or name yours with --tls-certificate and --tls-key; --insecure goes without";
+            let hint = "create one with `pyralog tls init`, pass --tls-certificate and --tls-key, or allow plaintext with --insecure";
             return Err(Failure::usage(text).hint(hint));
         }
         let bound = async {
@@ -108,22 +110,22 @@ impl ServerSettings {
         };
         bound.await.map_err(|error| {
             let text = format!("cannot listen on {address}: {error}");
-            Failure::new(Status::Failure, text).hint("127.0.0.1:0 takes any free port")
+            Failure::new(Status::Failure, text).hint("127.0.0.1:0 selects a free port")
         })
     }
 }
 
-/// What requests share.
+/// The state that requests share.
 struct Shared {
     settings: Settings,
     access: HttpConfig,
     bytes: Option<u64>,
     certificates: Certificates,
     logins: Arc<Logins>,
-    /// What queries have found out.
+    /// The inferred schemas and other cached metadata.
     cache: QueryCache,
     queue: Queue,
-    /// Room for connections that [`rpc`] takes over.
+    /// Limits the number of WebSocket connections.
     sockets: Arc<Semaphore>,
 }
 
@@ -163,7 +165,7 @@ impl From<Failure> for HttpError {
     }
 }
 
-/// Where the server listens.
+/// The addresses on which the server listens.
 #[derive(Clone, Copy, Debug)]
 pub struct Listening {
     /// HTTP, and the console.
@@ -172,10 +174,10 @@ pub struct Listening {
     pub postgres: Option<SocketAddr>,
 }
 
-/// Listens, says where, and answers until it is dropped.
+/// Opens the listeners, reports their addresses to `listening`, and serves requests until the future is dropped.
 ///
 /// # Errors
-/// If the address cannot be listened on, or is open to other machines without permission.
+/// Fails if an address cannot be bound, or if it is reachable from other hosts without TLS.
 pub async fn serve(
     settings: Settings,
     server: ServerSettings,
@@ -211,13 +213,13 @@ pub async fn serve(
         tokio::spawn(accept(listener, move |stream| postgres::serve(stream, Arc::clone(&shared))));
     }
     let routes = routes(shared);
-    accept(listener, move |stream| answer(stream, server.certificates.clone(), routes.clone()))
+    accept(listener, move |stream| serve_http(stream, server.certificates.clone(), routes.clone()))
         .await;
     Ok(())
 }
 
-/// Answers the HTTP requests of a connection.
-async fn answer(stream: TcpStream, certificates: Certificates, routes: Router) {
+/// Serves the HTTP requests of a connection.
+async fn serve_http(stream: TcpStream, certificates: Certificates, routes: Router) {
     let Ok((stream, peer)) = pyralog_http::tls::accept(&certificates, stream).await else { return };
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -227,11 +229,11 @@ async fn answer(stream: TcpStream, certificates: Certificates, routes: Router) {
     let mut connection = http1::Builder::new();
     connection.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
     connection.max_buf_size(REQUEST_HEAD_BYTES_MAX);
-    // A client that breaks off is its own affair.
+    // An error affects only this connection.
     connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
 }
 
-/// Keeps materialized views up to date, so that a query finds their states, and removes copies of what logs have lost.
+/// Periodically refreshes materialized views, and removes the columnar copies of deleted records.
 async fn refresh(shared: &Shared) {
     let mut has_warned = false;
     loop {
@@ -248,7 +250,7 @@ async fn refresh(shared: &Shared) {
                     session.clean_copies().await?;
                     session.refresh_all().await
                 };
-                // A query of the log or view says what is wrong with it.
+                // The next query on the log or view reports the error.
                 bridge::bounded(None, pending(), refreshed).await.ok();
                 has_warned = false;
             }
@@ -257,7 +259,7 @@ async fn refresh(shared: &Shared) {
                 eprintln!("warning: this program's own account cannot look up views: {text}");
                 has_warned = true;
             }
-            Err(_) => {} // Without a server there is nothing to do; queries say so.
+            Err(_) => {} // Queries report that the log server is unavailable.
         }
         sleep(REFRESH_PAUSE).await;
     }
@@ -265,7 +267,7 @@ async fn refresh(shared: &Shared) {
 
 fn routes(shared: Arc<Shared>) -> Router {
     Router::new()
-        .route("/sql", post(ask::ask))
+        .route("/sql", post(http::run_query))
         .route("/rpc", get(rpc::connect))
         .route("/logs", get(overview::logs))
         .route("/logs/{log}", get(overview::log))
@@ -280,7 +282,7 @@ fn routes(shared: Arc<Shared>) -> Router {
         .with_state(shared)
 }
 
-/// Serves so many connections at once; later ones wait in the backlog of the kernel.
+/// Serves up to [`CONNECTIONS_MAX`] connections concurrently. Further connections wait in the kernel's backlog.
 async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -292,6 +294,9 @@ where
             sleep(ACCEPT_PAUSE).await; // Out of descriptors, for example.
             continue;
         };
+        // Without this option, a response of several messages waits 40 ms for a delayed acknowledgement. A socket on which the
+        // call fails is already closed.
+        stream.set_nodelay(true).ok();
         let done = serve(stream);
         tokio::spawn(async move {
             done.await;
@@ -305,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_machines_get_in_only_where_that_is_wanted() {
+    fn remote_addresses_require_tls_or_the_insecure_flag() {
         let mut server = ServerSettings {
             listen: None,
             postgres: None,

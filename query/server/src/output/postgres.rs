@@ -1,49 +1,217 @@
-//! An answer as messages of the `PostgreSQL` protocol: a description of the rows, the rows, and how many there were.
+//! Encodes a result as messages of the `PostgreSQL` protocol: `RowDescription`, `DataRow` and `CommandComplete`.
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, BinaryArray, RecordBatch};
-use datafusion::arrow::compute::cast;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
+use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
-    DataType, Date32Type, FieldRef, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
-    SchemaRef, TimeUnit, TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, FieldRef, Float32Type,
+    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit,
+    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::EncoderOptions;
 use datafusion::arrow::util::display::FormatOptions;
 
 use super::text::Texts;
-use pyralog_engine::session::Description;
 
-/// Values as `PostgreSQL` writes them.
+/// The OIDs that identify types in every `PostgreSQL` server (`pg_type.dat`).
+pub(crate) mod oid {
+    pub(crate) const UNSPECIFIED: u32 = 0;
+    pub(crate) const BOOL: u32 = 16;
+    pub(crate) const BYTEA: u32 = 17;
+    pub(crate) const INT8: u32 = 20;
+    pub(crate) const INT2: u32 = 21;
+    pub(crate) const INT4: u32 = 23;
+    pub(crate) const TEXT: u32 = 25;
+    pub(crate) const OID: u32 = 26;
+    pub(crate) const JSON: u32 = 114;
+    pub(crate) const FLOAT4: u32 = 700;
+    pub(crate) const FLOAT8: u32 = 701;
+    pub(crate) const UNKNOWN: u32 = 705;
+    pub(crate) const DATE: u32 = 1082;
+    pub(crate) const TIME: u32 = 1083;
+    pub(crate) const TIMESTAMP: u32 = 1114;
+    pub(crate) const TIMESTAMPTZ: u32 = 1184;
+    pub(crate) const INTERVAL: u32 = 1186;
+    pub(crate) const NUMERIC: u32 = 1700;
+    pub(crate) const UUID: u32 = 2950;
+    pub(crate) const JSONB: u32 = 3802;
+}
+
+/// The text formats of `DateStyle = ISO`.
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()
     .with_display_error(false)
     .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
-    .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
+    .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%::z"));
 
-/// Days from 1970 to 2000, from where dates and times are counted in binary form.
+/// Days from 1970 to 2000, which is the epoch of dates and timestamps in binary format.
 pub(crate) const EPOCH_DAYS: i32 = 10_957;
-/// The same in microseconds.
-pub(crate) const EPOCH_US: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
+/// Microseconds per day.
+const DAY_US: i64 = 86_400_000_000;
+/// Microseconds from 1970 to 2000.
+pub(crate) const EPOCH_US: i64 = EPOCH_DAYS as i64 * DAY_US;
 
-/// The form in which a client wants a column, by its index: one for all, one for each, or none for text.
+/// The formats in which a client wants its values.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Forms(pub(crate) Vec<u16>);
+pub(crate) struct Forms {
+    /// The format codes of a `Bind` message: none for text, one for all values, or one per value.
+    pub(crate) codes: Vec<u16>,
+    /// The time zone of the session, in which timestamps are shown.
+    pub(crate) time_zone: Arc<str>,
+}
 
 impl Forms {
-    fn is_binary(&self, column: usize) -> bool {
-        let form = if self.0.len() == 1 { self.0.first() } else { self.0.get(column) };
-        form == Some(&1)
+    pub(crate) fn is_binary(&self, index: usize) -> bool {
+        self.codes.get(if self.codes.len() == 1 { 0 } else { index }) == Some(&1)
     }
 }
 
-/// An answer in the making.
+/// The encoder of one result.
 #[derive(Debug)]
 pub(super) struct Messages {
     pub(super) text: Vec<u8>,
     forms: Forms,
-    rows: u64,
 }
 
-/// Appends a message: its kind, its length, and what `body` writes.
+impl Messages {
+    /// Starts a result with its `RowDescription`.
+    pub(super) fn new(schema: &SchemaRef, forms: Forms) -> Self {
+        Self { text: row_description(schema, &forms), forms }
+    }
+
+    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
+        let (schema, options) = (rows.schema(), EncoderOptions::default());
+        let arrays = rows.columns().iter().map(|array| normalize(array, &self.forms.time_zone));
+        let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
+        let mut columns = Vec::with_capacity(arrays.len());
+        for (index, (field, array)) in schema.fields().iter().zip(&arrays).enumerate() {
+            let column = Column::new(field, array, &options, self.forms.is_binary(index))?;
+            columns.push((array.logical_nulls(), column));
+        }
+        let mut written = Ok(());
+        for row in 0..rows.num_rows() {
+            message(&mut self.text, b'D', |out| {
+                count(out, columns.len());
+                for (nulls, column) in &mut columns {
+                    if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                        out.extend_from_slice(&(-1_i32).to_be_bytes());
+                        continue;
+                    }
+                    let start = out.len();
+                    out.extend_from_slice(&[0; 4]);
+                    if let Err(error) = column.write(row, out) {
+                        written = Err(error);
+                    }
+                    let length = u32::try_from(out.len() - start - 4);
+                    let length = length.expect("a batch has less than 4 GiB").to_be_bytes();
+                    out[start..start + 4].copy_from_slice(&length);
+                }
+            });
+        }
+        written
+    }
+
+    /// Marks the end of the result. The connection supplies the command tag, because a client can fetch the rows in parts.
+    pub(super) fn finish(&mut self) {
+        message(&mut self.text, b'C', |out| string(out, ""));
+    }
+}
+
+/// The encoder of one normalized column.
+struct Column<'a> {
+    oid: u32,
+    is_binary: bool,
+    array: &'a ArrayRef,
+    texts: Texts<'a>,
+    buffer: String,
+}
+
+impl<'a> Column<'a> {
+    fn new(
+        field: &'a FieldRef,
+        array: &'a ArrayRef,
+        options: &'a EncoderOptions,
+        is_binary: bool,
+    ) -> Result<Self, ArrowError> {
+        let texts = Texts::formatted(field, array, (options, &OPTIONS))?;
+        Ok(Self {
+            oid: type_of(array.data_type()).0,
+            is_binary,
+            array,
+            texts,
+            buffer: String::new(),
+        })
+    }
+
+    fn value<T: ArrowPrimitiveType>(&self, row: usize) -> T::Native {
+        self.array.as_primitive::<T>().value(row)
+    }
+
+    /// Appends the value of a row that is not null.
+    fn write(&mut self, row: usize, out: &mut Vec<u8>) -> Result<(), ArrowError> {
+        match self.oid {
+            _ if !self.is_binary => out.extend_from_slice(self.text(row)?.as_bytes()),
+            oid::BOOL => out.push(self.array.as_boolean().value(row).into()),
+            oid::BYTEA => out.extend_from_slice(self.array.as_binary::<i32>().value(row)),
+            oid::INT2 => out.extend(self.value::<Int16Type>(row).to_be_bytes()),
+            oid::INT4 => out.extend(self.value::<Int32Type>(row).to_be_bytes()),
+            oid::INT8 => out.extend(self.value::<Int64Type>(row).to_be_bytes()),
+            oid::FLOAT4 => out.extend(self.value::<Float32Type>(row).to_be_bytes()),
+            oid::FLOAT8 => out.extend(self.value::<Float64Type>(row).to_be_bytes()),
+            oid::TIME => out.extend(self.value::<Time64MicrosecondType>(row).to_be_bytes()),
+            oid::DATE => {
+                out.extend(self.value::<Date32Type>(row).saturating_sub(EPOCH_DAYS).to_be_bytes());
+            }
+            oid::TIMESTAMP | oid::TIMESTAMPTZ => {
+                let time_us = self.value::<TimestampMicrosecondType>(row);
+                out.extend(time_us.saturating_sub(EPOCH_US).to_be_bytes());
+            }
+            oid::INTERVAL => {
+                let (months, days, time_us) = self.interval(row);
+                out.extend(time_us.to_be_bytes());
+                out.extend([days, months].into_iter().flat_map(i32::to_be_bytes));
+            }
+            oid::NUMERIC => numeric(self.text(row)?, out),
+            _ => out.extend_from_slice(self.text(row)?.as_bytes()),
+        }
+        Ok(())
+    }
+
+    fn text(&mut self, row: usize) -> Result<&str, ArrowError> {
+        self.buffer.clear();
+        match self.oid {
+            oid::INTERVAL => interval(self.interval(row), &mut self.buffer),
+            oid::BYTEA => {
+                self.buffer.push_str("\\x");
+                self.texts.write(row, &mut self.buffer)?;
+            }
+            _ => self.texts.write(row, &mut self.buffer)?,
+        }
+        Ok(match (self.oid, self.buffer.as_str()) {
+            (oid::BOOL, text) => &text[..1],
+            (oid::FLOAT4 | oid::FLOAT8, "inf") => "Infinity",
+            (oid::FLOAT4 | oid::FLOAT8, "-inf") => "-Infinity",
+            // Only historical UTC offsets have seconds.
+            (oid::TIMESTAMPTZ, text) => text.strip_suffix(":00").unwrap_or(text),
+            (_, text) => text,
+        })
+    }
+
+    /// Returns the months, days and microseconds of an interval or a duration.
+    fn interval(&self, row: usize) -> (i32, i32, i64) {
+        if let Some(durations) = self.array.as_primitive_opt::<DurationMicrosecondType>() {
+            let time_us = durations.value(row);
+            let days = i32::try_from(time_us / DAY_US).expect("an i64 has fewer than 2^27 days");
+            return (0, days, time_us % DAY_US);
+        }
+        let value = self.value::<IntervalMonthDayNanoType>(row);
+        (value.months, value.days, value.nanoseconds / 1000)
+    }
+}
+
+/// Appends a message with this type byte. `body` writes its contents.
 pub(crate) fn message(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out.push(kind);
     let start = out.len();
@@ -53,173 +221,118 @@ pub(crate) fn message(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Appends text up to its first zero, which ends it.
+/// Appends a null-terminated string. Text after an embedded null byte is dropped.
 pub(crate) fn string(out: &mut Vec<u8>, text: &str) {
     out.extend(text.bytes().take_while(|byte| *byte != 0));
     out.push(0);
 }
 
-/// The number that a type has in every `PostgreSQL` server (`pg_type.dat`), and the length of its values, if all have the same.
-fn kind(kind: &DataType) -> (u32, i16) {
-    match kind {
-        DataType::Boolean => (16, 1),
-        DataType::Binary | DataType::LargeBinary | DataType::BinaryView => (17, -1),
-        DataType::Int8 | DataType::Int16 | DataType::UInt8 => (21, 2),
-        DataType::Int32 | DataType::UInt16 => (23, 4),
-        DataType::Int64 | DataType::UInt32 => (20, 8),
-        DataType::Float16 | DataType::Float32 => (700, 4),
-        DataType::Float64 => (701, 8),
-        DataType::UInt64 | DataType::Decimal128(..) | DataType::Decimal256(..) => (1700, -1),
-        DataType::Date32 | DataType::Date64 => (1082, 4),
-        DataType::Timestamp(_, None) => (1114, 8),
-        DataType::Timestamp(_, Some(_)) => (1184, 8),
-        kind if kind.is_nested() => (114, -1),
-        _ => (25, -1),
+/// Returns the OID of the `PostgreSQL` type that represents an Arrow type, and the length of its values, or -1 if that varies.
+pub(crate) fn type_of(data_type: &DataType) -> (u32, i16) {
+    match data_type {
+        DataType::Boolean => (oid::BOOL, 1),
+        DataType::Int8 | DataType::Int16 | DataType::UInt8 => (oid::INT2, 2),
+        DataType::Int32 | DataType::UInt16 => (oid::INT4, 4),
+        DataType::Int64 | DataType::UInt32 => (oid::INT8, 8),
+        DataType::Float16 | DataType::Float32 => (oid::FLOAT4, 4),
+        DataType::Float64 => (oid::FLOAT8, 8),
+        DataType::Date32 | DataType::Date64 => (oid::DATE, 4),
+        DataType::Time32(_) | DataType::Time64(_) => (oid::TIME, 8),
+        DataType::Timestamp(_, None) => (oid::TIMESTAMP, 8),
+        DataType::Timestamp(_, Some(_)) => (oid::TIMESTAMPTZ, 8),
+        DataType::Interval(_) | DataType::Duration(_) => (oid::INTERVAL, 16),
+        DataType::Dictionary(_, values) => type_of(values),
+        other if other.is_numeric() => (oid::NUMERIC, -1),
+        other if other.is_binary() => (oid::BYTEA, -1),
+        other if other.is_nested() => (oid::JSON, -1),
+        _ => (oid::TEXT, -1),
     }
 }
 
-/// Appends a number of columns.
-fn number(out: &mut Vec<u8>, columns: usize) {
-    // The protocol counts in two bytes; an object has at most 512 names.
-    out.extend_from_slice(&u16::try_from(columns).unwrap_or(u16::MAX).to_be_bytes());
+/// Returns the Arrow type that represents a `PostgreSQL` type. Types without a counterpart are text.
+pub(crate) fn arrow_type(oid: u32, time_zone: &Arc<str>) -> DataType {
+    match oid {
+        oid::BOOL => DataType::Boolean,
+        oid::BYTEA => DataType::Binary,
+        oid::INT2 => DataType::Int16,
+        oid::INT4 => DataType::Int32,
+        oid::INT8 | oid::OID => DataType::Int64,
+        oid::FLOAT4 => DataType::Float32,
+        oid::FLOAT8 => DataType::Float64,
+        oid::NUMERIC => DataType::Decimal128(20, 0),
+        oid::DATE => DataType::Date32,
+        oid::TIME => DataType::Time64(TimeUnit::Microsecond),
+        oid::TIMESTAMP => DataType::Timestamp(TimeUnit::Microsecond, None),
+        oid::TIMESTAMPTZ => DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::clone(time_zone))),
+        oid::INTERVAL => DataType::Interval(IntervalUnit::MonthDayNano),
+        _ => DataType::Utf8,
+    }
 }
 
-/// Appends the description of columns.
-fn describe(out: &mut Vec<u8>, schema: &SchemaRef, forms: &Forms) {
-    message(out, b'T', |out| {
-        number(out, schema.fields().len());
+/// Returns the `RowDescription` message for a result.
+pub(crate) fn row_description(schema: &SchemaRef, forms: &Forms) -> Vec<u8> {
+    let mut out = Vec::new();
+    message(&mut out, b'T', |out| {
+        count(out, schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
-            let (kind, length) = kind(field.data_type());
+            let (oid, length) = type_of(field.data_type());
             string(out, field.name());
-            out.extend_from_slice(&[0; 6]); // Of no table.
-            out.extend_from_slice(&kind.to_be_bytes());
+            out.extend_from_slice(&[0; 6]); // No table OID and no column number.
+            out.extend_from_slice(&oid.to_be_bytes());
             out.extend_from_slice(&length.to_be_bytes());
             out.extend_from_slice(&(-1_i32).to_be_bytes());
             out.extend_from_slice(&u16::from(forms.is_binary(index)).to_be_bytes());
         }
     });
-}
-
-/// What a statement takes and gives. `types` are those of its arguments that the client has chosen; zero stands for none.
-pub(crate) fn description(types: &[u32], description: &Description) -> Vec<u8> {
-    let Description { arguments, schema } = description;
-    let numbers = arguments.keys().filter_map(|name| name.strip_prefix('$')?.parse().ok());
-    let count = numbers.max().unwrap_or(0).max(types.len());
-    let mut out = Vec::new();
-    message(&mut out, b't', |out| {
-        number(out, count);
-        for index in 0..count {
-            let chosen = types.get(index).copied().filter(|kind| *kind != 0);
-            let inferred = || arguments.get(&format!("${}", index + 1))?.as_ref();
-            let kind = chosen.unwrap_or_else(|| kind(inferred().unwrap_or(&DataType::Utf8)).0);
-            out.extend_from_slice(&kind.to_be_bytes());
-        }
-    });
-    describe(&mut out, schema, &Forms::default());
     out
 }
 
-/// The values of a column in the form that a client wants.
-enum Values<'a> {
-    /// Text of this kind.
-    Text(u32, Texts<'a>),
-    /// Decimal numbers in binary form.
-    Numeric(Texts<'a>),
-    Bytes(BinaryArray),
-    /// Values of so many bytes each.
-    Fixed(usize, Vec<u8>),
+/// Appends a number of columns or parameters, which the protocol stores in two bytes.
+pub(crate) fn count(out: &mut Vec<u8>, count: usize) {
+    out.extend_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes());
 }
 
-impl<'a> Values<'a> {
-    fn new(
-        field: &'a FieldRef,
-        column: &'a ArrayRef,
-        options: &'a EncoderOptions,
-        is_binary: bool,
-    ) -> Result<Self, ArrowError> {
-        let texts = Texts::formatted(field, column, (options, &OPTIONS))?;
-        let (kind, length) = kind(column.data_type());
-        if !is_binary {
-            return Ok(Self::Text(kind, texts));
+/// Converts a column to the Arrow type from which its `PostgreSQL` type is encoded.
+fn normalize(array: &ArrayRef, time_zone: &Arc<str>) -> Result<ArrayRef, ArrowError> {
+    let target = match (array.data_type(), type_of(array.data_type()).0) {
+        (_, oid::TEXT | oid::JSON | oid::NUMERIC) => return Ok(Arc::clone(array)),
+        (DataType::Duration(_), _) => DataType::Duration(TimeUnit::Microsecond),
+        (_, oid) => arrow_type(oid, time_zone),
+    };
+    cast_with_options(array, &target, &CastOptions { safe: false, ..CastOptions::default() })
+}
+
+/// Appends an interval in the text format of `IntervalStyle = postgres`.
+fn interval((months, days, time_us): (i32, i32, i64), out: &mut String) {
+    for (number, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
+        if number != 0 {
+            let plural = if number == 1 { "" } else { "s" };
+            write!(out, "{number} {unit}{plural} ").expect("it is a String");
         }
-        let all = |kind| cast(column, &kind);
-        let bytes = match kind {
-            16 => column.as_boolean().values().iter().map(u8::from).collect(),
-            17 => return Ok(Self::Bytes(all(DataType::Binary)?.as_binary().clone())),
-            20 => {
-                bytes(all(DataType::Int64)?.as_primitive::<Int64Type>().values(), i64::to_be_bytes)
-            }
-            21 => {
-                bytes(all(DataType::Int16)?.as_primitive::<Int16Type>().values(), i16::to_be_bytes)
-            }
-            23 => {
-                bytes(all(DataType::Int32)?.as_primitive::<Int32Type>().values(), i32::to_be_bytes)
-            }
-            700 => bytes(
-                all(DataType::Float32)?.as_primitive::<Float32Type>().values(),
-                f32::to_be_bytes,
-            ),
-            701 => bytes(
-                all(DataType::Float64)?.as_primitive::<Float64Type>().values(),
-                f64::to_be_bytes,
-            ),
-            1082 => {
-                let since = |days: i32| days.wrapping_sub(EPOCH_DAYS).to_be_bytes();
-                bytes(all(DataType::Date32)?.as_primitive::<Date32Type>().values(), since)
-            }
-            1114 | 1184 => {
-                let since = |time: i64| time.wrapping_sub(EPOCH_US).to_be_bytes();
-                let zone = match column.data_type() {
-                    DataType::Timestamp(_, zone) => zone.clone(),
-                    _ => None,
-                };
-                let times = all(DataType::Timestamp(TimeUnit::Microsecond, zone))?;
-                bytes(times.as_primitive::<TimestampMicrosecondType>().values(), since)
-            }
-            1700 => return Ok(Self::Numeric(texts)),
-            _ => return Ok(Self::Text(kind, texts)), // Text is the same in both forms.
+    }
+    if time_us != 0 || out.is_empty() {
+        let sign = if time_us < 0 {
+            "-"
+        } else if days < 0 || months < 0 {
+            "+"
+        } else {
+            ""
         };
-        Ok(Self::Fixed(usize::try_from(length).expect("such values have a length"), bytes))
+        let (seconds, micros) =
+            (time_us.unsigned_abs() / 1_000_000, time_us.unsigned_abs() % 1_000_000);
+        let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+        write!(out, "{sign}{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
+            .expect("it is a String");
     }
-
-    /// Appends the value of a row that is not null.
-    fn write(&mut self, row: usize, out: &mut Vec<u8>) -> Result<(), ArrowError> {
-        let mut value = String::new();
-        match self {
-            Self::Fixed(length, bytes) => {
-                out.extend_from_slice(&bytes[row * *length..(row + 1) * *length]);
-            }
-            Self::Bytes(values) => out.extend_from_slice(values.value(row)),
-            Self::Numeric(texts) => {
-                texts.write(row, &mut value)?;
-                numeric(&value, out);
-            }
-            Self::Text(kind, texts) => {
-                if *kind == 17 {
-                    value.push_str("\\x");
-                }
-                texts.write(row, &mut value)?;
-                if *kind == 16 {
-                    value.truncate(1);
-                }
-                out.extend_from_slice(value.as_bytes());
-            }
-        }
-        Ok(())
-    }
+    out.truncate(out.trim_end_matches('0').trim_end_matches(['.', ' ']).len());
 }
 
-/// Values one behind the other.
-fn bytes<T: Copy, const LENGTH: usize>(values: &[T], write: impl Fn(T) -> [u8; LENGTH]) -> Vec<u8> {
-    values.iter().flat_map(|value| write(*value)).collect()
-}
-
-/// Appends a decimal number in binary form: digits in groups of four, from the point outwards.
+/// Appends a decimal number in binary format, which groups its digits in fours on both sides of the decimal point.
 fn numeric(text: &str, out: &mut Vec<u8>) {
     let (sign, text) = text.strip_prefix('-').map_or((0, text), |text| (0x4000, text));
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let (before, behind) = (whole.len().next_multiple_of(4), fraction.len().next_multiple_of(4));
-    let digits = format!("{whole:0>before$}{fraction:0<behind$}");
+    let (before, after) = (whole.len().next_multiple_of(4), fraction.len().next_multiple_of(4));
+    let digits = format!("{whole:0>before$}{fraction:0<after$}");
     let short = |number: usize| u16::try_from(number).expect("numbers have up to 76 digits");
     for field in [short(digits.len() / 4), short(before / 4) - 1, sign, short(fraction.len())] {
         out.extend_from_slice(&field.to_be_bytes());
@@ -227,70 +340,5 @@ fn numeric(text: &str, out: &mut Vec<u8>) {
     for group in digits.as_bytes().chunks(4) {
         let group = group.iter().fold(0, |group, digit| group * 10 + u16::from(digit - b'0'));
         out.extend_from_slice(&group.to_be_bytes());
-    }
-}
-
-impl Messages {
-    /// With the description of the columns.
-    pub(super) fn new(schema: &SchemaRef, forms: Forms) -> Self {
-        let mut text = Vec::new();
-        describe(&mut text, schema, &forms);
-        Self { text, forms, rows: 0 }
-    }
-
-    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), EncoderOptions::default());
-        let mut columns = Vec::with_capacity(rows.num_columns());
-        for (index, (field, column)) in schema.fields().iter().zip(rows.columns()).enumerate() {
-            let values = Values::new(field, column, &options, self.forms.is_binary(index))?;
-            columns.push((column.logical_nulls(), values));
-        }
-        let mut written = Ok(());
-        for row in 0..rows.num_rows() {
-            message(&mut self.text, b'D', |out| {
-                number(out, columns.len());
-                for (nulls, values) in &mut columns {
-                    if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                        out.extend_from_slice(&(-1_i32).to_be_bytes());
-                        continue;
-                    }
-                    let start = out.len();
-                    out.extend_from_slice(&[0; 4]);
-                    if let Err(error) = values.write(row, out) {
-                        written = Err(error);
-                    }
-                    let length = u32::try_from(out.len() - start - 4);
-                    let length = length.expect("a batch has less than 4 GiB").to_be_bytes();
-                    out[start..start + 4].copy_from_slice(&length);
-                }
-            });
-        }
-        self.rows += rows.num_rows() as u64;
-        written
-    }
-
-    pub(super) fn finish(&mut self) {
-        let tag = format!("SELECT {}", self.rows);
-        message(&mut self.text, b'C', |out| string(out, &tag));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn decimal_numbers_are_cut_into_groups_of_four_digits() {
-        for (text, expected) in [
-            ("0", &[1, 0, 0, 0, 0][..]),
-            ("-12345.678", &[3, 1, 0x4000, 3, 1, 2345, 6780]),
-            ("18446744073709551615", &[5, 4, 0, 0, 1844, 6744, 737, 955, 1615]),
-        ] {
-            let mut out = Vec::new();
-            numeric(text, &mut out);
-            let (fields, _) = out.as_chunks::<2>();
-            let fields: Vec<u16> = fields.iter().map(|field| u16::from_be_bytes(*field)).collect();
-            assert_eq!(fields, expected, "{text}");
-        }
     }
 }

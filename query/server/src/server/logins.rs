@@ -1,11 +1,11 @@
 //! The query server's connections to the log server, one client for each name and password.
 //!
-//! A password is checked by logging in with it. The client is kept under a keyed hash of name and password, because HTTP sends them
-//! with every request. Rights are never kept: each use asks the log server again.
+//! A password is verified by logging in with it. The client is cached under a keyed hash of the name and password, because HTTP
+//! sends them with every request. Rights are never cached: each use requests them from the log server.
 //!
-//! The log server makes a wrong password slow. A kept client would answer the right one at once, and so tell it from the wrong ones
-//! without that pause. So looking a password up and checking it take the same *turn*, which depends on the caller's address and the
-//! name, and a check keeps its turn even if the caller leaves.
+//! The log server delays its response to a wrong password. A cached client would accept the right password immediately, so an
+//! attacker would not have to wait for that delay. The cache lookup and the verification therefore hold the same lock, a *turn*,
+//! which is selected by the caller's address and the name. A verification keeps its turn even if the caller disconnects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,12 +46,12 @@ pub(crate) struct Login {
 /// The logins of a query server.
 pub(crate) struct Logins {
     settings: Settings,
-    /// How to trust the log server. It has no password and no client certificate, which would count for every user.
+    /// The TLS settings for the log server. They have no password or client certificate, which would apply to every user.
     trust: Security,
     secret: Key,
-    /// With the time of their last use.
-    kept: SharedCell<BTreeMap<Key, (Arc<Login>, Instant)>>,
-    stranger: OnceCell<Arc<Login>>,
+    /// The cached logins, with the time of their last use.
+    cached: SharedCell<BTreeMap<Key, (Arc<Login>, Instant)>>,
+    anonymous: OnceCell<Arc<Login>>,
     turns: Vec<Arc<Mutex<()>>>,
     checks: Semaphore,
 }
@@ -68,13 +68,13 @@ impl Login {
         Arc::new(Self { client, account, catalog: Catalog::default() })
     }
 
-    /// What it may do now.
+    /// Returns the current rights of the login.
     ///
     /// # Errors
-    /// If the login has ended, or the log server does not answer.
+    /// Fails if the login has ended, or if the log server is unavailable.
     pub(crate) async fn rights(&self) -> Result<Rights, Failure> {
         let rights = rights(&self.client).await.map_err(refused)?;
-        // The log server has got its first account or lost its last, so the connections of the client differ in who they are.
+        // The first account was created or the last one was removed, so the client's connections have different identities.
         if rights.account != self.account {
             let text = "the accounts have changed: log in again";
             return Err(ErrorReply::new(ErrorCode::LoginRequired, text).into());
@@ -85,7 +85,7 @@ impl Login {
 
 impl Logins {
     /// # Errors
-    /// If the system has no random numbers.
+    /// Fails if the operating system provides no random numbers.
     pub(crate) fn new(settings: Settings, trust: Security) -> Result<Arc<Self>, Failure> {
         let mut secret = Key::default();
         getrandom::fill(&mut secret).map_err(|error| {
@@ -95,8 +95,8 @@ impl Logins {
             settings,
             trust,
             secret,
-            kept: SharedCell::default(),
-            stranger: OnceCell::new(),
+            cached: SharedCell::default(),
+            anonymous: OnceCell::new(),
             turns: (0..LOGIN_TURNS).map(|_| Arc::default()).collect(),
             checks: Semaphore::new(LOGIN_CHECKS_MAX),
         }))
@@ -105,7 +105,7 @@ impl Logins {
     /// Logs in a caller at this address. Without credentials that succeeds only while the log server has no accounts.
     ///
     /// # Errors
-    /// If the log server refuses the login or does not answer, or if too many logins wait.
+    /// Fails if the log server rejects the login or is unavailable, or if too many logins are waiting.
     pub(crate) async fn of(
         self: &Arc<Self>,
         address: IpAddr,
@@ -116,7 +116,7 @@ impl Logins {
                 let client = bridge::connect(&self.settings, &self.trust).await;
                 client.map(|client| Login::new(client, String::new()))
             };
-            let login = self.stranger.get_or_try_init(connect).await.map_err(refused)?;
+            let login = self.anonymous.get_or_try_init(connect).await.map_err(refused)?;
             return Ok((Arc::clone(login), login.rights().await?));
         };
         if name.len() + password.len() > CREDENTIALS_BYTES_MAX {
@@ -139,7 +139,7 @@ impl Logins {
 
     /// Closes the clients that no request has used for a while: they count against the quotas of their users.
     pub(crate) fn close_idle(&self) {
-        self.kept.change(|kept| kept.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE_MAX));
+        self.cached.change(|cached| cached.retain(|_, (_, used)| used.elapsed() < LOGIN_IDLE_MAX));
     }
 
     async fn enter(
@@ -152,14 +152,14 @@ impl Logins {
         let mut rights = login.rights().await;
         if rights.as_ref().is_err_and(Failure::needs_login) {
             // The password may still be right: the account may be newer than the client.
-            self.kept.change(|kept| drop(kept.remove(&key)));
+            self.cached.change(|cached| drop(cached.remove(&key)));
             login = self.find(key, turn, security).await?;
             rights = login.rights().await;
         }
         Ok((login, rights?))
     }
 
-    /// The login that is kept under this key, or a new one.
+    /// Returns the login that is cached under this key, or logs in.
     async fn find(
         self: &Arc<Self>,
         key: Key,
@@ -169,8 +169,8 @@ impl Logins {
         let turn = &self.turns[usize::from(u16::from_le_bytes([turn[0], turn[1]])) % LOGIN_TURNS];
         let turn = timeout(LOGIN_WAIT, Arc::clone(turn).lock_owned()).await.map_err(|_| busy())?;
         let mut found = None;
-        self.kept.change(|kept| {
-            if let Some((login, used)) = kept.get_mut(&key) {
+        self.cached.change(|cached| {
+            if let Some((login, used)) = cached.get_mut(&key) {
                 (found, *used) = (Some(Arc::clone(login)), Instant::now());
             }
         });
@@ -185,19 +185,19 @@ impl Logins {
         checked.await.map_err(|error| Failure::new(Status::Failure, error.to_string()))?
     }
 
-    /// Logs in, and keeps the client.
+    /// Logs in, and caches the client.
     async fn check(&self, key: Key, security: &Security) -> Result<Arc<Login>, Failure> {
         let _permit = timeout(LOGIN_WAIT, self.checks.acquire()).await.map_err(|_| busy())?;
         let client = bridge::connect(&self.settings, security).await.map_err(refused)?;
         let account = rights(&client).await.map_err(refused)?.account;
         let login = Login::new(client, account);
-        self.kept.change(|kept| {
-            if kept.len() >= LOGINS_MAX
-                && let Some((&oldest, _)) = kept.iter().min_by_key(|(_, (_, used))| *used)
+        self.cached.change(|cached| {
+            if cached.len() >= LOGINS_MAX
+                && let Some((&oldest, _)) = cached.iter().min_by_key(|(_, (_, used))| *used)
             {
-                kept.remove(&oldest);
+                cached.remove(&oldest);
             }
-            kept.insert(key, (Arc::clone(&login), Instant::now()));
+            cached.insert(key, (Arc::clone(&login), Instant::now()));
         });
         Ok(login)
     }
@@ -212,5 +212,5 @@ impl Logins {
 }
 
 fn busy() -> Failure {
-    Failure::new(Status::Unavailable, "many passwords wait to be checked: try again")
+    Failure::new(Status::Unavailable, "too many logins are waiting: try again")
 }

@@ -1,76 +1,59 @@
-//! The `PostgreSQL` protocol, version 3, as far as queries need it: tools and drivers connect with it.
-//!
-//! A client sends queries as text (`Q`), or prepares, binds and executes them, in text or binary form. What drivers say about
-//! transactions and their settings is answered and has no effect, because each query reads a snapshot of its own.
+//! The `PostgreSQL` protocol, version 3: the simple and the extended query protocol, with values in text or binary format.
 
+mod control;
 mod fields;
+mod parameters;
+mod portal;
 mod startup;
+mod statement;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::sql::sqlparser::ast::Statement as Sql;
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::parser::Parser;
 use pyralog_client::ErrorCode;
 use pyralog_http::tls::Stream;
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::ask::{Part, Question, Wanted};
-use super::queue::Place;
-use super::system::SETTINGS;
+use super::Shared;
+use super::session::{ConnectionSession, REPORTED, Variables};
 use super::user::User;
-use super::{Shared, ask};
-use crate::limits::{PREPARED_MAX, SILENCE_MAX, SQL_BYTES_MAX};
-use crate::output::{Forms, message, string};
-use fields::{Fields, argument};
+use crate::limits::{PREPARED_MAX, SILENCE_MAX, SKIPPED_BYTES_MAX, SQL_BYTES_MAX};
+use crate::output::postgres::{message, string};
+use control::Transaction;
+use fields::Fields;
+use portal::Portal;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::session::parse;
+use statement::{Prepared, RESULT_TYPE_CHANGED, split};
 
-/// A query with its arguments, and its answer once that has begun.
-struct Portal {
-    question: Question,
-    forms: Forms,
-    answer: Option<(mpsc::Receiver<Part>, Place)>,
-    /// Messages that were received and not sent yet.
-    rest: Bytes,
-}
+type ClientStream = BufReader<Box<dyn Stream>>;
 
-/// A prepared statement.
-#[derive(Clone)]
-struct Prepared {
-    sql: String,
-    /// The types of its arguments, as far as the client or this server has said them.
-    types: Vec<u32>,
-}
-
+/// The connection of an authenticated client.
 struct Connection {
-    stream: BufReader<Box<dyn Stream>>,
+    stream: ClientStream,
     user: User,
-    /// What the client has to say to end its query from another connection.
+    /// The secret with which the client cancels a query from another connection.
     key: u64,
-    /// Whether it has begun a transaction: until that ends, it goes on with the answers that it has begun to read.
-    is_in_transaction: bool,
-    statements: BTreeMap<String, Prepared>,
+    session: ConnectionSession,
+    /// The variables as the client last received them, or `None` before the first `ReadyForQuery`.
+    reported: Option<Variables>,
+    transaction: Option<Transaction>,
+    statements: BTreeMap<String, Arc<Prepared>>,
     portals: BTreeMap<String, Portal>,
 }
 
-/// Why a message was not carried out.
+/// The reason why a message was not executed.
 enum Stop {
-    /// The connection is of no use any more.
-    Gone(io::Error),
+    Disconnected(io::Error),
     Failed(Failure),
 }
 
 impl From<io::Error> for Stop {
     fn from(error: io::Error) -> Self {
-        Self::Gone(error)
+        Self::Disconnected(error)
     }
 }
 
@@ -80,114 +63,134 @@ impl From<Failure> for Stop {
     }
 }
 
-/// Talks to a client until it goes.
+/// Serves a client until it disconnects.
 pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
-    let (statements, portals) = (BTreeMap::new(), BTreeMap::new());
     let Ok(key) = getrandom::u64() else { return };
-    let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared))).await;
+    let session = ConnectionSession::for_postgres();
+    let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared, &session))).await;
     let Ok(Ok(Some((stream, user)))) = greeted else { return };
-    let stream = BufReader::new(stream);
-    let mut connection =
-        Connection { stream, user, key, is_in_transaction: false, statements, portals };
-    // A client that breaks off is its own affair.
-    connection.run().await.ok();
+    let mut connection = Connection {
+        stream: BufReader::new(stream),
+        user,
+        key,
+        session,
+        reported: None,
+        transaction: None,
+        statements: BTreeMap::new(),
+        portals: BTreeMap::new(),
+    };
+    // An I/O error affects only this connection.
+    Box::pin(connection.run()).await.ok();
 }
 
 impl Connection {
     async fn run(&mut self) -> io::Result<()> {
-        self.welcome().await?;
-        let mut has_failed = false;
+        send(&mut self.stream, |out| {
+            message(out, b'R', |out| out.extend_from_slice(&[0; 4]));
+            message(out, b'K', |out| out.extend_from_slice(&self.key.to_be_bytes()));
+        })
+        .await?;
+        self.ready().await?;
+        let mut skips_to_sync = false;
         loop {
             let kind = self.stream.read_u8().await?;
-            let fields = Fields(body(&mut self.stream, SQL_BYTES_MAX).await?);
-            // After an error in a series of messages, the rest of it is passed over.
-            if has_failed && !matches!(kind, b'S' | b'X') {
-                continue;
-            }
-            let done = match kind {
-                b'X' => return Ok(()),
-                b'S' => Ok(()),
-                b'Q' => self.query(fields).await,
-                _ => self.step(kind, fields).await,
+            let done = match (kind, self.read_body().await?) {
+                (b'X', _) => return Ok(()),
+                (b'S', _) => Ok(()),
+                _ if skips_to_sync => continue,
+                (b'Q', Ok(fields)) => self.simple_query(fields).await,
+                (_, Ok(fields)) => self.extended_query(kind, fields).await,
+                (_, Err(failure)) => Err(failure.into()),
             };
-            has_failed = match done {
+            skips_to_sync = match done {
                 Ok(()) => false,
-                Err(Stop::Gone(error)) => return Err(error),
-                // A connection logs in only once, so a pool has to make a new one.
+                Err(Stop::Disconnected(error)) => return Err(error),
+                // A connection authenticates only once, so a pool has to replace it.
                 Err(Stop::Failed(failure)) if failure.needs_login() => {
-                    return self.send(|out| complain(out, "FATAL", &failure)).await;
+                    return send(&mut self.stream, |out| error_response(out, "FATAL", &failure))
+                        .await;
                 }
                 Err(Stop::Failed(failure)) => {
-                    self.send(|out| complain(out, "ERROR", &failure)).await?;
+                    if let Some(transaction) = &mut self.transaction {
+                        transaction.has_failed = true;
+                    }
+                    send(&mut self.stream, |out| error_response(out, "ERROR", &failure)).await?;
                     kind != b'Q'
                 }
             };
             if matches!(kind, b'S' | b'Q') {
-                if !self.is_in_transaction {
-                    self.portals.clear();
-                }
-                let state = if self.is_in_transaction { b'T' } else { b'I' };
-                self.send(|out| message(out, b'Z', |out| out.push(state))).await?;
+                self.ready().await?;
             }
         }
     }
 
-    async fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
-        send(&mut self.stream, write).await
+    /// Reads the body of a message. An oversized message is skipped, so that the connection stays usable.
+    async fn read_body(&mut self) -> io::Result<Result<Fields, Failure>> {
+        let length = body_length(&mut self.stream, SKIPPED_BYTES_MAX).await?;
+        if length > SQL_BYTES_MAX {
+            tokio::io::copy(&mut (&mut self.stream).take(length as u64), &mut tokio::io::sink())
+                .await?;
+            let text = format!(
+                "the query or its parameters have {length} bytes, but the limit is {} MiB",
+                SQL_BYTES_MAX >> 20
+            );
+            return Ok(Err(Failure::usage(text).with_sqlstate("54000")));
+        }
+        let mut body = vec![0; length];
+        self.stream.read_exact(&mut body).await?;
+        Ok(Ok(Fields(body.into())))
     }
 
-    async fn pass(&mut self, bytes: &[u8]) -> io::Result<()> {
-        pass(&mut self.stream, bytes).await
-    }
-
-    /// Says that the client is logged in.
-    async fn welcome(&mut self) -> io::Result<()> {
-        let key = self.key.to_be_bytes();
-        self.send(|out| {
-            message(out, b'R', |out| out.extend_from_slice(&[0; 4]));
-            for (name, value) in SETTINGS {
-                message(out, b'S', |out| {
-                    string(out, name);
-                    string(out, value);
-                });
+    /// Ends the implicit transaction, reports the variables that have changed, and sends `ReadyForQuery`.
+    async fn ready(&mut self) -> io::Result<()> {
+        let status = match &self.transaction {
+            Some(transaction) if transaction.has_failed => b'E',
+            Some(_) => b'T',
+            None => {
+                self.portals.clear();
+                self.session.variables.change(Variables::end_transaction);
+                b'I'
             }
-            message(out, b'K', |out| out.extend_from_slice(&key));
-            message(out, b'Z', |out| out.push(b'I'));
+        };
+        let current = self.session.variables.read(Clone::clone);
+        let previous = self.reported.replace(current.clone());
+        send(&mut self.stream, |out| {
+            for (name, _) in REPORTED {
+                let value = current.get(name);
+                if value != previous.as_ref().and_then(|previous| previous.get(name)) {
+                    message(out, b'S', |out| {
+                        string(out, name);
+                        string(out, value.unwrap_or_default());
+                    });
+                }
+            }
+            message(out, b'Z', |out| out.push(status));
         })
         .await
     }
 
-    /// Queries as text.
-    async fn query(&mut self, mut fields: Fields) -> Result<(), Stop> {
-        let sql = fields.text()?;
-        for sql in apart(sql) {
-            let question = Question::new(sql, Vec::new()).with_key(self.key);
-            let mut portal = Portal::new(question, Forms::default());
-            self.describe(&mut portal, true).await?;
-            self.execute(&mut portal, 0).await?;
+    async fn simple_query(&mut self, mut fields: Fields) -> Result<(), Stop> {
+        self.portals.remove("");
+        for sql in split(&fields.text()?) {
+            let statement = Prepared::new(sql.to_owned(), Vec::new())?;
+            if !statement.declared_types.is_empty() {
+                let failure = Failure::usage("a simple query cannot have parameters");
+                return Err(failure.with_sqlstate("42P02").into());
+            }
+            let mut portal = Portal::new(Arc::new(statement), Vec::new(), Vec::new());
+            if let Some(description) = self.describe_portal(&mut portal).await? {
+                self.send_bytes(&description).await?;
+            }
+            self.execute(&mut portal, u64::MAX).await?;
         }
         Ok(())
     }
 
-    /// One message of a series.
-    async fn step(&mut self, kind: u8, mut fields: Fields) -> Result<(), Stop> {
-        let done = match kind {
-            b'P' => {
-                let (name, sql) = (fields.text()?, fields.text()?);
-                let types =
-                    (0..fields.short()?).map(|_| fields.long()).collect::<Result<_, _>>()?;
-                if self.statements.len() >= PREPARED_MAX {
-                    let text =
-                        format!("a connection has at most {PREPARED_MAX} prepared statements");
-                    return Err(Failure::usage(text).into());
-                }
-                self.statements.insert(name, Prepared { sql, types });
-                b'1'
-            }
-            b'B' => {
-                self.bind(&mut fields)?;
-                b'2'
-            }
+    /// Handles one message of the extended query protocol.
+    async fn extended_query(&mut self, kind: u8, mut fields: Fields) -> Result<(), Stop> {
+        let response = match kind {
+            b'P' => self.prepare(fields).map(|()| b'1')?,
+            b'B' => self.bind(fields).await.map(|()| b'2')?,
             b'C' => {
                 match (fields.take(1)?[0], fields.text()?) {
                     (b'S', name) => drop(self.statements.remove(&name)),
@@ -199,152 +202,111 @@ impl Connection {
                 return self.describe_statement(&fields.text()?).await;
             }
             b'D' | b'E' => {
+                // A portal that fails is dropped, which cancels its query.
                 let name = fields.text()?;
-                let Some(mut portal) = self.portals.remove(&name) else {
-                    return Err(Failure::usage(format!("there is no portal {name:?}")).into());
-                };
+                let mut portal = self.portals.remove(&name).ok_or_else(|| missing_portal(&name))?;
                 if kind == b'E' {
-                    self.describe(&mut portal, false).await?;
-                    self.execute(&mut portal, fields.long()?).await?;
-                } else if effect(&portal.question.sql).is_some() {
-                    self.send(|out| message(out, b'n', |_| ())).await?;
+                    let rows_max = Some(fields.long()?).filter(|rows| *rows > 0);
+                    self.execute(&mut portal, rows_max.map_or(u64::MAX, u64::from)).await?;
+                } else if let Some(description) = self.describe_portal(&mut portal).await? {
+                    self.send_bytes(&description).await?;
                 } else {
-                    self.describe(&mut portal, true).await?;
+                    self.send(|out| message(out, b'n', |_| ())).await?;
                 }
                 self.portals.insert(name, portal);
                 return Ok(());
             }
             b'H' => return Ok(()),
-            _ => return Err(Failure::usage("this server answers queries only").into()),
-        };
-        Ok(self.send(|out| message(out, done, |_| ())).await?)
-    }
-
-    fn prepared(&self, name: &str) -> Result<&Prepared, Failure> {
-        let missing = || Failure::usage(format!("there is no prepared statement {name:?}"));
-        self.statements.get(name).ok_or_else(missing)
-    }
-
-    /// Gives a prepared statement its arguments.
-    fn bind(&mut self, fields: &mut Fields) -> Result<(), Failure> {
-        let (portal, name) = (fields.text()?, fields.text()?);
-        let Prepared { sql, types } = self.prepared(&name)?;
-        let formats = fields.shorts()?;
-        let mut arguments = Vec::new();
-        for index in 0..usize::from(fields.short()?) {
-            let length = fields.long()?;
-            if length == u32::MAX {
-                arguments.push(Value::Null);
-                continue;
+            _ => {
+                let text = format!("messages of type {:?} are not supported", char::from(kind));
+                return Err(Failure::usage(text).with_sqlstate("08P01").into());
             }
-            let value = fields.take(length as usize)?;
-            let is_binary = formats.get(index).or(formats.first()) == Some(&1);
-            arguments.push(argument(&value, types.get(index).copied().unwrap_or(0), is_binary)?);
-        }
-        let question = Question::new(sql.clone(), arguments).with_key(self.key);
-        self.portals.insert(portal, Portal::new(question, Forms(fields.shorts()?)));
-        Ok(())
+        };
+        self.send(|out| message(out, response, |_| ())).await
     }
 
-    /// Says what a prepared statement takes and gives.
-    async fn describe_statement(&mut self, name: &str) -> Result<(), Stop> {
-        let Prepared { sql, types } = self.prepared(name)?.clone();
-        if effect(&sql).is_some() {
-            self.send(|out| {
-                message(out, b't', |out| out.extend_from_slice(&[0; 2]));
-                message(out, b'n', |_| ());
-            })
-            .await?;
-            return Ok(());
-        }
-        let question = Question::new(sql, Vec::new()).with_key(self.key);
-        let wanted = Wanted::Description(types);
-        let (mut parts, _place) = ask::begin(&self.user.again().await?, &question, wanted).await?;
-        let description = self.next(&mut parts).await?.transpose()?.unwrap_or_default();
-        // Arguments come in the types that it begins with.
-        let mut fields = Fields(description.clone());
-        fields.take(5)?;
+    /// Handles `Parse`.
+    fn prepare(&mut self, mut fields: Fields) -> Result<(), Failure> {
+        let (name, sql) = (fields.text()?, fields.text()?);
         let types = (0..fields.short()?).map(|_| fields.long()).collect::<Result<_, _>>()?;
-        self.statements.entry(name.to_owned()).and_modify(|prepared| prepared.types = types);
-        Ok(self.pass(&description).await?)
+        self.statements.remove("");
+        let statement = Prepared::new(sql, types)?;
+        self.check_transaction(&statement)?;
+        if self.statements.contains_key(&name) {
+            let text = format!("prepared statement {name:?} already exists");
+            return Err(Failure::usage(text).with_sqlstate("42P05"));
+        }
+        if !name.is_empty() && self.statements.len() >= PREPARED_MAX {
+            let text = format!("a connection can have {PREPARED_MAX} prepared statements");
+            return Err(Failure::usage(text).with_sqlstate("54000"));
+        }
+        self.statements.insert(name, Arc::new(statement));
+        Ok(())
     }
 
-    /// Begins the answer of a portal, if it has not begun, and sends what its rows are like.
-    async fn describe(&mut self, portal: &mut Portal, is_wanted: bool) -> Result<(), Stop> {
-        if portal.answer.is_some() || effect(&portal.question.sql).is_some() {
-            return Ok(());
-        }
-        let wanted = Wanted::Rows(portal.forms.clone());
-        let (mut parts, place) =
-            ask::begin(&self.user.again().await?, &portal.question, wanted).await?;
-        let mut first = self.next(&mut parts).await?.transpose()?.unwrap_or_default();
-        // A description comes first.
-        let description = first.split_to(message_length(&first));
-        (portal.answer, portal.rest) = (Some((parts, place)), first);
-        if is_wanted {
-            self.pass(&description).await?;
+    fn prepared(&self, name: &str) -> Result<Arc<Prepared>, Failure> {
+        let statement = self.statements.get(name).ok_or_else(|| missing_statement(name))?;
+        self.check_transaction(statement)?;
+        Ok(Arc::clone(statement))
+    }
+
+    /// Rejects a statement in a failed transaction, unless the statement ends the transaction or returns to a savepoint.
+    fn check_transaction(&self, statement: &Prepared) -> Result<(), Failure> {
+        if self.transaction.as_ref().is_some_and(|it| it.has_failed) && !statement.ends_failure() {
+            let text =
+                "current transaction is aborted, commands ignored until end of transaction block";
+            return Err(Failure::usage(text).with_sqlstate("25P02"));
         }
         Ok(())
     }
 
-    /// The next part of an answer, unless the client goes meanwhile.
-    async fn next(&mut self, parts: &mut mpsc::Receiver<Part>) -> io::Result<Option<Part>> {
-        let gone = async {
-            match self.stream.fill_buf().await.map(<[u8]>::len) {
-                Ok(0) => io::ErrorKind::UnexpectedEof.into(),
-                Ok(_) => std::future::pending().await, // More messages, which wait for this answer.
-                Err(error) => error,
-            }
-        };
-        tokio::select! {
-            part = parts.recv() => Ok(part),
-            error = gone => Err(error),
-        }
+    async fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Stop> {
+        Ok(send(&mut self.stream, write).await?)
     }
 
-    /// Sends so many rows of a portal, or all if that is 0.
-    async fn execute(&mut self, portal: &mut Portal, rows: u32) -> Result<(), Stop> {
-        if let Some(tag) = effect(&portal.question.sql) {
-            self.is_in_transaction = match tag {
-                "BEGIN" => true,
-                "COMMIT" | "ROLLBACK" => false,
-                _ => self.is_in_transaction,
-            };
-            return Ok(self
-                .send(|out| match tag {
-                    "" => message(out, b'I', |_| ()),
-                    tag => message(out, b'C', |out| string(out, tag)),
-                })
-                .await?);
-        }
-        let Some((parts, _place)) = &mut portal.answer else { return Ok(()) };
-        let mut left = if rows == 0 { u32::MAX } else { rows };
-        loop {
-            let mut end = 0;
-            while left > 0 && end < portal.rest.len() {
-                left -= u32::from(portal.rest[end] == b'D' && rows != 0);
-                end += message_length(&portal.rest[end..]);
-            }
-            let part = portal.rest.split_to(end);
-            self.pass(&part).await?;
-            if left == 0 {
-                return Ok(self.send(|out| message(out, b's', |_| ())).await?);
-            }
-            match self.next(parts).await? {
-                Some(part) => portal.rest = part?,
-                None => return Ok(()),
-            }
-        }
+    async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        send_bytes(&mut self.stream, bytes).await
     }
 }
 
-/// The body of a message, whose length comes first.
-async fn body(stream: &mut impl Stream, bytes_max: usize) -> io::Result<Bytes> {
+fn missing_statement(name: &str) -> Failure {
+    Failure::usage(format!("prepared statement {name:?} does not exist")).with_sqlstate("26000")
+}
+
+fn missing_portal(name: &str) -> Failure {
+    Failure::usage(format!("portal {name:?} does not exist")).with_sqlstate("34000")
+}
+
+/// Waits for `future`, unless the client disconnects first.
+async fn unless_disconnected<T>(
+    stream: &mut ClientStream,
+    future: impl Future<Output = T>,
+) -> io::Result<T> {
+    let disconnected = async {
+        match stream.fill_buf().await.map(<[u8]>::len) {
+            Ok(0) => io::ErrorKind::UnexpectedEof.into(),
+            Ok(_) => std::future::pending().await, // The client has pipelined more messages.
+            Err(error) => error,
+        }
+    };
+    tokio::select! {
+        output = future => Ok(output),
+        error = disconnected => Err(error),
+    }
+}
+
+/// Reads the length field of a message, and returns the length of its body.
+async fn body_length(stream: &mut impl Stream, bytes_max: usize) -> io::Result<usize> {
     let length = stream.read_u32().await? as usize;
     if !(4..=bytes_max).contains(&length) {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let mut body = vec![0; length - 4];
+    Ok(length - 4)
+}
+
+/// Reads the length field and the body of a message.
+async fn body(stream: &mut impl Stream, bytes_max: usize) -> io::Result<Bytes> {
+    let mut body = vec![0; body_length(stream, bytes_max).await?];
     stream.read_exact(&mut body).await?;
     Ok(body.into())
 }
@@ -352,62 +314,20 @@ async fn body(stream: &mut impl Stream, bytes_max: usize) -> io::Result<Bytes> {
 async fn send(stream: &mut impl Stream, write: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
     let mut out = Vec::new();
     write(&mut out);
-    pass(stream, &out).await
+    send_bytes(stream, &out).await
 }
 
-/// Sends bytes to a client that takes them.
-async fn pass(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
+/// Sends bytes, and fails if the client stops reading.
+async fn send_bytes(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
     for part in bytes.chunks(64 << 10) {
         timeout(SILENCE_MAX, stream.write_all(part)).await??;
     }
     timeout(SILENCE_MAX, stream.flush()).await?
 }
 
-/// Bytes of the message that a text begins with.
-fn message_length(text: &[u8]) -> usize {
-    let length = text.get(1..5).and_then(|length| length.try_into().ok());
-    length.map_or(text.len(), |length| u32::from_be_bytes(length) as usize + 1)
-}
-
-impl Portal {
-    fn new(question: Question, forms: Forms) -> Self {
-        Self { question, forms, answer: None, rest: Bytes::new() }
-    }
-}
-
-/// The statements of a text. A single one stays as it is, so that places of mistakes are its own.
-fn apart(sql: String) -> Vec<String> {
-    let all: Vec<String> = match parse(&sql) {
-        Ok(ours) => ours.iter().map(ToString::to_string).collect(),
-        Err(_) => Parser::parse_sql(&PostgreSqlDialect {}, &sql)
-            .map_or_else(|_| Vec::new(), |theirs| theirs.iter().map(ToString::to_string).collect()),
-    };
-    if all.len() > 1 { all } else { vec![sql] }
-}
-
-/// What is answered to a statement that has no effect here, if it is one.
-fn effect(sql: &str) -> Option<&'static str> {
-    let statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).ok()?;
-    let [statement] = &statements[..] else { return statements.is_empty().then_some("") };
-    match statement {
-        Sql::StartTransaction { .. } => Some("BEGIN"),
-        Sql::Commit { .. } => Some("COMMIT"),
-        Sql::Rollback { .. } => Some("ROLLBACK"),
-        Sql::Savepoint { .. } => Some("SAVEPOINT"),
-        Sql::ReleaseSavepoint { .. } => Some("RELEASE"),
-        Sql::Set(_) => Some("SET"),
-        Sql::Reset(_) => Some("RESET"),
-        Sql::Close { .. } => Some("CLOSE CURSOR"),
-        Sql::UNLISTEN { .. } => Some("UNLISTEN"),
-        Sql::Discard { .. } => Some("DISCARD"),
-        Sql::Deallocate { .. } => Some("DEALLOCATE"),
-        _ => None,
-    }
-}
-
-/// Appends an error, with the code of its kind (appendix A of the `PostgreSQL` manual).
-fn complain(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
-    let code = match failure.status() {
+/// Appends an `ErrorResponse`.
+fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
+    let code = failure.sqlstate().unwrap_or(match failure.status() {
         _ if failure.needs_login() => "28P01",
         _ if failure.code() == Some(ErrorCode::TlsRequired) => "28000",
         _ if failure.is_refusal() => "42501",
@@ -415,10 +335,14 @@ fn complain(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
         Status::Unavailable => "08006",
         Status::Interrupted => "57014",
         _ => "XX000",
-    };
+    });
     let fields = [(b'S', severity), (b'V', severity), (b'C', code), (b'M', failure.message())];
+    let hint = failure.advice().map(|hint| (b'H', hint));
+    // JDBC and asyncpg prepare a statement again only if the error names this routine of `PostgreSQL`.
+    let routine =
+        (failure.message() == RESULT_TYPE_CHANGED).then_some((b'R', "RevalidateCachedQuery"));
     message(out, b'E', |out| {
-        for (kind, value) in fields.into_iter().chain(failure.advice().map(|hint| (b'H', hint))) {
+        for (kind, value) in fields.into_iter().chain(hint).chain(routine) {
             out.push(kind);
             string(out, value);
         }

@@ -1,4 +1,4 @@
-//! The queries that run and those that wait for their turn.
+//! The queue of running and waiting queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,26 +12,25 @@ use tokio::time::Instant;
 use crate::limits::WAITING_MAX;
 use pyralog_engine::failure::{Failure, Status};
 
-/// Characters of a query that the list shows.
+/// The number of characters of a query that the list shows.
 const SHOWN_MAX: usize = 1000;
 
 /// All queries, by number.
 type Entries = BTreeMap<u64, Entry>;
 
-/// What is known of a query.
 struct Entry {
     sql: String,
     account: String,
     /// See [`stop_with`](Queue::stop_with).
     key: Option<u64>,
-    asked: Instant,
-    has_begun: bool,
-    /// Ends the query with this failure; dropped, it ends the query too.
+    submitted: Instant,
+    is_running: bool,
+    /// Cancels the query with a failure. Dropping the sender also cancels the query.
     stop: oneshot::Sender<Failure>,
 }
 
 impl Entry {
-    /// Whether an account may see and end it: the user's own tokens may, and admins of this server.
+    /// Returns whether an account may see and cancel the query. The same user, its tokens and query admins may.
     fn is_shown(&self, rights: &Rights) -> bool {
         self.account.split('+').next() == rights.account.split('+').next()
             || rights.allow(Permission::Admin, Scope::Query, "")
@@ -46,34 +45,34 @@ pub(super) struct Queue {
     next: AtomicU64,
 }
 
-/// A place in the queue. Dropping it ends the query.
-pub(super) struct Place {
+/// The entry of a query in the queue. Dropping it cancels the query.
+pub(super) struct Slot {
     number: u64,
     entries: Arc<watch::Sender<Entries>>,
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.entries.send_modify(|entries| drop(entries.remove(&self.number)));
     }
 }
 
-/// The right of a query to run.
-pub(super) struct Turn {
+/// The permission to run one of the concurrent queries.
+pub(super) struct Permit {
     _permit: OwnedSemaphorePermit,
     stopped: oneshot::Receiver<Failure>,
 }
 
-impl Turn {
-    /// Resolves when the query has to end.
+impl Permit {
+    /// Resolves when the query is cancelled.
     pub(super) async fn stopped(self) -> Failure {
-        let gone = |_| Failure::new(Status::Interrupted, "the client has gone");
+        let gone = |_| Failure::new(Status::Interrupted, "the client has disconnected");
         self.stopped.await.unwrap_or_else(gone)
     }
 }
 
 impl Queue {
-    /// For so many queries at a time.
+    /// Creates a queue that runs up to `running_max` queries concurrently.
     pub(super) fn new(running_max: usize) -> Self {
         let entries = Arc::new(watch::Sender::new(Entries::new()));
         Self {
@@ -84,19 +83,19 @@ impl Queue {
         }
     }
 
-    /// Waits for the turn of a query.
+    /// Adds a query and waits until it may run.
     ///
     /// # Errors
-    /// If too many wait already.
+    /// Fails if the queue is full, or if the query is cancelled while it waits.
     pub(super) async fn enter(
         &self,
         account: &str,
         sql: &str,
         key: Option<u64>,
-    ) -> Result<(Place, Turn), Failure> {
-        let (stop, stopped) = oneshot::channel();
-        let (sql, account, asked) = (sql.to_owned(), account.to_owned(), Instant::now());
-        let mut entry = Some(Entry { sql, account, key, asked, has_begun: false, stop });
+    ) -> Result<(Slot, Permit), Failure> {
+        let (stop, mut stopped) = oneshot::channel();
+        let (sql, account, submitted) = (sql.to_owned(), account.to_owned(), Instant::now());
+        let mut entry = Some(Entry { sql, account, key, submitted, is_running: false, stop });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.entries.send_modify(|entries| {
             if entries.len() < self.running_max + WAITING_MAX {
@@ -105,21 +104,23 @@ impl Queue {
         });
         if entry.is_some() {
             let text = format!(
-                "{} queries run and {WAITING_MAX} wait: try again, or allow more at a time (query.max_queries)",
+                "{} queries are running and {WAITING_MAX} are waiting: try again, or raise query.max_queries",
                 self.running_max
             );
-            return Err(Failure::new(Status::Unavailable, text));
+            return Err(Failure::new(Status::Unavailable, text).with_sqlstate("53000"));
         }
-        let place = Place { number, entries: Arc::clone(&self.entries) };
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
+        let slot = Slot { number, entries: Arc::clone(&self.entries) };
+        let permit = tokio::select! {
+            permit = Arc::clone(&self.permits).acquire_owned() => permit.expect("the semaphore is never closed"),
+            failure = &mut stopped => return Err(failure.expect("only `stop` removes the entry of a live slot")),
+        };
         self.entries.send_modify(|entries| {
-            entries.entry(number).and_modify(|entry| entry.has_begun = true);
+            entries.entry(number).and_modify(|entry| entry.is_running = true);
         });
-        Ok((place, Turn { _permit: permit, stopped }))
+        Ok((slot, Permit { _permit: permit, stopped }))
     }
 
-    /// Ends a query; `false` if there is none of this number that the account may see.
+    /// Cancels a query. Returns `false` if the account can see no query with this number.
     pub(super) fn stop_for(&self, rights: &Rights, number: u64) -> bool {
         let is_shown = self.entries.borrow().get(&number).is_some_and(|it| it.is_shown(rights));
         is_shown && self.stop(number)
@@ -132,16 +133,16 @@ impl Queue {
         entry.is_some_and(|entry| entry.stop.send(failure).is_ok())
     }
 
-    /// Ends the query with this key, if there is one.
+    /// Cancels the newest query with this key. Older ones belong to suspended portals of the same connection.
     pub(super) fn stop_with(&self, key: u64) {
         let entries = self.entries.borrow();
-        let found = entries.iter().find(|(_, entry)| entry.key == Some(key));
+        let found = entries.iter().rfind(|(_, entry)| entry.key == Some(key));
         let number = found.map(|(number, _)| *number);
         drop(entries);
         number.map(|number| self.stop(number));
     }
 
-    /// The queries that an account may see, oldest first.
+    /// Returns the queries that an account may see, oldest first.
     pub(super) fn list(&self, rights: &Rights) -> Value {
         let entries = self.entries.borrow();
         let shown = entries.iter().filter(|(_, entry)| entry.is_shown(rights));
@@ -150,8 +151,8 @@ impl Queue {
                 "id": number,
                 "account": entry.account,
                 "sql": entry.sql.chars().take(SHOWN_MAX).collect::<String>(),
-                "state": if entry.has_begun { "running" } else { "waiting" },
-                "ms": u64::try_from(entry.asked.elapsed().as_millis()).unwrap_or(u64::MAX),
+                "state": if entry.is_running { "running" } else { "waiting" },
+                "ms": u64::try_from(entry.submitted.elapsed().as_millis()).unwrap_or(u64::MAX),
             })
         });
         queries.collect()

@@ -1,108 +1,120 @@
-//! JSON-RPC 2.0 over a WebSocket, `GET /rpc`: queries and records over one connection, and answers that come in parts.
+//! JSON-RPC 2.0 over a WebSocket, `GET /rpc`: queries, records and streams on one connection.
 //!
-//! The connection has one task, which reads requests and writes what the tasks of the requests have to say. An answer in parts has a
-//! credit: so many parts may be on their way before its reader asks for more. What a connection has begun ends with it.
+//! One task reads the requests and writes the messages that the tasks of those requests produce. A stream has a credit, which is the
+//! number of messages that may be sent before the client acknowledges them. Closing the connection cancels all of its tasks.
 
 mod records;
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::future::join_all;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use pyralog_http::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::select;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use super::ask::{Question, Wanted, begin};
 use super::overview;
+use super::query::{Output, Query};
+use super::session::ConnectionSession;
 use super::user::User;
-use crate::limits::{ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX};
+use crate::limits::{
+    ANSWER_BYTES_MAX, PARTS_DEFAULT, REQUESTS_MAX, SILENCE_MAX, SQL_BYTES_MAX, STREAMS_MAX,
+    WEBSOCKET_BYTES_MAX,
+};
 use crate::output::Format;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::prql;
 use records::Producers;
 
-/// A request, as the specification has it.
-#[derive(Debug, Deserialize)]
-struct Call {
-    jsonrpc: String,
+/// The result of a request as JSON text, or its error.
+type Outcome = Result<String, Fault>;
+
+/// A valid request object.
+struct Request {
     method: String,
-    #[serde(default)]
     params: Box<RawValue>,
-    /// Without one, the client wants no answer.
-    id: Option<Value>,
 }
 
-/// What the requests of a connection share.
+/// The state that the requests of a connection share.
 #[derive(Clone)]
 struct Connection {
     user: User,
     producers: Arc<Producers>,
+    session: ConnectionSession,
 }
 
 impl Connection {
-    /// The same with the rights of now. Each request begins with this.
+    /// Returns the connection with the user's current rights. Each request starts with this check.
     async fn again(&self) -> Result<Self, Failure> {
-        Ok(Self { user: self.user.again().await?, producers: Arc::clone(&self.producers) })
+        Ok(Self { user: self.user.again().await?, ..self.clone() })
     }
 }
 
-/// An answer in parts.
-struct Flow<'a> {
-    says: &'a mpsc::Sender<Message>,
-    id: &'a Value,
+/// The sending side of a query stream or a subscription.
+struct StreamSender {
+    outgoing: mpsc::Sender<Message>,
+    /// Passes the outcome of the request that has opened the stream to the task that responds to it.
+    outcome: mpsc::Sender<Outcome>,
+    /// Closes once the response has been sent. No message of the stream may precede it.
+    responded: watch::Receiver<()>,
     number: u64,
-    credit: &'a Semaphore,
+    credit: Arc<Semaphore>,
 }
 
-impl Flow<'_> {
-    /// Carries out the request that it answers.
-    async fn run(&self, connection: &Connection, call: &Call) -> Result<(), Fault> {
-        let user = &connection.again().await?.user;
-        match &*call.method {
-            "query.stream" => rows(user, self, &call.params).await,
-            "subscribe.events" => records::subscribe(user, self, &call.params).await,
-            _ => records::measure(user, self, &call.params).await,
+impl StreamSender {
+    async fn run(self, connection: Connection, Request { method, params }: Request) {
+        let result = async {
+            let connection = &connection.again().await?;
+            match &*method {
+                "query.stream" => stream_rows(connection, &self, &params).await,
+                "subscribe.events" => records::subscribe(&connection.user, &self, &params).await,
+                _ => records::subscribe_metrics(&connection.user, &self, &params).await,
+            }
+        };
+        if let Err(fault) = result.await {
+            self.outcome.send(Err(fault)).await.ok(); // It fails only if the connection has closed.
         }
     }
 
-    /// Answers that parts will come, so many before their reader asks for more.
+    /// Responds to the request, and grants the initial credit.
     async fn begin(&self, credit: Option<usize>, result: Value) {
-        self.credit.add_permits(credit.unwrap_or(PARTS_DEFAULT).min(Semaphore::MAX_PERMITS));
-        let answer = json!({ "jsonrpc": "2.0", "id": self.id, "result": result });
-        say(self.says, answer.to_string()).await;
+        add_credit(&self.credit, credit.unwrap_or(PARTS_DEFAULT));
+        self.outcome.send(Ok(result.to_string())).await.ok(); // It fails only if the connection has closed.
+        self.responded.clone().changed().await.ok(); // The error is the signal.
     }
 
-    /// Sends a part once there is credit for it.
+    /// Sends a notification once there is credit for it.
     async fn send(&self, method: &str, params: &str) {
         self.credit.acquire().await.expect("it is never closed").forget();
         let text = format!("{{\"jsonrpc\":\"2.0\",\"method\":\"{method}\",\"params\":{params}}}");
-        say(self.says, text).await;
+        send(&self.outgoing, text).await;
     }
 
-    /// Says that no more will come, and why if something went wrong.
+    /// Sends `stream.end`, with the error if the stream has failed.
     async fn end(&self, fault: Option<Fault>) -> Result<(), Fault> {
         let mut params = json!({ "streamId": self.number });
         if let Some(fault) = fault {
             params["error"] = fault.json();
         }
         let end = json!({ "jsonrpc": "2.0", "method": "stream.end", "params": params });
-        say(self.says, end.to_string()).await;
+        send(&self.outgoing, end.to_string()).await;
         Ok(())
     }
 }
 
-/// Why a request has no result.
+/// A JSON-RPC error object.
 struct Fault {
     code: i32,
     message: String,
@@ -120,11 +132,6 @@ impl Fault {
             error["data"] = self.data.clone();
         }
         error
-    }
-
-    /// The answer to a request with this id.
-    fn answer(&self, id: &Value) -> String {
-        json!({ "jsonrpc": "2.0", "id": id, "error": self.json() }).to_string()
     }
 }
 
@@ -148,7 +155,7 @@ impl From<Failure> for Fault {
     }
 }
 
-/// Takes a connection over for requests.
+/// Upgrades an HTTP connection to a WebSocket and serves it.
 pub(super) async fn connect(
     user: User,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
@@ -157,53 +164,60 @@ pub(super) async fn connect(
         let text = "this is the address of a WebSocket: ws://…/rpc";
         ApiError::new(StatusCode::UPGRADE_REQUIRED, "WebSocketExpected", text)
     })?;
-    let place = Arc::clone(&user.shared.sockets).try_acquire_owned();
-    let place =
-        place.map_err(|_| ApiError::busy("there are as many WebSockets as there may be"))?;
-    let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(SQL_BYTES_MAX);
+    let permit = Arc::clone(&user.shared.sockets).try_acquire_owned();
+    let permit = permit.map_err(|_| ApiError::busy("there are too many WebSocket connections"))?;
+    let upgrade = upgrade.protocols(["jsonrpc"]).max_message_size(WEBSOCKET_BYTES_MAX);
     Ok(upgrade.on_upgrade(async |socket| {
-        Peer::new(user).serve(socket).await;
-        drop(place);
+        let (outgoing, queued) = mpsc::channel(1);
+        let dispatcher = Dispatcher {
+            connection: Connection {
+                user,
+                producers: Arc::default(),
+                session: ConnectionSession::default(),
+            },
+            outgoing,
+            requests: JoinSet::new(),
+            stream_tasks: JoinSet::new(),
+            streams: BTreeMap::new(),
+            streams_opened: 0,
+        };
+        dispatcher.serve(socket, queued).await;
+        drop(permit);
     }))
 }
 
-/// One connection.
-struct Peer {
+/// Reads the messages of one connection and owns the tasks that execute them.
+struct Dispatcher {
     connection: Connection,
-    says: mpsc::Sender<Message>,
-    hears: mpsc::Receiver<Message>,
-    tasks: JoinSet<()>,
-    /// Answers in parts that are under way, or were.
-    flows: BTreeMap<u64, (Arc<Semaphore>, AbortHandle)>,
-    flows_begun: u64,
+    outgoing: mpsc::Sender<Message>,
+    /// One task for each request or batch that is in progress.
+    requests: JoinSet<()>,
+    stream_tasks: JoinSet<()>,
+    /// The credit and the task of each stream, by stream id.
+    streams: BTreeMap<u64, (Arc<Semaphore>, AbortHandle)>,
+    streams_opened: u64,
 }
 
-impl Peer {
-    fn new(user: User) -> Self {
-        let (says, hears) = mpsc::channel(1);
-        let (tasks, flows) = (JoinSet::new(), BTreeMap::new());
-        let connection = Connection { user, producers: Arc::default() };
-        Self { connection, says, hears, tasks, flows, flows_begun: 0 }
-    }
-
-    async fn serve(mut self, mut socket: WebSocket) {
-        let mut is_silent = false;
+impl Dispatcher {
+    async fn serve(mut self, mut socket: WebSocket, mut queued: mpsc::Receiver<Message>) {
+        let mut is_ping_pending = false;
         loop {
+            // A notification cannot be rejected, because it has no response. Too many of them cause backpressure instead.
+            let may_read = self.requests.len() < 2 * REQUESTS_MAX;
             let message = select! {
-                message = socket.recv() => {
-                    is_silent = false;
+                message = socket.recv(), if may_read => {
+                    is_ping_pending = false;
                     match message {
-                        Some(Ok(Message::Text(text))) => self.take(&text),
-                        Some(Ok(Message::Binary(_))) => {
-                            Some(Fault::new(-32600, "requests are text").answer(&Value::Null))
-                        }
+                        Some(Ok(Message::Text(text))) => self.dispatch(&text),
+                        Some(Ok(Message::Binary(_))) => Some(rejection(-32600, "a request must be a text message")),
                         Some(Ok(Message::Ping(_) | Message::Pong(_))) => None,
                         Some(Ok(Message::Close(_)) | Err(_)) | None => return,
-                    }.map(|answer| Message::Text(answer.into()))
+                    }.map(|response| Message::Text(response.into()))
                 }
-                message = self.hears.recv() => message,
-                () = sleep(SILENCE_MAX) => {
-                    if std::mem::replace(&mut is_silent, true) {
+                message = queued.recv() => message,
+                _ = self.requests.join_next(), if !may_read => None,
+                () = sleep(SILENCE_MAX), if may_read => {
+                    if std::mem::replace(&mut is_ping_pending, true) {
                         return;
                     }
                     Some(Message::Ping(Vec::new().into()))
@@ -217,149 +231,193 @@ impl Peer {
         }
     }
 
-    /// Begins what a message asks for; the answer if it is known at once.
-    fn take(&mut self, text: &str) -> Option<String> {
-        while self.tasks.try_join_next().is_some() {}
-        if self.tasks.len() >= REQUESTS_MAX {
-            let text = "as many requests are under way as there may be: wait for an answer";
-            return Some(Fault::new(-32019, text).answer(&Value::Null));
-        }
-        let calls: Vec<&RawValue> = match serde_json::from_str::<&RawValue>(text) {
-            Ok(call) if call.get().starts_with('{') => return self.take_one(call.get()),
-            Ok(calls) => serde_json::from_str(calls.get()).unwrap_or_default(),
-            Err(error) => return Some(Fault::new(-32700, error.to_string()).answer(&Value::Null)),
+    /// Starts the request or batch in a message. Returns the response if it is available immediately.
+    fn dispatch(&mut self, text: &str) -> Option<String> {
+        while self.requests.try_join_next().is_some() {}
+        while self.stream_tasks.try_join_next().is_some() {}
+        self.streams.retain(|_, (_, task)| !task.is_finished());
+        let message: &RawValue = match serde_json::from_str(text) {
+            Ok(message) => message,
+            Err(error) => return Some(rejection(-32700, &error.to_string())),
         };
-        if calls.is_empty() {
-            let text = "expected a request, or a list of some";
-            return Some(Fault::new(-32600, text).answer(&Value::Null));
+        let batch: Option<Vec<&RawValue>> = serde_json::from_str(message.get()).ok();
+        let (is_batch, objects) = (batch.is_some(), batch.unwrap_or_else(|| vec![message]));
+        if objects.is_empty() {
+            return Some(rejection(-32600, "a batch must contain at least one request"));
         }
-        let calls: Vec<_> = calls.into_iter().map(|call| read(call.get())).collect();
-        let (connection, says) = (self.connection.clone(), self.says.clone());
-        self.tasks.spawn(async move {
-            let answers = calls.into_iter().map(async |call| match call {
-                Ok(call) => answer(&connection, call).await,
-                Err(refused) => Some(refused),
+        let (responded, stream_gate) = watch::channel(());
+        let (mut responses, mut pending) = (Vec::new(), Vec::new());
+        for object in objects {
+            let (id, request) = parse_request(object);
+            let started = request.and_then(|request| {
+                if text.len() > SQL_BYTES_MAX {
+                    let text = format!("a message can have at most {} MiB", SQL_BYTES_MAX >> 20);
+                    return Err(Fault::new(-32600, text));
+                }
+                self.start(request, id.is_some(), &stream_gate)
             });
-            let answers: Vec<String> = join_all(answers).await.into_iter().flatten().collect();
-            if !answers.is_empty() {
-                say(&says, format!("[{}]", answers.join(","))).await;
+            match started {
+                Ok(Some(outcome)) => pending.push(async move {
+                    let outcome = outcome.await;
+                    id.map(|id| response(&id, outcome))
+                }),
+                done => {
+                    responses.extend(id.map(|id| response(&id, done.map(|_| "true".to_owned()))));
+                }
             }
+        }
+        let join = move |mut responses: Vec<String>| match responses.len() {
+            1.. if is_batch => Some(format!("[{}]", responses.join(","))),
+            _ => responses.pop(),
+        };
+        if pending.is_empty() {
+            return join(responses);
+        }
+        let outgoing = self.outgoing.clone();
+        self.requests.spawn(async move {
+            let finished = stream::iter(pending).buffered(REQUESTS_MAX).filter_map(ready);
+            responses.extend(finished.collect::<Vec<_>>().await);
+            if let Some(text) = join(responses) {
+                send(&outgoing, text).await;
+            }
+            drop(responded);
         });
         None
     }
 
-    fn take_one(&mut self, call: &str) -> Option<String> {
-        let call = match read(call) {
-            Ok(call) => call,
-            Err(refused) => return Some(refused),
-        };
-        match &*call.method {
-            "query.stream" | "subscribe.events" | "subscribe.metrics" => self.begin_flow(call),
+    /// Starts a request and returns its future outcome, or `None` if the request has already succeeded.
+    fn start(
+        &mut self,
+        request: Request,
+        has_id: bool,
+        responded: &watch::Receiver<()>,
+    ) -> Result<Option<BoxFuture<'static, Outcome>>, Fault> {
+        let connection = self.connection.clone();
+        match &*request.method {
+            // These work at every limit, because they are the way to release a stream.
             "stream.ack" | "stream.cancel" | "unsubscribe.events" => {
-                let done = self.steer(&call);
-                return call.id.map(|id| match done {
-                    Ok(()) => json!({ "jsonrpc": "2.0", "id": id, "result": true }).to_string(),
-                    Err(fault) => fault.answer(&id),
-                });
+                self.control(&request).map(|()| None)
             }
-            _ => {
-                let (connection, says) = (self.connection.clone(), self.says.clone());
-                self.tasks.spawn(async move {
-                    if let Some(answer) = answer(&connection, call).await {
-                        say(&says, answer).await;
-                    }
-                });
+            _ if has_id && self.requests.len() >= REQUESTS_MAX => {
+                let text = format!("{REQUESTS_MAX} requests are in progress: wait for a response");
+                Err(Fault::new(-32019, text))
             }
+            "query.stream" | "subscribe.events" | "subscribe.metrics" => {
+                if self.streams.len() >= STREAMS_MAX {
+                    let text =
+                        format!("a connection can have {STREAMS_MAX} streams and subscriptions");
+                    return Err(Fault::new(-32019, text));
+                }
+                self.streams_opened += 1;
+                let (number, credit) = (self.streams_opened, Arc::new(Semaphore::new(0)));
+                let (outcome, mut receiver) = mpsc::channel(1);
+                let (outgoing, responded) = (self.outgoing.clone(), responded.clone());
+                let sender = StreamSender {
+                    outgoing,
+                    outcome,
+                    responded,
+                    number,
+                    credit: Arc::clone(&credit),
+                };
+                let task = self.stream_tasks.spawn(sender.run(connection, request));
+                self.streams.insert(number, (credit, task));
+                let cancelled = || Err(Fault::new(-32000, "the stream was cancelled"));
+                Ok(Some(async move { receiver.recv().await.unwrap_or_else(cancelled) }.boxed()))
+            }
+            // The inner box delays the allocation of the large future until a request of a batch runs.
+            _ => Ok(Some(async move { Box::pin(execute(&connection, request)).await }.boxed())),
         }
-        None
     }
 
-    /// Gives an answer in parts more credit, or ends it.
-    fn steer(&mut self, call: &Call) -> Result<(), Fault> {
+    /// Gives a stream more credit, or cancels it.
+    fn control(&mut self, request: &Request) -> Result<(), Fault> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase", deny_unknown_fields)]
-        struct Steered {
+        struct Params {
             #[serde(alias = "subscriptionId")]
             stream_id: u64,
             #[serde(default)]
             credit: usize,
         }
-        let Steered { stream_id, credit } = parameters(&call.params)?;
-        let Some((parts, task)) = self.flows.get(&stream_id) else {
-            return Err(Fault::new(-32010, format!("there is no stream {stream_id} any more")));
+        let Params { stream_id, credit } = parameters(&request.params)?;
+        let Some((available, task)) = self.streams.get(&stream_id) else {
+            return Err(Fault::new(-32010, format!("stream {stream_id} does not exist")));
         };
-        if call.method == "stream.ack" {
-            let room = Semaphore::MAX_PERMITS - parts.available_permits();
-            parts.add_permits(credit.min(room));
+        if request.method == "stream.ack" {
+            add_credit(available, credit);
         } else {
             task.abort();
-            self.flows.remove(&stream_id);
+            self.streams.remove(&stream_id);
         }
         Ok(())
     }
-
-    /// Begins what is answered in parts.
-    fn begin_flow(&mut self, call: Call) {
-        self.flows.retain(|_, (_, task)| !task.is_finished());
-        self.flows_begun += 1;
-        let (number, credit) = (self.flows_begun, Arc::new(Semaphore::new(0)));
-        let (connection, says, parts) =
-            (self.connection.clone(), self.says.clone(), Arc::clone(&credit));
-        let task = self.tasks.spawn(async move {
-            let id = call.id.clone().unwrap_or_default();
-            let flow = Flow { says: &says, id: &id, number, credit: &parts };
-            if let Err(fault) = flow.run(&connection, &call).await {
-                say(&says, fault.answer(&id)).await;
-            }
-        });
-        self.flows.insert(number, (credit, task));
-    }
 }
 
-/// A request, or the answer to what is none.
-fn read(text: &str) -> Result<Call, String> {
-    let call: Call = serde_json::from_str(text).map_err(|error| {
-        let call: Value = serde_json::from_str(text).unwrap_or_default();
-        let id = call.get("id").cloned().unwrap_or_default();
-        Fault::new(-32600, error.to_string()).answer(&id)
-    })?;
-    let has_id = |id: &Value| id.is_null() || id.is_string() || id.is_number();
-    if call.jsonrpc == "2.0" && call.id.as_ref().is_none_or(has_id) {
-        return Ok(call);
-    }
-    let text = "expected \"jsonrpc\":\"2.0\", and an id that is text or a number";
-    Err(Fault::new(-32600, text).answer(&Value::Null))
+/// Adds credit to a stream. The cap leaves room for a grant that another task makes at the same time.
+fn add_credit(available: &Semaphore, credit: usize) {
+    let room = (Semaphore::MAX_PERMITS / 2).saturating_sub(available.available_permits());
+    available.add_permits(credit.min(room));
 }
 
-/// What a request says beside its method.
+/// Validates a request object. Also returns the id of the response as JSON text, or `None` for a notification.
+///
+/// A request whose id is null is not a notification, and an invalid request always gets a response.
+fn parse_request(object: &RawValue) -> (Option<String>, Result<Request, Fault>) {
+    let members: BTreeMap<String, &RawValue> =
+        serde_json::from_str(object.get()).unwrap_or_default();
+    let string = |name| serde_json::from_str::<String>(members.get(name)?.get()).ok();
+    let id = members.get("id").map(|id| id.get().to_owned());
+    let is_valid_id = |id: &String| !id.starts_with(['{', '[', 't', 'f']);
+    let params = members.get("params").filter(|params| params.get() != "null");
+    let problem = match string("method") {
+        _ if string("jsonrpc").as_deref() != Some("2.0") => {
+            "a request must be an object with \"jsonrpc\":\"2.0\""
+        }
+        _ if !id.as_ref().is_none_or(is_valid_id) => "the id must be a string, a number or null",
+        _ if params.is_some_and(|it| !it.get().starts_with(['{', '['])) => {
+            "params must be an object or an array"
+        }
+        None => "the method must be a string",
+        Some(method) => {
+            let params = params.map_or("{}", |params| params.get()).to_owned();
+            let params = RawValue::from_string(params).expect("the text is valid JSON");
+            return (id, Ok(Request { method, params }));
+        }
+    };
+    (id.filter(is_valid_id).or(Some("null".to_owned())), Err(Fault::new(-32600, problem)))
+}
+
 fn parameters<T: DeserializeOwned>(params: &RawValue) -> Result<T, Fault> {
     serde_json::from_str(params.get()).map_err(|error| Fault::new(-32602, error.to_string()))
 }
 
-/// Sends a text to the client, unless its connection has ended.
-async fn say(says: &mpsc::Sender<Message>, text: String) {
-    says.send(Message::Text(text.into())).await.ok();
+fn response(id: &str, outcome: Outcome) -> String {
+    let (member, value) = match outcome {
+        Ok(result) => ("result", result),
+        Err(fault) => ("error", fault.json().to_string()),
+    };
+    format!("{{\"jsonrpc\":\"2.0\",\"id\":{id},\"{member}\":{value}}}")
 }
 
-/// Carries a request out; `None` if the client wants no answer.
-async fn answer(connection: &Connection, call: Call) -> Option<String> {
-    let result = result(connection, &call).await;
-    let id = call.id?;
-    Some(match result {
-        Ok(result) => format!("{{\"jsonrpc\":\"2.0\",\"id\":{id},\"result\":{result}}}"),
-        Err(fault) => fault.answer(&id),
-    })
+/// Returns the response to a message in which no request could be identified.
+fn rejection(code: i32, message: &str) -> String {
+    response("null", Err(Fault::new(code, message)))
 }
 
-/// The result of a request, as JSON.
-async fn result(
-    connection: &Connection,
-    Call { method, params, .. }: &Call,
-) -> Result<String, Fault> {
-    let connection = &connection.again().await?;
+/// Sends a text message, unless the connection has closed.
+async fn send(outgoing: &mpsc::Sender<Message>, text: String) {
+    outgoing.send(Message::Text(text.into())).await.ok();
+}
+
+/// Executes a request that has a single response.
+async fn execute(connection: &Connection, Request { method, params }: Request) -> Outcome {
+    let (connection, params) = (&connection.again().await?, &*params);
     let user = &connection.user;
-    match &**method {
-        "query.execute" | "query" => whole(user, &question(params)?.0).await,
+    match &*method {
+        "query.execute" | "query" => {
+            let QueryParams { sql, args, .. } = parameters(params)?;
+            whole_result(connection, sql, &args).await
+        }
         "prql.execute" => {
             #[derive(Deserialize)]
             #[serde(deny_unknown_fields)]
@@ -369,7 +427,7 @@ async fn result(
                 args: Vec<Value>,
             }
             let Pipeline { query, args } = parameters(params)?;
-            whole(user, &Question::new(prql::compile(&query)?, args)).await
+            whole_result(connection, prql::compile(&query)?, &args).await
         }
         "produce" => Ok(records::produce(connection, params).await?.to_string()),
         "produce.batch" => Ok(records::produce_batch(connection, params).await?.to_string()),
@@ -377,57 +435,54 @@ async fn result(
         "log.create" => Ok(records::create(user, params).await?.to_string()),
         "log.list" => Ok(overview::logs_json(user).await?.to_string()),
         "status" => Ok(overview::status_json(user).await?.to_string()),
-        "query.stream" | "stream.ack" | "stream.cancel" | "subscribe.events"
-        | "subscribe.metrics" | "unsubscribe.events" => {
-            Err(Fault::new(-32600, "a request about a stream stands alone, not in a list"))
-        }
         method => {
             let text = format!(
-                "there is no method {method:?}; there are query.execute, query.stream, stream.ack, stream.cancel, prql.execute, produce, \
-                 produce.batch, consume, subscribe.events, subscribe.metrics, unsubscribe.events, log.create, log.list and status"
+                "unknown method {method:?}; the methods are query.execute, query.stream, stream.ack, stream.cancel, prql.execute, \
+                 produce, produce.batch, consume, subscribe.events, subscribe.metrics, unsubscribe.events, log.create, log.list and status"
             );
             Err(Fault::new(-32601, text))
         }
     }
 }
 
-/// A query, and how many parts of its answer may come at first.
-fn question(params: &RawValue) -> Result<(Question, Option<usize>), Fault> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Params {
-        sql: String,
-        #[serde(default)]
-        args: Vec<Value>,
-        credit: Option<usize>,
-    }
-    let Params { sql, args, credit } = parameters(params)?;
-    Ok((Question::new(sql, args), credit))
+/// The parameters of `query.execute` and `query.stream`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct QueryParams {
+    sql: String,
+    #[serde(default)]
+    args: Vec<Value>,
+    credit: Option<usize>,
 }
 
-/// The whole answer to a query.
-async fn whole(user: &User, question: &Question) -> Result<String, Fault> {
-    let (mut answered, _place) = begin(user, question, Wanted::Answer(Format::Document)).await?;
+/// Runs a query and returns its result as one document.
+async fn whole_result(connection: &Connection, sql: String, args: &[Value]) -> Outcome {
+    let query = Query::with_json(sql, args, Some(&connection.session)).await?;
+    let mut running = query.start(&connection.user, Output::Result(Format::Document)).await?;
     let mut text = Vec::new();
-    while let Some(part) = answered.recv().await {
+    while let Some(part) = running.next().await {
         text.extend_from_slice(&part?);
         if text.len() > ANSWER_BYTES_MAX {
             let megabytes = ANSWER_BYTES_MAX >> 20;
-            let text =
-                format!("the answer has more than {megabytes} MiB: query.stream gives it in parts");
+            let text = format!("the result is larger than {megabytes} MiB: use query.stream");
             return Err(Fault::new(-32012, text));
         }
     }
     Ok(String::from_utf8(text).expect("a document is UTF-8"))
 }
 
-/// Sends the answer to a query in parts: some rows each, which are objects.
-async fn rows(user: &User, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fault> {
-    let (question, credit) = question(params)?;
-    let (mut answered, _place) = begin(user, &question, Wanted::Answer(Format::Json)).await?;
-    flow.begin(credit, json!({ "streamId": flow.number })).await;
+/// Runs a query and sends its rows as objects in `stream.data` notifications.
+async fn stream_rows(
+    connection: &Connection,
+    stream: &StreamSender,
+    params: &RawValue,
+) -> Result<(), Fault> {
+    let QueryParams { sql, args, credit } = parameters(params)?;
+    let query = Query::with_json(sql, &args, Some(&connection.session)).await?;
+    let mut running = query.start(&connection.user, Output::Result(Format::Json)).await?;
+    stream.begin(credit, json!({ "streamId": stream.number })).await;
     let (mut rest, mut fault) = (Vec::new(), None);
-    while let Some(part) = answered.recv().await {
+    while let Some(part) = running.next().await {
         match part {
             Ok(part) => rest.extend_from_slice(&part),
             Err(failure) => fault = Some(failure.into()),
@@ -436,9 +491,10 @@ async fn rows(user: &User, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fau
         let rows = String::from_utf8_lossy(&rest[..whole]).trim_end().replace('\n', ",");
         rest.drain(..whole);
         if !rows.is_empty() {
-            let params = format!("{{\"streamId\":{},\"rows\":[{rows}]}}", flow.number);
-            flow.send("stream.data", &params).await;
+            let params = format!("{{\"streamId\":{},\"rows\":[{rows}]}}", stream.number);
+            stream.send("stream.data", &params).await;
         }
     }
-    flow.end(fault).await
+    drop(running);
+    stream.end(fault).await
 }

@@ -1,6 +1,8 @@
-//! The tables of the system that clients of `PostgreSQL` ask: which tables there are, and what columns they have.
+//! The system catalog, in which `PostgreSQL` clients look up tables and their columns.
 //!
-//! Tools look there before they show anything. For them all logs and materialized views are in the schema `public`.
+//! All logs and materialized views appear in the schema `public`.
+
+mod rewrite;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -9,114 +11,70 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{SchemaProvider, TableProvider};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature, Volatility,
 };
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArguments, Ident, ObjectName, Statement as Sql, Value as SqlValue, VisitorMut,
+    ContextModifier, Expr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, Visit,
     visit_relations,
 };
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::setup_pg_catalog;
 use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
-use datafusion_pg_catalog::sql::rules::{SqlStatementRewriteRule as _, StripCallableQualifier};
+use datafusion_pg_catalog::sql::rules::{
+    CurrentUserVariableToSessionUserFunctionCall, SqlStatementRewriteRule as _,
+    StripCallableQualifier,
+};
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::Rights;
 use tokio::time::Instant;
 
+use super::query::parse_one;
+use super::session::{ConnectionSession, REPORTED, reported};
 use super::user::User;
 use crate::limits::{COLUMNS_KEPT, REQUESTS_MAX};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::{Failure, explain};
-use pyralog_engine::session::{CATALOG, Session, parse};
+use pyralog_engine::session::{CATALOG, Session};
 use pyralog_engine::settings::Settings;
-use pyralog_engine::statement::visit;
-
-/// What is said to be, beside this program: some clients refuse servers whose version they do not know.
-const VERSION: &str = "15.0";
-
-/// Settings that clients are told when they connect, and may ask for.
-pub(super) const SETTINGS: [(&str, &str); 10] = [
-    ("server_version", VERSION),
-    ("server_encoding", "UTF8"),
-    ("client_encoding", "UTF8"),
-    ("DateStyle", "ISO, MDY"),
-    ("TimeZone", "UTC"),
-    ("integer_datetimes", "on"),
-    ("standard_conforming_strings", "on"),
-    ("search_path", SCHEMA),
-    ("transaction_isolation", "repeatable read"),
-    ("server_version_num", "150000"),
-];
 
 /// The schema in which clients find all tables.
 const SCHEMA: &str = "public";
 
-/// Functions that clients call about the system, and what they answer: most are about things that there are not.
-const FUNCTIONS: [(&str, Option<&str>); 9] = [
+/// Functions with a constant result. Most of them describe objects that do not exist here.
+const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 12] = [
     ("version", Some(concat!("PostgreSQL 15.0 (Pyralog ", env!("CARGO_PKG_VERSION"), ")"))),
-    (CURRENT_SETTING, None),
     ("pg_advisory_unlock_all", Some("")),
     ("to_regtype", None),
     ("pg_get_serial_sequence", None),
     ("pg_get_viewdef", None),
-    ("json_build_object", None),
+    ("pg_get_function_result", None),
+    ("pg_get_function_arguments", None),
+    ("shobj_description", None),
+    ("pg_table_size", None),
+    ("pg_size_pretty", None),
     ("obj_description", None),
     ("col_description", None),
 ];
 
-/// Functions that answer for other things of the system what `pg_table_is_visible` answers for tables.
+/// Aliases of `pg_table_is_visible`, which always returns true.
 const ALSO_VISIBLE: [&str; 3] =
     ["pg_collation_is_visible", "pg_function_is_visible", "pg_type_is_visible"];
 
-const CURRENT_SETTING: &str = "current_setting";
-
-/// A function that always answers the same, but for [`CURRENT_SETTING`].
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Function {
-    name: &'static str,
-    signature: Signature,
-    answer: Option<&'static str>,
-}
-
-impl ScalarUDFImpl for Function {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Utf8)
-    }
-
-    fn invoke_with_args(&self, arguments: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let answer = match &arguments.args[..] {
-            [ColumnarValue::Scalar(name), ..] if self.name == CURRENT_SETTING => {
-                name.try_as_str().flatten().and_then(setting)
-            }
-            _ => self.answer,
-        };
-        Ok(ColumnarValue::Scalar(ScalarValue::Utf8(answer.map(str::to_owned))))
-    }
-}
-
-/// What is known of a table.
+/// The cached columns of a table.
 #[derive(Clone, Debug)]
 struct Table {
     schema: SchemaRef,
-    /// When its columns were looked up, if they were.
-    looked: Option<Instant>,
+    /// The time at which the columns were inferred, or `None` if they are unknown.
+    inferred: Option<Instant>,
 }
 
-/// The tables, as they were last.
+/// The tables of the schema `public`, as of the last catalog query.
 #[derive(Debug)]
 struct Tables(SharedCell<BTreeMap<String, Table>>);
 
@@ -136,12 +94,12 @@ impl SchemaProvider for Tables {
     }
 }
 
-/// The tables of the system for one login, and the rights that they were made for.
+/// The system catalog of one login, and the rights for which it was built.
 #[derive(Default)]
 pub(crate) struct Catalog(SharedCell<Option<(Rights, Arc<System>)>>);
 
 impl Catalog {
-    /// They are made anew when the rights have changed, so that they remember nothing that is forbidden now.
+    /// Returns the system catalog. It is rebuilt when the rights change, so that it caches nothing that the user may no longer see.
     pub(super) fn system(
         &self,
         rights: &Rights,
@@ -156,7 +114,7 @@ impl Catalog {
     }
 }
 
-/// The tables of the system. They last longer than a statement, because their numbers have to stay the same.
+/// The system catalog. It outlives a statement, because OIDs must stay the same between queries.
 pub(super) struct System {
     context: SessionContext,
     parser: PostgresCompatibilityParser,
@@ -164,10 +122,10 @@ pub(super) struct System {
 }
 
 impl System {
-    /// The tables of the system; which logs there are is found out later.
+    /// Creates a catalog without logs.
     ///
     /// # Errors
-    /// If there is no place for temporary files.
+    /// Fails if no directory for temporary files is available.
     fn new(settings: Settings) -> Result<Self, Failure> {
         let context = Session::new(settings)?.into_context();
         let tables = Arc::new(Tables(SharedCell::default()));
@@ -180,81 +138,97 @@ impl System {
         }
         let visible = context.udf("pg_table_is_visible").map_err(|error| explain(&error))?;
         context.register_udf(visible.as_ref().clone().with_aliases(ALSO_VISIBLE));
-        for (name, answer) in FUNCTIONS {
-            let signature = Signature::variadic_any(Volatility::Stable);
-            let signature = match name {
-                "version" | "pg_advisory_unlock_all" => Signature::nullary(Volatility::Stable),
-                _ => signature,
-            };
-            context.register_udf(Function { name, signature, answer }.into());
+        for (name, result) in CONSTANT_FUNCTIONS {
+            context.register_udf(function(name, Volatility::Stable, move |_| {
+                Ok(result.map(str::to_owned))
+            }));
         }
         Ok(Self { context, parser: PostgresCompatibilityParser::new(), tables })
     }
 
-    /// A statement that is about the system alone, in words that this program knows.
-    pub(super) fn statement(&self, sql: &str) -> Option<Statement> {
-        let mut statements = self.parser.parse(sql).ok()?;
+    /// Returns the statement to run in the system catalog, or `None` if the text is not a query or may read logs.
+    pub(super) fn statement(&self, sql: &str, session: &ConnectionSession) -> Option<Statement> {
+        let mut statements = self.parser.parse(&rewrite::text(sql)).ok()?;
         let statement = statements.pop().filter(|_| statements.is_empty())?;
-        if let Sql::ShowVariable { variable } = &statement {
-            let words: Vec<&str> = variable.iter().map(|word| word.value.as_str()).collect();
-            let name = words.join("_").to_lowercase();
-            let name = name.strip_suffix("_level").unwrap_or(&name); // SHOW TRANSACTION ISOLATION LEVEL
-            let (value, name) = (setting(name)?, Ident::with_quote('"', name));
-            return parse(&format!("SELECT '{value}' AS {name}")).ok()?.pop();
-        }
-        let named = match &statement {
-            Sql::Query(query) => query.with.iter().flat_map(|with| &with.cte_tables),
+        let with = match &statement {
+            Sql::ShowVariable { variable } => return show(variable, session),
+            Sql::Query(query) => query.with.as_ref(),
             _ => return None,
         };
-        let named: Vec<&str> = named.map(|table| table.alias.name.value.as_str()).collect();
-        let is_about_system = visit_relations(&statement, |relation| {
-            let parts: Vec<&str> = relation
-                .0
-                .iter()
-                .filter_map(|part| part.as_ident())
-                .map(|part| part.value.as_str())
-                .collect();
-            match parts[..] {
-                ["pg_catalog" | "information_schema", _] => ControlFlow::Continue(()),
-                [name] if named.contains(&name) || self.context.table_function(name).is_ok() => {
-                    ControlFlow::Continue(())
-                }
-                _ => ControlFlow::Break(()),
-            }
+        let is_recursive = with.is_some_and(|with| with.recursive);
+        let ctes = with.iter().flat_map(|with| &with.cte_tables);
+        // In `WITH a AS (SELECT * FROM a)`, the inner name is a log.
+        let ctes = ctes.filter(|table| {
+            let is_own = |name: &ObjectName| {
+                name.0.len() == 1 && name.0[0].as_ident() == Some(&table.alias.name)
+            };
+            is_recursive || !has_relation(&table.query, is_own)
         });
-        if is_about_system.is_break() {
+        let ctes: Vec<&str> = ctes.map(|table| table.alias.name.value.as_str()).collect();
+        let mut reads_catalog = false;
+        let reads_logs = visit_relations(&statement, |relation| {
+            let parts = relation.0.iter().filter_map(|part| Some(part.as_ident()?.value.as_str()));
+            match parts.collect::<Vec<_>>()[..] {
+                ["pg_catalog" | "information_schema", _] | ["pg_get_keywords"] => {
+                    reads_catalog = true;
+                }
+                ["unnest"] => {}
+                [name] if ctes.contains(&name) || self.context.table_function(name).is_ok() => {}
+                _ => return ControlFlow::Break(()),
+            }
+            ControlFlow::Continue(())
+        });
+        if reads_logs.is_break() {
             return None;
         }
-        // The parser takes parts of some queries away. One without any table needs no more than this.
-        if let Ok(mut ours) = parse(sql)
-            && let Some(Statement::Statement(ours)) = ours.pop()
-            && visit_relations(&ours, |_| ControlFlow::Break(())).is_continue()
-        {
-            return Some(Statement::Statement(Box::new(StripCallableQualifier.rewrite(*ours))));
-        }
-        let mut statement = Statement::Statement(Box::new(statement));
-        visit(&mut statement, &mut LeaveOutLists);
-        Some(statement)
+        // The compatibility parser removes some subqueries, so a query without tables is parsed again. That parser also replaces
+        // some catalog queries with a query without tables, so the tables are counted in the original text.
+        let mut statement = match parse_one(sql) {
+            Ok(Statement::Statement(original))
+                if !reads_catalog && !has_relation(&original, |name| name.0.len() > 1) =>
+            {
+                original
+            }
+            _ => return Some(rewrite::statement(statement)),
+        };
+        name_user_columns(&mut statement);
+        let statement = CurrentUserVariableToSessionUserFunctionCall.rewrite(*statement);
+        Some(Statement::Statement(Box::new(StripCallableQualifier.rewrite(statement))))
     }
 
-    /// A session that sees the tables of the system as they are now.
+    /// Returns an engine session for one statement on the current system catalog.
     ///
     /// # Errors
-    /// If the log server does not answer.
+    /// Fails if the log server is unavailable.
     pub(super) async fn session(
         &self,
         user: &User,
         statement: &Statement,
+        connection: &ConnectionSession,
     ) -> Result<Session, Failure> {
         let mut session = user.session()?;
-        let names = session.tables().await?;
         let sql = statement.to_string().to_lowercase();
+        if sql.contains("pg_catalog") || sql.contains("information_schema") {
+            self.refresh(user, &mut session, &sql).await?;
+        }
+        // Connections share the tables, but each has its own functions and time zone.
+        let context = SessionContext::new_with_state(self.context.state());
+        for function in session_functions(user, connection) {
+            context.register_udf(function);
+        }
+        Ok(session.inside(context))
+    }
+
+    /// Updates the list of tables, and their columns if the query may read them.
+    async fn refresh(&self, user: &User, session: &mut Session, sql: &str) -> Result<(), Failure> {
+        let names = session.tables().await?;
         let needs_columns = sql.contains("attribute") || sql.contains("columns");
         let known = self.tables.0.read(Clone::clone);
         let tables = names.into_iter().map(async |name| {
             let is_fresh = |table: &&Table| {
-                let looked = table.looked.is_some_and(|looked| looked.elapsed() < COLUMNS_KEPT);
-                looked || !needs_columns
+                let inferred =
+                    table.inferred.is_some_and(|inferred| inferred.elapsed() < COLUMNS_KEPT);
+                inferred || !needs_columns
             };
             let table = match known.get(&name).filter(is_fresh) {
                 Some(table) => table.clone(),
@@ -262,29 +236,106 @@ impl System {
                     schema: columns(user, &name)
                         .await
                         .unwrap_or_else(|_| Arc::new(Schema::empty())),
-                    looked: Some(Instant::now()),
+                    inferred: Some(Instant::now()),
                 },
-                None => Table { schema: Arc::new(Schema::empty()), looked: None },
+                None => Table { schema: Arc::new(Schema::empty()), inferred: None },
             };
             (name, table)
         });
         let tables = stream::iter(tables).buffer_unordered(REQUESTS_MAX).collect().await;
         self.tables.0.change(|known| *known = tables);
-        Ok(session.inside(self.context.clone()))
+        Ok(())
     }
 }
 
-/// What a setting is, if it is one of ours.
-fn setting(name: &str) -> Option<&'static str> {
-    let found = SETTINGS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    found.map(|(_, value)| *value)
+fn has_relation(node: &impl Visit, matches: impl Fn(&ObjectName) -> bool) -> bool {
+    let check = |name: &ObjectName| {
+        if matches(name) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    visit_relations(node, check).is_break()
 }
 
-/// The columns of a table, as `SELECT *` shows them. Objects and lists are text.
+/// Returns the functions whose results depend on the connection.
+fn session_functions(user: &User, connection: &ConnectionSession) -> [ScalarUDF; 3] {
+    let (reader, writer) = (connection.clone(), connection.clone());
+    let get = |session: &ConnectionSession, name: &str| {
+        session.variables.read(|variables| variables.get(name).map(str::to_owned))
+    };
+    let account = Some(user.rights.account.clone()).filter(|account| !account.is_empty());
+    let account = account.or_else(|| get(connection, "user"));
+    let set_config = move |arguments: &[ScalarValue]| {
+        let [name, value, is_local] = arguments else {
+            return Err(exec_datafusion_err!("set_config requires a name, a value and a boolean"));
+        };
+        let is_local = *is_local == ScalarValue::from(true);
+        let scope = if is_local { ContextModifier::Local } else { ContextModifier::Session };
+        let result = writer.set(&name.to_string(), value.try_as_str().flatten(), scope);
+        result.map_err(|failure| exec_datafusion_err!("{}", failure.message()))?;
+        Ok(get(&writer, &name.to_string()))
+    };
+    [
+        function("session_user", Volatility::Stable, move |_| Ok(account.clone())),
+        function("current_setting", Volatility::Stable, move |arguments| {
+            Ok(arguments.first().and_then(|name| get(&reader, &name.to_string())))
+        }),
+        function("set_config", Volatility::Volatile, set_config),
+    ]
+}
+
+/// Returns a function that accepts any arguments and returns text. `body` receives the constant arguments.
+fn function(
+    name: &str,
+    volatility: Volatility,
+    body: impl Fn(&[ScalarValue]) -> Result<Option<String>> + Send + Sync + 'static,
+) -> ScalarUDF {
+    let signature =
+        Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility);
+    let body = move |arguments: &[ColumnarValue]| {
+        let constants = arguments.iter().filter_map(|argument| match argument {
+            ColumnarValue::Scalar(value) => Some(value.clone()),
+            ColumnarValue::Array(_) => None,
+        });
+        Ok(ScalarValue::Utf8(body(&constants.collect::<Vec<_>>())?).into())
+    };
+    SimpleScalarUDF::new_with_signature(name, signature, DataType::Utf8, Arc::new(body)).into()
+}
+
+/// Translates `SHOW` to a query, if it names a variable of the session.
+fn show(words: &[Ident], session: &ConnectionSession) -> Option<Statement> {
+    let name = words.iter().map(|word| word.value.to_lowercase()).collect::<Vec<_>>().join(".");
+    let name = match name.as_str() {
+        "time.zone" => "timezone",
+        "transaction.isolation.level" => "transaction_isolation",
+        name => name,
+    };
+    let is_set = session.variables.read(|variables| variables.get(name).is_some());
+    let name = reported(name).map_or(name, |index| REPORTED[index].0);
+    let query = format!("SELECT current_setting('{name}') AS \"{name}\"");
+    parse_one(&query).ok().filter(|_| is_set && !name.contains(['\'', '"']))
+}
+
+/// Names the columns of `SELECT current_user, session_user`, which both become the same function.
+fn name_user_columns(statement: &mut Sql) {
+    let Sql::Query(query) = statement else { return };
+    let SetExpr::Select(select) = &mut *query.body else { return };
+    for item in &mut select.projection {
+        if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
+            && let name @ ("current_user" | "session_user") =
+                expr.to_string().to_lowercase().as_str()
+        {
+            *item = SelectItem::ExprWithAlias {
+                expr: expr.clone(),
+                alias: Ident::with_quote('"', name),
+            };
+        }
+    }
+}
+
+/// Returns the columns that `SELECT *` shows for a table. Objects and lists are listed as text.
 async fn columns(user: &User, name: &str) -> Result<SchemaRef, Failure> {
-    let mut session = user.session()?;
-    let sql = format!("SELECT * FROM {}", Ident::with_quote('"', name));
-    let described = session.describe(&parse(&sql)?[0]).await?;
+    // Without the limit, the engine would read the whole log to infer its schema.
+    let sql = format!("SELECT * FROM {} LIMIT 1000", Ident::with_quote('"', name));
+    let described = user.session()?.describe(&parse_one(&sql)?).await?;
     let fields = described.schema.fields().iter().map(|field| {
         let kind = match field.data_type() {
             kind if kind.is_nested() => DataType::Utf8,
@@ -293,47 +344,4 @@ async fn columns(user: &User, name: &str) -> Result<SchemaRef, Failure> {
         Field::new(field.name(), kind, field.is_nullable())
     });
     Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
-}
-
-/// Puts null in the place of `ARRAY(SELECT …)`, which plans do not know: of the system, such lists are all empty.
-struct LeaveOutLists;
-
-impl VisitorMut for LeaveOutLists {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Function(call) = expr
-            && matches!(call.args, FunctionArguments::Subquery(_))
-        {
-            *expr = Expr::value(SqlValue::Null);
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-/// Leaves out the schema in which clients have found the tables.
-pub(super) fn leave_out_schema(statement: &mut Statement) {
-    struct LeaveOut;
-    impl VisitorMut for LeaveOut {
-        type Break = ();
-
-        fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
-            let first = relation.0.first().and_then(|part| part.as_ident());
-            if relation.0.len() == 2 && first.is_some_and(|first| first.value == SCHEMA) {
-                relation.0.remove(0);
-            }
-            ControlFlow::Continue(())
-        }
-
-        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-            if let Expr::CompoundIdentifier(idents) = expr
-                && idents.len() >= 3
-                && idents[0].value == SCHEMA
-            {
-                idents.remove(0);
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    visit(statement, &mut LeaveOut);
 }

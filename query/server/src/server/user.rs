@@ -1,4 +1,5 @@
-//! Who asks. A request gets a client of the log server only from its [`User`], so the log server judges all that it reads and writes.
+//! The authenticated user of a request. A request gets its client only from its [`User`], so the log server authorizes every read
+//! and write.
 
 use std::sync::Arc;
 
@@ -18,26 +19,26 @@ use crate::server::logins::{Credentials, Login};
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
 
-/// A user who may use this server, with the rights of the moment when that was checked.
+/// A user who may use this server, with the rights that the user had at the last check.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) shared: Arc<Shared>,
     pub(super) rights: Arc<Rights>,
     login: Arc<Login>,
-    /// Whether it may stay while the log server has no accounts.
+    /// Whether the user is admitted while the log server has no accounts.
     is_trusted: bool,
 }
 
-/// Whether the other end of a connection is on this machine.
+/// Returns whether the peer is on this host.
 pub(super) fn is_local(peer: &Peer) -> bool {
     peer.address.ip().to_canonical().is_loopback()
 }
 
 impl User {
-    /// Lets a peer in.
+    /// Authenticates and authorizes a peer.
     ///
     /// # Errors
-    /// If it needs TLS, a login or `read:query`, or if the log server does not answer.
+    /// Fails if the peer lacks TLS, a login or `read:query`, or if the log server is unavailable.
     pub(super) async fn admit(
         shared: &Arc<Shared>,
         peer: &Peer,
@@ -45,7 +46,7 @@ impl User {
     ) -> Result<Self, Failure> {
         let is_trusted = shared.access.insecure || is_local(peer);
         if !is_trusted && !peer.is_encrypted {
-            let text = "this server requires TLS of other machines";
+            let text = "this server requires TLS for remote clients";
             let failure = Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text));
             return Err(failure.hint("use https:// or sslmode=verify-full with the same port"));
         }
@@ -53,7 +54,7 @@ impl User {
         Self { shared: Arc::clone(shared), rights: Arc::new(rights), login, is_trusted }.checked()
     }
 
-    /// Lets the sender of an HTTP request in, whatever page has sent it.
+    /// Authenticates and authorizes an HTTP request, without checking its origin.
     ///
     /// # Errors
     /// As [`User::admit`].
@@ -64,7 +65,7 @@ impl User {
             .await
     }
 
-    /// The same user with the rights of now, for the next request on an open connection.
+    /// Returns this user with its current rights, for the next request on an open connection.
     ///
     /// # Errors
     /// As [`User::admit`].
@@ -72,8 +73,8 @@ impl User {
         Self { rights: Arc::new(self.login.rights().await?), ..self.clone() }.checked()
     }
 
-    /// Resolves when the login has ended or has lost a permission. What runs for long has to end then: it may read copies, which
-    /// the log server does not see.
+    /// Resolves when the login has ended or has lost a permission. A long-running query must then stop, because the log server
+    /// cannot authorize its reads of columnar copies.
     pub(super) async fn revoked(&self) -> Failure {
         loop {
             sleep(RIGHTS_PAUSE).await;
@@ -84,18 +85,18 @@ impl User {
             };
             let is_lost = |had: &&Grant| !now.allow(had.permission, had.scope, &had.pattern);
             if let Some(lost) = self.rights.grants.iter().find(is_lost) {
-                let text = format!("{} has lost {lost}: ask again", now.account);
+                let text = format!("{} has lost {lost}: repeat the request", now.account);
                 return ErrorReply::new(ErrorCode::Denied, text).into();
             }
         }
     }
 
-    /// The client that has logged in as this user.
+    /// Returns the client that is logged in as this user.
     pub(super) fn client(&self) -> &Client {
         &self.login.client
     }
 
-    /// A session over that client.
+    /// Creates an engine session that uses this user's client.
     ///
     /// # Errors
     /// As [`Session::new`].
@@ -105,7 +106,7 @@ impl User {
             .served_by(Arc::clone(logins) as _))
     }
 
-    /// The tables of the system as this user sees them.
+    /// Returns the system catalog of this user.
     ///
     /// # Errors
     /// As [`Session::new`].
@@ -115,9 +116,12 @@ impl User {
 
     fn checked(self) -> Result<Self, Failure> {
         if self.rights.account.is_empty() && !self.is_trusted {
-            let text = "other machines get in only with an account, and the log server has none";
+            let text =
+                "remote clients are admitted only with an account, and the log server has none";
             let failure = Failure::from(ErrorReply::new(ErrorCode::Denied, text));
-            return Err(failure.hint("`pyralog user add` makes one; --insecure lets everybody in"));
+            return Err(
+                failure.hint("`pyralog user add` creates one; --insecure allows anonymous access")
+            );
         }
         self.rights.require(Permission::Read, Scope::Query, "")?;
         Ok(self)
@@ -131,13 +135,13 @@ impl FromRequestParts<Arc<Shared>> for User {
         request: &mut Parts,
         shared: &Arc<Shared>,
     ) -> Result<Self, HttpError> {
-        // A browser adds the password also to the requests of foreign pages.
+        // A browser also adds the password to cross-origin requests.
         shared.access.check(&request.headers)?;
         Ok(Self::of(shared, request).await?)
     }
 }
 
-/// Makes browsers ask for a password when an answer needs one.
+/// Makes browsers prompt for a password when a response requires authentication.
 pub(super) async fn challenge(mut response: Response) -> Response {
     if response.status() == StatusCode::UNAUTHORIZED {
         let basic = HeaderValue::from_static("Basic realm=\"Pyralog\", charset=\"UTF-8\"");

@@ -1,4 +1,4 @@
-//! Accounts and TLS on every door: who gets in, what each thing takes, and that there is no way around it.
+//! Tests of authentication, permissions and TLS in every protocol.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -20,30 +20,30 @@ use crate::http::{ENDLESS, Program};
 use crate::rpc::Rpc;
 use crate::server::Served;
 
-/// A name and a password; `None` for a stranger.
+/// A name and a password; `None` for an anonymous client.
 type Who<'a> = Option<(&'a str, &'a str)>;
 
 const ROOT: Who = Some(("root", "root's password"));
 const ANN: Who = Some(("ann", "ann:s password"));
 const TOKEN: Who = Some(("ann+ci", "SECRET"));
 
-/// The answer; or the door's code for the refusal, and its sentence.
+/// A result, or the protocol's error code and the message.
 type Outcome = Result<String, (String, String)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Door {
+enum Protocol {
     CommandLine,
     Http,
     WebSocket,
     Postgres,
 }
 
-/// Each door with its codes for a missing login and a missing permission.
-const DOORS: [(Door, &str, &str); 4] = [
-    (Door::CommandLine, "1", "1"),
-    (Door::Http, "401", "403"),
-    (Door::WebSocket, "401", "-32002"),
-    (Door::Postgres, "28P01", "42501"),
+/// Each protocol with its codes for a missing login and a missing permission.
+const PROTOCOLS: [(Protocol, &str, &str); 4] = [
+    (Protocol::CommandLine, "1", "1"),
+    (Protocol::Http, "401", "403"),
+    (Protocol::WebSocket, "401", "-32002"),
+    (Protocol::Postgres, "28P01", "42501"),
 ];
 
 /// A log server with the logs `orders` and `secret`, and a query server that runs as `root`. All programs share one cache.
@@ -70,7 +70,7 @@ fn variables(folder: &Path, who: Who) -> Vec<(&'static str, PathBuf)> {
 }
 
 impl World {
-    /// Without accounts.
+    /// Starts the servers without accounts.
     fn open() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
@@ -117,12 +117,12 @@ impl World {
         }
     }
 
-    fn sql(&self, door: Door, who: Who, sql: &str) -> Outcome {
-        match door {
-            Door::CommandLine => self.run(who, sql),
-            Door::Http => self.http(who, "POST /sql", sql),
-            Door::WebSocket => self.rpc(who, "query.execute", &json!({ "sql": sql })),
-            Door::Postgres => Postgres::connect(&self.postgres, who)?.ask(sql),
+    fn sql(&self, protocol: Protocol, who: Who, sql: &str) -> Outcome {
+        match protocol {
+            Protocol::CommandLine => self.run(who, sql),
+            Protocol::Http => self.http(who, "POST /sql", sql),
+            Protocol::WebSocket => self.rpc(who, "query.execute", &json!({ "sql": sql })),
+            Protocol::Postgres => Postgres::connect(&self.postgres, who)?.ask(sql),
         }
     }
 
@@ -149,7 +149,7 @@ impl World {
     }
 
     fn socket(&self, who: Who) -> Result<Rpc, (String, String)> {
-        // A refusal of the handshake is that of any other request.
+        // The handshake fails with the same error as any other request.
         let refused = || self.http(who, "GET /rpc", "").unwrap_err();
         Rpc::connect_as(&self.program, basic(who)).ok_or_else(refused)
     }
@@ -207,22 +207,22 @@ impl Postgres {
 const ORDERS: &str = "SELECT item FROM orders";
 
 #[test]
-fn every_door_takes_a_login_and_a_grant() {
+fn every_protocol_requires_a_login_and_a_grant() {
     let world = World::new();
-    for (door, no_login, denied) in DOORS {
+    for (protocol, no_login, denied) in PROTOCOLS {
         world.grant(&["read:query", "read:log:orders"]);
         for who in [ANN, TOKEN] {
-            assert!(world.sql(door, who, ORDERS).unwrap().contains("tea"), "{door:?}");
+            assert!(world.sql(protocol, who, ORDERS).unwrap().contains("tea"), "{protocol:?}");
         }
-        assert_refused(world.sql(door, None, ORDERS), no_login, "");
-        let wrong = world.sql(door, Some(("ann", "guess")), ORDERS);
+        assert_refused(world.sql(protocol, None, ORDERS), no_login, "");
+        let wrong = world.sql(protocol, Some(("ann", "guess")), ORDERS);
         assert_refused(wrong, no_login, "wrong name or password");
         world.grant(&["read:query"]);
-        assert_refused(world.sql(door, ANN, ORDERS), denied, "ann lacks read:log:orders");
+        assert_refused(world.sql(protocol, ANN, ORDERS), denied, "ann lacks read:log:orders");
         world.grant(&["read:log:orders"]);
-        match (door, world.sql(door, ANN, "SELECT item FROM ORDERS")) {
-            (Door::CommandLine, outcome) => assert!(outcome.unwrap().contains("tea")),
-            (Door::WebSocket, outcome) => assert_refused(outcome, "403", "lacks read:query"),
+        match (protocol, world.sql(protocol, ANN, "SELECT item FROM ORDERS")) {
+            (Protocol::CommandLine, outcome) => assert!(outcome.unwrap().contains("tea")),
+            (Protocol::WebSocket, outcome) => assert_refused(outcome, "403", "lacks read:query"),
             (_, outcome) => assert_refused(outcome, denied, "lacks read:query"),
         }
     }
@@ -243,7 +243,7 @@ fn every_door_takes_a_login_and_a_grant() {
     assert_eq!(world.program.ask("GET /logs", &foreign, "").status, 403);
 }
 
-/// What an account wants, the grant that it takes, and the requests that try it: door, text and parameters.
+/// An action, the grant that it requires, and the requests that attempt it: protocol, text and parameters.
 type Row = (&'static str, &'static str, Vec<(&'static str, &'static str, Value)>);
 
 fn rows() -> [Row; 8] {
@@ -293,12 +293,12 @@ fn rows() -> [Row; 8] {
 }
 
 #[test]
-fn the_manual_says_what_each_thing_takes() {
+fn the_manual_lists_the_grant_of_each_action() {
     let (world, rows) = (World::new(), rows());
     let mut table = "| to | an account needs |\n|---|---|\n".to_owned();
     for (what, grant, tries) in &rows {
         let each = || {
-            tries.iter().map(|(door, text, params)| match *door {
+            tries.iter().map(|(protocol, text, params)| match *protocol {
                 "sql" => world.run(ANN, text),
                 "http" => world.http(ANN, text, ""),
                 _ => world.rpc(ANN, text, params),
@@ -324,7 +324,7 @@ fn the_manual_says_what_each_thing_takes() {
 }
 
 #[test]
-fn nothing_that_others_have_left_answers_for_a_forbidden_log() {
+fn caches_do_not_reveal_a_forbidden_log() {
     let world = World::open();
     world.served.fill("secret", 1, std::iter::repeat_n(r#"{"hidden":"gold"}"#, 1 << 16));
     world.add_accounts();
@@ -347,14 +347,14 @@ fn nothing_that_others_have_left_answers_for_a_forbidden_log() {
     ];
     world.grant(&["read:query", "read:log:secret"]);
     for sql in [copied, "SELECT * FROM sums", "SELECT hidden FROM typed LIMIT 1"] {
-        assert!(world.sql(Door::Http, ANN, sql).unwrap().contains("gold"), "{sql}");
+        assert!(world.sql(Protocol::Http, ANN, sql).unwrap().contains("gold"), "{sql}");
     }
-    // Who may write knows the log, its size and its id.
+    // An account with write permission knows the log's name, size and id.
     for more in ["read:log:_views", "write:log:secret"] {
         world.grant(&["read:query", "read:log:orders", more]);
-        for (door, _, denied) in DOORS {
+        for (protocol, _, denied) in PROTOCOLS {
             for sql in ways {
-                assert_refused(world.sql(door, ANN, sql), denied, "ann lacks read:log:");
+                assert_refused(world.sql(protocol, ANN, sql), denied, "ann lacks read:log:");
             }
         }
         for sql in ["ANALYZE secret", "CREATE VIEW v AS SELECT * FROM secret"] {
@@ -368,8 +368,8 @@ fn nothing_that_others_have_left_answers_for_a_forbidden_log() {
         format!("COPY orders TO '{}/out.csv'", world.folder.path().display()),
         format!("CREATE EXTERNAL TABLE t STORED AS PARQUET LOCATION '{files}'"),
     ] {
-        for (door, ..) in &DOORS[1..] {
-            assert!(world.sql(*door, ROOT, &sql).is_err(), "{door:?}: {sql}");
+        for (protocol, ..) in &PROTOCOLS[1..] {
+            assert!(world.sql(*protocol, ROOT, &sql).is_err(), "{protocol:?}: {sql}");
         }
     }
 }
@@ -391,7 +391,7 @@ fn listings_and_refusals_do_not_tell_what_exists() {
             postgres.ask(
                 "SELECT table_name FROM information_schema.tables WHERE table_schema = 'public'",
             ),
-            world.sql(Door::Http, who, "SHOW TABLES"),
+            world.sql(Protocol::Http, who, "SHOW TABLES"),
             world.http(who, "GET /logs", ""),
             world.rpc(who, "log.list", &Value::Null),
         ]
@@ -408,7 +408,7 @@ fn listings_and_refusals_do_not_tell_what_exists() {
     assert_eq!(hint["hint"], "there are `orders`, `order_sums`");
     let refusals = |name: &str| {
         let sql = format!("SELECT 1 FROM {name}");
-        let mut all = DOORS.map(|(door, ..)| world.sql(door, ANN, &sql)).to_vec();
+        let mut all = PROTOCOLS.map(|(protocol, ..)| world.sql(protocol, ANN, &sql)).to_vec();
         all.push(world.http(ANN, &format!("GET /logs/{name}"), ""));
         all.push(world.rpc(ANN, "consume", &json!({ "log": name })));
         let all: Vec<_> = all.into_iter().map(Result::unwrap_err).collect();
@@ -435,12 +435,12 @@ fn changes_of_accounts_hold_on_open_connections() {
     let connect =
         |who| (world.socket(who).unwrap(), Postgres::connect(&world.postgres, who).unwrap());
     let (mut socket, postgres) = connect(guess);
-    assert!(postgres.ask(ORDERS).is_ok() && world.sql(Door::Http, ROOT, ORDERS).is_ok());
+    assert!(postgres.ask(ORDERS).is_ok() && world.sql(Protocol::Http, ROOT, ORDERS).is_ok());
     world.add_accounts();
     assert_eq!(socket.ask("query.execute", &query)["error"]["code"], -32001);
     assert_refused(postgres.ask(ORDERS), "28P01", "log in");
-    assert_refused(world.sql(Door::Http, guess, ORDERS), "401", "wrong name or password");
-    world.sql(Door::Http, ROOT, ORDERS).unwrap();
+    assert_refused(world.sql(Protocol::Http, guess, ORDERS), "401", "wrong name or password");
+    world.sql(Protocol::Http, ROOT, ORDERS).unwrap();
 
     world.grant(&["read:query", "read:log:orders"]);
     let ((mut socket, postgres), mut subscriber) = (connect(ANN), world.socket(ANN).unwrap());
@@ -456,10 +456,26 @@ fn changes_of_accounts_hold_on_open_connections() {
     root.change_account(ChangeAccount::Password("ann".into(), root.verifier("new"))).unwrap();
     assert_eq!(socket.ask("query.execute", &query)["error"]["code"], -32001);
     assert_refused(postgres.ask(ORDERS), "28P01", "password was changed");
-    assert_refused(world.sql(Door::Http, ANN, ORDERS), "401", "wrong name or password");
-    world.sql(Door::Http, TOKEN, ORDERS).unwrap();
+    assert_refused(world.sql(Protocol::Http, ANN, ORDERS), "401", "wrong name or password");
+    world.sql(Protocol::Http, TOKEN, ORDERS).unwrap();
     root.change_account(ChangeAccount::Expire("ann+ci".into(), Some(Timestamp::new(1)))).unwrap();
-    assert_refused(world.sql(Door::Http, TOKEN, ORDERS), "401", "expired");
+    assert_refused(world.sql(Protocol::Http, TOKEN, ORDERS), "401", "expired");
+}
+
+#[test]
+fn session_views_grant_no_access() {
+    let world = World::new();
+    world.run(ROOT, "CREATE MATERIALIZED VIEW shared AS SELECT count(*) FROM orders").unwrap();
+    world.grant(&["read:query", "read:log:orders"]);
+    let (ann, root) =
+        [ANN, ROOT].map(|who| Postgres::connect(&world.postgres, who).unwrap()).into();
+    assert_eq!(ann.ask("SELECT current_user").unwrap(), "ann ");
+    ann.ask(&format!("CREATE VIEW mine AS {ORDERS}")).unwrap();
+    assert!(ann.ask("SELECT * FROM mine").unwrap().contains("tea"));
+    world.grant(&["read:query"]);
+    assert_refused(ann.ask("SELECT * FROM mine"), "42501", "lacks read:log:orders");
+    assert_refused(root.ask("DROP VIEW shared"), "42P01", "has no view");
+    root.ask("DROP VIEW IF EXISTS shared; SELECT * FROM shared").unwrap();
 }
 
 #[test]
@@ -473,7 +489,7 @@ fn running_queries_belong_to_their_user_and_end_with_a_permission() {
     };
     let begin = |who| {
         let mut socket = world.socket(who).unwrap();
-        // Without credit it waits for its reader.
+        // Without credit, the query keeps running.
         let sql = "SELECT value FROM generate_series(1, 1000000000)";
         socket.ask("query.stream", &json!({ "sql": sql, "credit": 0 }));
         socket
@@ -490,15 +506,15 @@ fn running_queries_belong_to_their_user_and_end_with_a_permission() {
     assert_eq!(of_ann.next()["params"]["error"]["code"], -32002);
 }
 
-/// Sends bytes, and returns what comes until the connection ends.
+/// Sends bytes, and returns the response up to the end of the connection.
 fn exchange(mut stream: impl Read + Write, request: &[u8]) -> String {
     stream.write_all(request).unwrap();
     let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok(); // Err: it has ended without a goodbye of TLS.
+    stream.read_to_end(&mut answer).ok(); // Err: the server closed the connection without a TLS close_notify.
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-/// All messages of a `PostgreSQL` client that asks for the orders; with a password if it expects to be asked for one.
+/// Returns the messages of a `PostgreSQL` client that queries the orders. Without a password, it only sends the start-up message.
 fn postgres_messages(who: Who) -> Vec<u8> {
     let message = |kind: &str, body: &str| {
         let length = u32::try_from(body.len() + 4).unwrap().to_be_bytes();
@@ -514,7 +530,7 @@ fn postgres_messages(who: Who) -> Vec<u8> {
 
 #[test]
 fn other_machines_need_tls_and_an_account() {
-    // What comes from the address of a network interface counts as another machine.
+    // A connection from the address of a network interface counts as remote.
     let addresses = nix::ifaddrs::getifaddrs().unwrap();
     let mut addresses =
         addresses.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip().to_be_bytes()));

@@ -1,4 +1,4 @@
-//! Queries over HTTP, as programs and browsers send them.
+//! Tests of queries over HTTP.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -26,7 +26,7 @@ impl Drop for Program {
     }
 }
 
-/// An answer to a request.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -45,7 +45,7 @@ impl Program {
         Self::start_with(served, arguments, &[])
     }
 
-    /// The same with these variables in its environment.
+    /// Starts the program with these environment variables.
     pub(crate) fn start_with(
         served: &Served,
         arguments: &[&str],
@@ -69,14 +69,14 @@ impl Program {
         &self.address
     }
 
-    /// Where it speaks the protocol of `PostgreSQL`, which it says next.
+    /// Returns the address of the `PostgreSQL` listener, which the program prints next.
     pub(crate) fn postgres(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).unwrap();
         line.strip_prefix("listening postgres ").unwrap().trim_end().to_owned()
     }
 
-    /// Sends a request. Its answer is what the connection gives up to its end.
+    /// Sends a request. The response ends when the connection closes.
     fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
@@ -99,7 +99,7 @@ impl Program {
         self.ask("POST /sql", "Content-Type: application/sql\r\n", sql)
     }
 
-    /// Waits until so many queries are known.
+    /// Waits until the queue has this many queries.
     pub(crate) fn wait_for_queries(&self, count: usize) -> Value {
         loop {
             let queries = self.ask("GET /status", "", "").json()["queries"].take();
@@ -111,7 +111,7 @@ impl Program {
 }
 
 #[test]
-fn queries_stand_back_for_the_log_server() {
+fn queries_have_a_lower_priority_than_the_log_server() {
     let program = Program::start(&Served::start(), &[]);
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", program.child.id())).unwrap();
     let nice = stat.rsplit(") ").next().unwrap().split(' ').nth(16);
@@ -119,7 +119,7 @@ fn queries_stand_back_for_the_log_server() {
 }
 
 #[test]
-fn an_answer_has_the_form_that_is_asked_for() {
+fn a_result_has_the_requested_format() {
     let served = Served::start();
     served.fill("access", 1, ["{\"a\":1,\"b\":\"x\"}", "{\"a\":2}", "{\"a\":3,\"b\":\"'\"}"]);
     let program = Program::start(&served, &[]);
@@ -144,7 +144,7 @@ fn an_answer_has_the_form_that_is_asked_for() {
 }
 
 #[test]
-fn only_queries_of_logs_get_in_and_no_page_of_another_site() {
+fn writes_files_and_cross_origin_requests_are_rejected() {
     let served = Served::start();
     served.fill("access", 1, ["{\"a\":1}"]);
     let program = Program::start(&served, &[]);
@@ -223,9 +223,57 @@ fn a_slow_reader_holds_the_query_back_and_gets_every_row() {
     let mut reader = program.send("POST /sql", "Content-Type: application/sql\r\n", sql);
     let mut start = [0; 1000];
     reader.read_exact(&mut start).unwrap();
-    // The answer has 60 MB. Were it kept here, the query would have ended.
+    // The result has 60 MB. Without backpressure, the query would have finished.
     assert_eq!(program.wait_for_queries(1)[0]["state"], "running");
     let mut text = String::new();
     reader.read_to_string(&mut text).unwrap();
     assert!(text.ends_with("\"count\":60000}\n"), "{}", &text[text.len() - 100..]);
+}
+
+#[test]
+fn an_argument_behaves_like_the_literal_with_its_value() {
+    let served = Served::start();
+    served.fill("access", 1, [r#"{"a":1,"b":"x","c":{"d":2}}"#, r#"{"a":2,"b":"x' OR 1=1 --"}"#]);
+    let program = Program::start(&served, &[]);
+    let run = |sql: &str, args: &Value| {
+        let body = json!({ "sql": sql, "args": args }).to_string();
+        program.ask("POST /sql", "Content-Type: application/json\r\n", &body).json()
+    };
+    for (sql, argument, literal) in [
+        ("SELECT a FROM access WHERE b = $1", json!("x' OR 1=1 --"), "'x'' OR 1=1 --'"),
+        ("SELECT a FROM access WHERE a > $1 OR $1 IS NULL", json!(1.5), "1.5"),
+        ("SELECT a FROM access WHERE a IN ($1, 2) AND $1 = $1", json!(1), "1"),
+        ("SELECT a FROM access WHERE a < $1", json!(u64::MAX), "18446744073709551615"),
+        ("SELECT a FROM access WHERE a <> $1", json!(null), "NULL"),
+        (
+            "SELECT a FROM access WHERE _time > $1",
+            json!("2026-01-01T00:00:00Z"),
+            "'2026-01-01T00:00:00Z'",
+        ),
+        (
+            "SELECT a FROM access WHERE a IN (SELECT a FROM access WHERE b LIKE $1)",
+            json!("x"),
+            "'x'",
+        ),
+        ("SELECT $1, a > $1, count(*) FROM access GROUP BY a > $1 ORDER BY 2", json!(1), "1"),
+        ("SELECT b, -a FROM access ORDER BY $1 LIMIT $1", json!(2), "2"),
+        ("SELECT c[$1] FROM access", json!("d"), "'d'"),
+        ("SELECT _time - INTERVAL $1 FROM access", json!("1 day"), "'1 day'"),
+        ("SELECT CAST($1 AS TIMESTAMP) FROM generate_series(1, $1)", json!(2), "2"),
+    ] {
+        let expected = run(&sql.replace("$1", literal), &json!([]));
+        assert!(expected["rows"].is_array(), "{sql}: {expected}");
+        assert_eq!(run(sql, &json!([argument])), expected, "{sql}");
+    }
+    for (sql, args, expected) in [
+        ("SELECT $1, $2", json!([1]), "no argument for $2"),
+        ("SELECT $2", json!([1, 2]), "has no $1"),
+        ("SELECT 1", json!([1]), "has no $1"),
+        ("SELECT $name", json!([]), "$1, $2 and so on"),
+        ("SELECT $1", json!([[1]]), "a list or an object"),
+        ("CREATE VIEW v AS SELECT 1", json!([]), "answers queries"),
+    ] {
+        let error = run(sql, &args)["error"].take();
+        assert!(error["code"] == "InvalidQuery" && error.to_string().contains(expected), "{error}");
+    }
 }

@@ -1,4 +1,8 @@
-//! The protocol of `PostgreSQL`, as a driver speaks it that others wrote.
+//! Tests of the `PostgreSQL` protocol. `query/server/test` has the tests with drivers in other languages.
+
+use std::io::{BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Column, NoTls, SimpleQueryMessage};
@@ -6,7 +10,7 @@ use tokio_postgres::{Client, Column, NoTls, SimpleQueryMessage};
 use crate::http::Program;
 use crate::server::Served;
 
-/// Runs `test` with a connection to a server of these records.
+/// Runs `test` with a connection to a server that has these records.
 fn connected(lines: &[&str], test: impl AsyncFnOnce(&Client)) {
     let served = Served::start();
     served.fill("access", 1, lines.iter().copied());
@@ -28,7 +32,7 @@ const LINES: [&str; 3] =
     [r#"{"a":1,"b":"x","c":2.5,"d":true,"e":{"f":[1]}}"#, r#"{"a":2,"b":"y","c":3}"#, r#"{"a":3}"#];
 
 #[test]
-fn a_driver_gets_values_in_binary_form_and_gives_arguments_so() {
+fn parameters_and_results_use_the_binary_format() {
     connected(&LINES, async |client| {
         let sql = "SELECT a, b, c, d, e, _partition, _time > '2020-01-01' AS is_new FROM access WHERE a >= $1 AND b <> $2 LIMIT $3";
         let statement = client.prepare(sql).await.unwrap();
@@ -46,12 +50,16 @@ fn a_driver_gets_values_in_binary_form_and_gives_arguments_so() {
         assert!(rows[0].get::<_, bool>(6));
         let error = client.query("SELECT g FROM access", &[]).await.unwrap_err();
         assert!(error.as_db_error().unwrap().message().contains("no column `g`"), "{error:?}");
-        assert_eq!(client.query("SELECT 1", &[]).await.unwrap().len(), 1, "it goes on");
+        assert_eq!(
+            client.query("SELECT 1", &[]).await.unwrap().len(),
+            1,
+            "the connection stays usable"
+        );
     });
 }
 
 #[test]
-fn answers_come_in_parts_within_a_transaction() {
+fn a_simple_query_can_have_several_statements() {
     connected(&LINES, async |client| {
         client.simple_query("BEGIN; SET statement_timeout = 0").await.unwrap();
         let statement = client.prepare("SELECT a FROM access ORDER BY a").await.unwrap();
@@ -63,18 +71,18 @@ fn answers_come_in_parts_within_a_transaction() {
 }
 
 #[test]
-fn a_query_ends_when_another_connection_says_so() {
+fn a_cancel_request_stops_a_query() {
     connected(&LINES, async |client| {
         let cancel = client.cancel_token();
         let long = "SELECT count(*) FROM generate_series(1, 100000000000) AS t(n) WHERE n % 7 = 8";
         let stop = async {
-            // Until the query has arrived there is nothing to end.
+            // A cancel request has no effect until the query has started.
             loop {
                 cancel.cancel_query(NoTls).await.unwrap();
             }
         };
         let error = tokio::select! {
-            () = stop => unreachable!("it goes on"),
+            () = stop => unreachable!("the loop never ends"),
             answer = client.simple_query(long) => answer.unwrap_err(),
         };
         assert_eq!(error.code().unwrap().code(), "57014");
@@ -84,7 +92,7 @@ fn a_query_ends_when_another_connection_says_so() {
 #[test]
 fn tools_find_tables_and_columns() {
     connected(&LINES, async |client| {
-        // As `psql` asks for `\d access`.
+        // This is the query that `psql` sends for `\d access`.
         let sql = "SELECT c.oid, n.nspname, c.relname FROM pg_catalog.pg_class c
             LEFT JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
             WHERE c.relname OPERATOR(pg_catalog.~) '^(access)$' COLLATE pg_catalog.default
@@ -108,4 +116,131 @@ fn tools_find_tables_and_columns() {
             matches!(&shown[1], SimpleQueryMessage::Row(row) if row.get(0) == Some("repeatable read"))
         );
     });
+}
+
+/// A connection on which a test writes the protocol messages itself.
+struct RawConnection(BufReader<TcpStream>);
+
+impl RawConnection {
+    fn open(program: &mut Program) -> Self {
+        let stream = TcpStream::connect(program.postgres()).unwrap();
+        stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+        let mut connection = Self(BufReader::new(stream));
+        connection.exchange(&[("", b"\0\x03\0\0user\0me\0\0")]);
+        connection
+    }
+
+    /// Sends messages. Returns the types of the responses up to `ReadyForQuery`, with the SQLSTATE after each error.
+    fn exchange(&mut self, messages: &[(&str, &[u8])]) -> String {
+        let frames = messages.iter().flat_map(|(kind, body)| {
+            [kind.as_bytes(), &u32::try_from(body.len() + 4).unwrap().to_be_bytes(), body].concat()
+        });
+        self.0.get_mut().write_all(&frames.collect::<Vec<_>>()).unwrap();
+        let mut responses = String::new();
+        while !responses.ends_with('Z') {
+            let mut head = [0; 5];
+            self.0.read_exact(&mut head).unwrap();
+            let mut body = vec![0; u32::from_be_bytes(head[1..].try_into().unwrap()) as usize - 4];
+            self.0.read_exact(&mut body).unwrap();
+            responses.push(head[0].into());
+            if head[0] == b'E' {
+                let code = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
+                responses += str::from_utf8(code.unwrap()).unwrap();
+            }
+        }
+        responses
+    }
+}
+
+#[test]
+fn a_changed_result_type_fails_unless_the_client_describes_the_portal() {
+    let served = Served::start();
+    served.fill("access", 1, [r#"{"a":1}"#]);
+    let mut program = Program::start(&served, &["--postgres", "127.0.0.1:0"]);
+    let mut client = RawConnection::open(&mut program);
+    let (parse, bind) = (("P", &b"\0SELECT a FROM access\0\0\0"[..]), ("B", &[0; 8][..]));
+    let (describe, execute, sync) = (("D", &b"P\0"[..]), ("E", &[0; 5][..]), ("S", &[][..]));
+    assert_eq!(client.exchange(&[parse, bind, describe, describe, execute, sync]), "12TTDCZ");
+    served.fill("access", 1, [r#"{"a":1.5}"#]);
+    assert_eq!(client.exchange(&[bind, execute, sync]), "2E0A000Z");
+    assert_eq!(client.exchange(&[bind, describe, execute, sync]), "2TDDCZ");
+    assert_eq!(client.exchange(&[parse, ("D", b"S\0"), sync]), "1tTZ");
+    served.fill("access", 1, [r#"{"a":"x"}"#]);
+    assert_eq!(client.exchange(&[bind, describe, execute, sync]), "2E0A000Z");
+
+    // A suspended portal whose query has finished holds no slot.
+    client.exchange(&[("Q", b"BEGIN\0")]);
+    assert_eq!(client.exchange(&[parse, bind, ("E", &[0, 0, 0, 0, 2]), sync]), "12DDsZ");
+    assert_eq!(program.ask("GET /status", "", "").json()["queries"], serde_json::json!([]));
+    assert_eq!(client.exchange(&[execute, execute, sync]), "DCCZ");
+}
+
+#[test]
+fn random_parameters_and_settings_never_break_a_connection() {
+    const PIECES: [&str; 30] = [
+        "{",
+        "}",
+        ",",
+        "\"",
+        "\\",
+        "\\x",
+        "NULL",
+        "-",
+        "+",
+        ":",
+        ".",
+        " ",
+        "e",
+        "0",
+        "1",
+        "99999",
+        "é",
+        ";",
+        "\n",
+        ">",
+        "2026-01-01",
+        "12:00:00",
+        " days",
+        "inf",
+        "\0\0",
+        "\0\0\0\0",
+        "\0\x01",
+        "\0\0\0\x01",
+        "\x7f\x7f",
+        "\0\0\0\x14",
+    ];
+    const TYPES: [u32; 18] = [
+        16, 17, 20, 25, 701, 1082, 1083, 1114, 1184, 1186, 1700, 2950, 3802, 1009, 1016, 1187,
+        1231, 600,
+    ];
+    let served = Served::start();
+    let mut program = Program::start(&served, &["--postgres", "127.0.0.1:0"]);
+    let mut client = RawConnection::open(&mut program);
+    let mut state = 39_u64;
+    let mut random = |bound: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        usize::try_from(state >> 33).unwrap() % bound
+    };
+    let mut accepted = 0;
+    for round in 0..4000 {
+        let mut value: String = (0..random(7)).map(|_| PIECES[random(PIECES.len())]).collect();
+        if round % 10 == 0 {
+            let sql =
+                format!("SET TIME ZONE '{0}'; SET a = 1 /* {0} */;\0", value.replace('\0', ""));
+            let responses = client.exchange(&[("Q", sql.as_bytes())]);
+            assert!(responses.starts_with("CC") || responses == "E22023Z", "{sql}: {responses}");
+        } else if round % 10 == 1 {
+            value = format!("{{{value}}}");
+        }
+        let parse =
+            [&b"\0SELECT $1\0\0\x01"[..], &TYPES[random(TYPES.len())].to_be_bytes()].concat();
+        let length = u32::try_from(value.len()).unwrap().to_be_bytes();
+        let head = [0, 0, 0, 1, 0, u8::from(random(2) == 0), 0, 1];
+        let bind = [&head[..], &length, value.as_bytes(), &[0, 0]].concat();
+        let responses = client.exchange(&[("P", &parse), ("B", &bind), ("S", &[])]);
+        let is_rejected = ["1E22", "1E08P01", "1E0A000"].iter().any(|it| responses.starts_with(it));
+        assert!(is_rejected || responses == "12Z", "{parse:?} {value:?}: {responses}");
+        accepted += usize::from(!is_rejected);
+    }
+    assert!(accepted > 300, "{accepted}");
 }

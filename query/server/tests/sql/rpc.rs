@@ -1,4 +1,4 @@
-//! Queries over a WebSocket, with a client that is not ours.
+//! Tests of JSON-RPC over a WebSocket.
 
 use serde_json::{Value, json};
 use tungstenite::client::IntoClientRequest as _;
@@ -15,10 +15,11 @@ impl Rpc {
         Self::connect_as(program, None).unwrap()
     }
 
-    /// The same with a header `Authorization`; `None` if it is refused.
+    /// Connects with an `Authorization` header. Returns `None` if the server rejects it.
     pub(crate) fn connect_as(program: &Program, authorization: Option<String>) -> Option<Self> {
         let address = program.address();
         let stream = std::net::TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(std::time::Duration::from_mins(1))).unwrap();
         let mut request = format!("ws://{address}/rpc").into_client_request().unwrap();
         if let Some(value) = authorization {
             request.headers_mut().insert("authorization", value.parse().unwrap());
@@ -47,7 +48,7 @@ impl Rpc {
 }
 
 #[test]
-fn requests_are_answered_as_the_specification_has_it() {
+fn responses_follow_the_specification() {
     let served = Served::start();
     served.fill("access", 1, ["{\"a\":1}", "{\"a\":2}"]);
     let program = Program::start(&served, &[]);
@@ -71,7 +72,7 @@ fn requests_are_answered_as_the_specification_has_it() {
         rpc.send(message);
         assert_eq!(rpc.next()["error"]["code"], code, "{message}");
     }
-    // A notification has no answer, in a list neither.
+    // A notification has no response, even in a batch.
     let one =
         json!({ "jsonrpc": "2.0", "method": "query.execute", "params": { "sql": "SELECT 1" } });
     let mut two = one.clone();
@@ -84,11 +85,11 @@ fn requests_are_answered_as_the_specification_has_it() {
 }
 
 #[test]
-fn an_answer_in_parts_waits_for_its_reader() {
+fn a_stream_waits_for_credit() {
     let served = Served::start();
     let program = Program::start(&served, &[]);
     let mut rpc = Rpc::connect(&program);
-    // More than what is held back at the beginning of an answer.
+    // The result is larger than the initial buffer.
     let sql = "SELECT repeat('x', 100) AS x FROM generate_series(1, 200000)";
     let stream =
         &rpc.ask("query.stream", &json!({ "sql": sql, "credit": 1 }))["result"]["streamId"];
@@ -101,7 +102,7 @@ fn an_answer_in_parts_waits_for_its_reader() {
             break;
         }
         rows += part["params"]["rows"].as_array().unwrap().len();
-        // Without this, nothing would come any more.
+        // The stream stalls without more credit.
         let more = json!({ "streamId": stream, "credit": 1 });
         rpc.send(&json!({ "jsonrpc": "2.0", "method": "stream.ack", "params": more }).to_string());
     }
@@ -115,7 +116,7 @@ fn an_answer_in_parts_waits_for_its_reader() {
 }
 
 #[test]
-fn records_are_written_read_and_sent_as_they_come() {
+fn records_are_produced_consumed_and_pushed() {
     let served = Served::start();
     let program = Program::start(&served, &[]);
     let mut rpc = Rpc::connect(&program);
@@ -126,7 +127,7 @@ fn records_are_written_read_and_sent_as_they_come() {
     let subscribed = rpc.ask("subscribe.events", &topics);
     let subscription = &subscribed["result"]["subscriptionId"];
 
-    // A text stays as it is, and so do the digits and the order of JSON.
+    // The digits and the field order of a JSON value are preserved.
     rpc.send("{\"jsonrpc\":\"2.0\",\"id\":1,\"method\":\"produce\",\"params\":{\"log\":\"a\",\"partition\":1,\"key\":\"k\",\"value\":{\"b\":1.50,\"a\":12345678901234567890123}}}");
     let (mut place, mut events) = (Value::Null, Value::Null);
     while place.is_null() || events.is_null() {
@@ -169,7 +170,7 @@ fn records_are_written_read_and_sent_as_they_come() {
 }
 
 #[test]
-fn pages_of_other_sites_get_no_connection() {
+fn cross_origin_connections_are_rejected() {
     let served = Served::start();
     let program = Program::start(&served, &[]);
     let address = program.address();
@@ -179,4 +180,120 @@ fn pages_of_other_sites_get_no_connection() {
             .with_header("Origin", "http://example.com");
     let refused = client(request, stream).unwrap_err().to_string();
     assert!(refused.contains("403"), "{refused}");
+}
+
+#[test]
+fn ids_notifications_and_batches_follow_the_specification() {
+    let served = Served::start();
+    let program = Program::start(&served, &[]);
+    let mut rpc = Rpc::connect(&program);
+    let outcome = |response: &Value| {
+        assert!(response.get("result").is_some() != response.get("error").is_some(), "{response}");
+        json!([response.get("id").unwrap(), response["error"]["code"]])
+    };
+    let oversized = format!(r#""id":3,"method":"status","params":["{}"]"#, "x".repeat(1 << 20));
+    for (members, expected) in [
+        (r#""id":null,"method":"log.list""#, json!([null, null])),
+        (r#""id":null,"method":"x""#, json!([null, -32601])),
+        (r#""id":1.5,"method":"log.list","params":[]"#, json!([1.5, null])),
+        (r#""id":true,"method":"log.list""#, json!([null, -32600])),
+        (r#""id":"a","method":"log.list","params":"bar""#, json!(["a", -32600])),
+        (r#""method":1"#, json!([null, -32600])),
+        (&oversized, json!([3, -32600])),
+    ] {
+        // These notifications fail, and must not get a response.
+        for method in ["x", "query.stream", "subscribe.events", "stream.cancel", "consume"] {
+            rpc.send(&json!({ "jsonrpc": "2.0", "method": method }).to_string());
+        }
+        rpc.send(r#"[{"jsonrpc":"2.0","method":"x"}]"#);
+        rpc.send(&format!(r#"{{"jsonrpc":"2.0",{members}}}"#));
+        assert_eq!(outcome(&rpc.next()), expected, "{members:.80}");
+    }
+    rpc.send(r#"{"jsonrpc":"2.0","id":123456789012345678901234567890,"method":"x"}"#);
+    assert!(rpc.0.read().unwrap().to_string().contains(":123456789012345678901234567890,"));
+
+    let params = json!({ "sql": "SELECT 1 AS a" });
+    let stream = json!({ "jsonrpc": "2.0", "id": 1, "method": "query.stream", "params": params });
+    let query = json!({ "jsonrpc": "2.0", "id": 2, "method": "query.execute", "params": params });
+    rpc.send(&json!([7, ["2.0", "status", null, 9], stream, query]).to_string());
+    let outcomes: Value = rpc.next().as_array().unwrap().iter().map(outcome).collect();
+    assert_eq!(outcomes, json!([[null, -32600], [null, -32600], [1, null], [2, null]]));
+    assert_eq!(rpc.next()["params"]["rows"], json!([{ "a": 1 }]));
+    assert_eq!(rpc.next()["method"], "stream.end");
+}
+
+#[test]
+fn a_connection_at_its_limit_of_subscriptions_stays_usable() {
+    let served = Served::start();
+    served.fill("access", 1, ["{}"]);
+    let program = Program::start(&served, &[]);
+    let mut rpc = Rpc::connect(&program);
+    let topics = json!({ "topics": ["access"] });
+    for number in 1..=pyralog_query::limits::STREAMS_MAX {
+        assert_eq!(rpc.ask("subscribe.events", &topics)["result"]["subscriptionId"], number);
+    }
+    let rejected = rpc.ask("subscribe.events", &topics);
+    assert_eq!((&rejected["id"], &rejected["error"]["code"]), (&json!(1), &json!(-32019)));
+    assert_eq!(rpc.ask("query.execute", &json!({ "sql": "SELECT 1" }))["result"]["count"], 1);
+    assert_eq!(rpc.ask("stream.ack", &json!({ "streamId": 1, "credit": 1 }))["result"], true);
+    assert_eq!(rpc.ask("unsubscribe.events", &json!({ "subscriptionId": 1 }))["result"], true);
+    assert!(rpc.ask("subscribe.events", &topics)["result"].is_object());
+}
+
+#[test]
+fn a_burst_of_notifications_loses_no_record() {
+    let served = Served::start();
+    served.fill("access", 1, ["{}"]);
+    let program = Program::start(&served, &[]);
+    let (mut producer, mut consumer) = (Rpc::connect(&program), Rpc::connect(&program));
+    consumer.ask("subscribe.events", &json!({ "topics": ["access"], "credit": 300 }));
+    let params = json!({ "log": "access", "value": "x" });
+    for _ in 0..300 {
+        producer
+            .send(&json!({ "jsonrpc": "2.0", "method": "produce", "params": params }).to_string());
+    }
+    let mut records = 0;
+    while records < 300 {
+        records += consumer.next()["params"]["events"].as_array().unwrap().len();
+    }
+    assert_eq!(records, 300);
+}
+
+#[test]
+fn views_and_the_time_zone_last_for_a_connection() {
+    let served = Served::start();
+    served.fill("access", 1, ["{\"a\":1}", "{\"a\":2}"]);
+    let program = Program::start(&served, &[]);
+    let (mut rpc, mut other) = (Rpc::connect(&program), Rpc::connect(&program));
+    let run = |rpc: &mut Rpc, sql: &str| {
+        let mut response = rpc.ask("query.execute", &json!({ "sql": sql }));
+        response["error"].get("code").cloned().unwrap_or_else(|| response["result"]["rows"].take())
+    };
+    let noon = "SELECT extract(epoch FROM '1970-01-01 12:00:00'::timestamptz)::int / 3600";
+    for (sql, expected) in [
+        ("CREATE VIEW big AS SELECT a FROM access WHERE a > 1", json!([])),
+        ("SELECT * FROM big", json!([[2]])),
+        ("SET TIME ZONE 'Asia/Tokyo'", json!([])),
+        (noon, json!([[3]])),
+        ("SET timezone = '+02:00'", json!([])),
+        (noon, json!([[10]])),
+        ("SET datafusion.runtime.memory_limit = '1G'", json!(-32000)),
+        ("CREATE MATERIALIZED VIEW m AS SELECT count(*) FROM access", json!(-32000)),
+    ] {
+        assert_eq!(run(&mut rpc, sql), expected, "{sql}");
+    }
+    assert_eq!(
+        (run(&mut other, "SELECT * FROM big"), run(&mut other, noon)),
+        (json!(-32000), json!([[12]]))
+    );
+    let large = format!("CREATE VIEW large AS SELECT '{}' AS x", "x".repeat(600_000));
+    assert_eq!(run(&mut rpc, &large), json!([]));
+    assert_eq!(run(&mut rpc, "CREATE VIEW larger AS SELECT * FROM large"), json!(-32000));
+    let union = |count| vec!["SELECT 1 FROM large"; count].join(" UNION ");
+    assert_eq!((run(&mut rpc, &union(2)), run(&mut rpc, &union(7))), (json!([[1]]), json!(-32000)));
+    assert_eq!(run(&mut rpc, "DISCARD ALL"), json!([]));
+    assert_eq!(
+        (run(&mut rpc, "SELECT * FROM big"), run(&mut rpc, noon)),
+        (json!(-32000), json!([[12]]))
+    );
 }

@@ -1,4 +1,4 @@
-//! Records over the WebSocket: written, read, and sent as they come.
+//! The JSON-RPC methods that produce, consume and subscribe to records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::{Connection, Fault, Flow, parameters};
+use super::{Connection, Fault, StreamSender, parameters};
 use crate::limits::{CONSUME_BYTES, METRICS_PAUSE_MIN, PRODUCERS_MAX, SILENCE_MAX};
 use crate::server::overview::status_json;
 use crate::server::user::User;
@@ -37,11 +37,11 @@ impl From<ClientError> for Fault {
 /// A record as a client writes it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct ProducedRecord {
     log: String,
     partition: Option<u32>,
     key: Option<String>,
-    /// A text as it is, null for a tombstone, and anything else as the JSON that it is.
+    /// A string is stored unchanged, null is a tombstone, and any other value is stored as JSON text.
     value: Box<RawValue>,
     #[serde(default)]
     headers: Vec<Header>,
@@ -57,8 +57,8 @@ struct Header {
 /// The producers of a connection, by their logs.
 pub(super) type Producers = Mutex<BTreeMap<String, Producer>>;
 
-impl Written {
-    /// Hands it to the producer of its log.
+impl ProducedRecord {
+    /// Passes the record to the producer of its log.
     async fn send(
         &self,
         user: &User,
@@ -94,30 +94,30 @@ impl Written {
     }
 }
 
-/// Appends records in their order, and tells of each where it is.
+/// Appends records in order, and returns the partition and offset of each.
 async fn append(
-    Connection { user, producers }: &Connection,
-    records: &[Written],
+    Connection { user, producers, .. }: &Connection,
+    records: &[ProducedRecord],
 ) -> Result<Vec<Result<Value, Fault>>, Fault> {
     let mut sent = Vec::new();
     for record in records {
         sent.push(record.send(user, &mut *producers.lock().await).await);
     }
-    let mut places = Vec::new();
+    let mut locations = Vec::new();
     for (record, sent) in records.iter().zip(sent) {
-        let place = match sent {
+        let location = match sent {
             Ok(delivery) => delivery.await,
             Err(error) => Err(error),
         };
-        if place.is_err() {
-            // The log may have been deleted and made again: then it needs another producer.
+        if location.is_err() {
+            // The log may have been deleted and recreated, which requires a new producer.
             producers.lock().await.remove(&record.log);
         }
-        places.push(place.map_err(Fault::from).map(
-            |place| json!({ "partition": place.partition.get(), "offset": place.offset.get() }),
+        locations.push(location.map_err(Fault::from).map(
+            |location| json!({ "partition": location.partition.get(), "offset": location.offset.get() }),
         ));
     }
-    Ok(places)
+    Ok(locations)
 }
 
 /// `produce`: appends a record.
@@ -125,20 +125,21 @@ pub(super) async fn produce(of: &Connection, params: &RawValue) -> Result<Value,
     append(of, &[parameters(params)?]).await?.remove(0)
 }
 
-/// `produce.batch`: appends some. Each has its own outcome.
+/// `produce.batch`: appends several records. Each has its own outcome.
 pub(super) async fn produce_batch(of: &Connection, params: &RawValue) -> Result<Value, Fault> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Batch {
-        records: Vec<Written>,
+        records: Vec<ProducedRecord>,
     }
     let Batch { records } = parameters(params)?;
-    let places = append(of, &records).await?.into_iter();
-    let places = places.map(|place| place.unwrap_or_else(|fault| json!({ "error": fault.json() })));
-    Ok(json!({ "offsets": places.collect::<Vec<_>>() }))
+    let locations = append(of, &records).await?.into_iter();
+    let locations =
+        locations.map(|location| location.unwrap_or_else(|fault| json!({ "error": fault.json() })));
+    Ok(json!({ "offsets": locations.collect::<Vec<_>>() }))
 }
 
-/// `log.create`: makes a log.
+/// `log.create`: creates a log.
 pub(super) async fn create(user: &User, params: &RawValue) -> Result<Value, Fault> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -153,18 +154,18 @@ pub(super) async fn create(user: &User, params: &RawValue) -> Result<Value, Faul
     Ok(json!({ "name": log }))
 }
 
-/// Where reading begins.
+/// The position at which a read starts.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Place {
-    /// In the words of `pyralog consume --from`.
+enum StartPosition {
+    /// A value of `pyralog consume --from`.
     Words(String),
-    /// At an offset of each partition.
+    /// One offset for each partition.
     Offsets(Vec<u64>),
 }
 
-impl Place {
-    /// Where each of the partitions is read from.
+impl StartPosition {
+    /// Returns the start offset of each partition.
     async fn starts(
         &self,
         client: &Client,
@@ -203,7 +204,7 @@ impl Place {
     }
 }
 
-/// Appends the records of a batch to a list of JSON, at most `room` of them, and returns the offset behind them.
+/// Appends up to `room` records of a batch to a JSON list, and returns the next offset.
 fn write(batch: &FetchedBatch, room: &mut usize, list: &mut Vec<u8>) -> u64 {
     let mut next = batch.offsets().end.get();
     for record in batch.records() {
@@ -230,27 +231,27 @@ fn write(batch: &FetchedBatch, room: &mut usize, list: &mut Vec<u8>) -> u64 {
     next
 }
 
-/// The records of a list, as JSON.
+/// Returns a list of records as a JSON array.
 fn listed(list: Vec<u8>) -> String {
     format!("[{}]", String::from_utf8(list).expect("records are written as JSON"))
 }
 
-/// A log that is read.
-struct Reading<'a> {
+/// The read position in a log.
+struct LogReader<'a> {
     client: &'a Client,
     log: &'a str,
     partitions: Vec<PartitionId>,
-    /// The next offset of each.
+    /// The next offset of each partition.
     next: Vec<u64>,
 }
 
-impl<'a> Reading<'a> {
-    /// Finds a place in all partitions of a log, or in the one that is asked for.
+impl<'a> LogReader<'a> {
+    /// Resolves a start position in all partitions of a log, or only in the requested one.
     async fn begin(
         user: &'a User,
         log: &'a str,
         only: Option<u32>,
-        from: &Place,
+        from: &StartPosition,
     ) -> Result<Self, Fault> {
         let client = user.client();
         let all = client.metadata(log).await?.config.partitions;
@@ -272,56 +273,56 @@ impl<'a> Reading<'a> {
 
     /// Adds records to a list, at most `room`.
     fn take(&mut self, batch: &FetchedBatch, room: &mut usize, list: &mut Vec<u8>) {
-        let behind = write(batch, room, list);
+        let end = write(batch, room, list);
         let of_batch = self.partitions.iter().position(|partition| *partition == batch.partition());
         if let Some(at) = of_batch {
-            self.next[at] = behind;
+            self.next[at] = end;
         }
     }
 }
 
-/// `consume`: reads records from a place on.
+/// `consume`: reads records from a start position.
 pub(super) async fn consume(user: &User, params: &RawValue) -> Result<String, Fault> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Consume {
         log: String,
         #[serde(default = "earliest")]
-        from: Place,
+        from: StartPosition,
         partition: Option<u32>,
         max_records: Option<usize>,
         #[serde(default)]
         wait_ms: u64,
     }
-    fn earliest() -> Place {
-        Place::Words("earliest".to_owned())
+    fn earliest() -> StartPosition {
+        StartPosition::Words("earliest".to_owned())
     }
     let Consume { log, from, partition, max_records, wait_ms } = parameters(params)?;
-    let mut reading = Reading::begin(user, &log, partition, &from).await?;
+    let mut reader = LogReader::begin(user, &log, partition, &from).await?;
     let (mut room, mut list) = (max_records.unwrap_or(usize::MAX), Vec::new());
-    let mut old = reading.consumer(Stop::AtEnd).await?;
+    let mut old = reader.consumer(Stop::AtEnd).await?;
     while room > 0
         && list.len() < CONSUME_BYTES
         && let Some(batch) = old.next().await?
     {
-        reading.take(&batch, &mut room, &mut list);
+        reader.take(&batch, &mut room, &mut list);
     }
     let wait = Duration::from_millis(wait_ms).min(SILENCE_MAX);
     if list.is_empty() && !wait.is_zero() {
-        let mut new = reading.consumer(Stop::Never).await?;
+        let mut new = reader.consumer(Stop::Never).await?;
         if let Ok(batch) = timeout(wait, new.next()).await
             && let Some(batch) = batch?
         {
-            reading.take(&batch, &mut room, &mut list);
+            reader.take(&batch, &mut room, &mut list);
         }
     }
-    Ok(format!("{{\"records\":{},\"next\":{:?}}}", listed(list), reading.next))
+    Ok(format!("{{\"records\":{},\"next\":{:?}}}", listed(list), reader.next))
 }
 
-/// `subscribe.events`: sends the records of logs as they come.
+/// `subscribe.events`: sends the records of logs as they arrive.
 pub(super) async fn subscribe(
     user: &User,
-    flow: &Flow<'_>,
+    sender: &StreamSender,
     params: &RawValue,
 ) -> Result<(), Fault> {
     #[derive(Deserialize)]
@@ -329,33 +330,33 @@ pub(super) async fn subscribe(
     struct Subscribe {
         topics: Vec<String>,
         #[serde(default = "latest")]
-        from: Place,
+        from: StartPosition,
         credit: Option<usize>,
     }
-    fn latest() -> Place {
-        Place::Words("latest".to_owned())
+    fn latest() -> StartPosition {
+        StartPosition::Words("latest".to_owned())
     }
     let Subscribe { topics, from, credit } = parameters(params)?;
     let mut consumers = Vec::new();
     for topic in &topics {
-        let reading = Reading::begin(user, topic, None, &from).await?;
-        let consumer = reading.consumer(Stop::Never).await?;
+        let reader = LogReader::begin(user, topic, None, &from).await?;
+        let consumer = reader.consumer(Stop::Never).await?;
         let batches = stream::unfold(consumer, async |mut consumer| {
             let batch = consumer.next().await.transpose()?;
             Some((batch, consumer))
         });
         consumers.push(batches.map(move |batch| (topic, batch)).boxed());
     }
-    flow.begin(credit, json!({ "subscriptionId": flow.number, "topics": topics })).await;
+    sender.begin(credit, json!({ "subscriptionId": sender.number, "topics": topics })).await;
     let mut batches = stream::select_all(consumers);
     let sent = async {
         while let Some((topic, batch)) = batches.next().await {
             let (mut room, mut list) = (usize::MAX, Vec::new());
             write(&batch?, &mut room, &mut list);
-            let (number, topic, events) = (flow.number, json!(topic), listed(list));
+            let (number, topic, events) = (sender.number, json!(topic), listed(list));
             let params =
                 format!("{{\"subscriptionId\":{number},\"topic\":{topic},\"events\":{events}}}");
-            flow.send("notification", &params).await;
+            sender.send("notification", &params).await;
         }
         Ok::<_, Fault>(())
     };
@@ -363,11 +364,15 @@ pub(super) async fn subscribe(
         sent = sent => sent.err(),
         failure = user.revoked() => Some(failure.into()),
     };
-    flow.end(fault).await
+    sender.end(fault).await
 }
 
-/// `subscribe.metrics`: says from time to time what the servers are busy with.
-pub(super) async fn measure(user: &User, flow: &Flow<'_>, params: &RawValue) -> Result<(), Fault> {
+/// `subscribe.metrics`: periodically sends the status of the servers.
+pub(super) async fn subscribe_metrics(
+    user: &User,
+    sender: &StreamSender,
+    params: &RawValue,
+) -> Result<(), Fault> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Measure {
@@ -381,14 +386,14 @@ pub(super) async fn measure(user: &User, flow: &Flow<'_>, params: &RawValue) -> 
     let Measure { interval, credit } = parameters(params)?;
     let pause = Duration::from_millis(interval).clamp(METRICS_PAUSE_MIN, SILENCE_MAX);
     user.rights.require(Permission::Read, Scope::Server, "").map_err(ClientError::Server)?;
-    flow.begin(credit, json!({ "subscriptionId": flow.number })).await;
+    sender.begin(credit, json!({ "subscriptionId": sender.number })).await;
     loop {
         match async { status_json(&user.again().await?).await }.await {
             Ok(status) => {
-                let params = json!({ "subscriptionId": flow.number, "status": status });
-                flow.send("metrics.update", &params.to_string()).await;
+                let params = json!({ "subscriptionId": sender.number, "status": status });
+                sender.send("metrics.update", &params.to_string()).await;
             }
-            Err(failure) => return flow.end(Some(failure.into())).await,
+            Err(failure) => return sender.end(Some(failure.into())).await,
         }
         sleep(pause).await;
     }

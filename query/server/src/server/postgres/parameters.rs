@@ -1,0 +1,314 @@
+//! Decodes parameter values from the text and binary formats of `PostgreSQL`.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
+use datafusion::common::ScalarValue;
+
+use super::fields::{Fields, utf8};
+use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type, oid};
+use pyralog_engine::failure::Failure;
+
+/// The supported types, each with its OID, the OID of its array type, and its names.
+const TYPES: [(u32, u32, &[&str]); 21] = [
+    (oid::BOOL, 1000, &["boolean", "bool"]),
+    (oid::BYTEA, 1001, &["bytea"]),
+    (oid::INT2, 1005, &["smallint", "int2"]),
+    (oid::INT4, 1007, &["integer", "int", "int4"]),
+    (oid::INT8, 1016, &["bigint", "int8"]),
+    (oid::OID, 1028, &["oid"]),
+    (oid::FLOAT4, 1021, &["real", "float4"]),
+    (oid::FLOAT8, 1022, &["double precision", "double", "float", "float8"]),
+    (oid::NUMERIC, 1231, &["numeric", "decimal"]),
+    (oid::TEXT, 1009, &["text"]),
+    (19, 1003, &["name"]),
+    (1042, 1014, &["bpchar"]),
+    (1043, 1015, &["varchar", "character varying"]),
+    (oid::JSON, 199, &["json"]),
+    (oid::JSONB, 3807, &["jsonb"]),
+    (oid::UUID, 2951, &["uuid"]),
+    (oid::DATE, 1182, &["date"]),
+    (oid::TIME, 1183, &["time", "time without time zone"]),
+    (oid::TIMESTAMP, 1115, &["timestamp", "timestamp without time zone"]),
+    (oid::TIMESTAMPTZ, 1185, &["timestamptz", "timestamp with time zone"]),
+    (oid::INTERVAL, 1187, &["interval"]),
+];
+
+/// Returns the OID of the type with this SQL name. A modifier such as `(10, 2)` is ignored.
+pub(super) fn type_named(name: &str) -> Option<u32> {
+    let name = name.to_lowercase();
+    let name = name.trim_start_matches("pg_catalog.");
+    let base = name.split(['(', '[']).next()?;
+    let (oid, array, _) = TYPES.iter().find(|(.., names)| names.contains(&base))?;
+    Some(if name.ends_with(']') { *array } else { *oid })
+}
+
+/// Returns the OID of the array type with these elements.
+pub(super) fn array_of(element: u32) -> Option<u32> {
+    TYPES.iter().find(|(oid, ..)| *oid == element).map(|(_, array, _)| *array)
+}
+
+/// The type and format of a parameter.
+#[derive(Clone, Copy)]
+pub(super) struct Decoder<'a> {
+    pub(super) oid: u32,
+    pub(super) is_binary: bool,
+    /// The time zone of a `timestamptz` whose text has no UTC offset.
+    pub(super) time_zone: &'a Arc<str>,
+}
+
+impl Decoder<'_> {
+    /// Decodes a value; `None` is null. UUIDs, JSON and text of an unknown type become strings.
+    ///
+    /// # Errors
+    /// Fails if the value is invalid for its type, or if it is binary and its type is unsupported.
+    pub(super) fn decode(self, value: Option<Bytes>) -> Result<ScalarValue, Failure> {
+        let element = TYPES.iter().find(|(_, array, _)| *array == self.oid).map(|(oid, ..)| *oid);
+        let data_type = arrow_type(element.unwrap_or(self.oid), self.time_zone);
+        let decoded = match (value, element) {
+            (None, _) if self.oid == oid::UNSPECIFIED => Some(ScalarValue::Null),
+            (None, None) => ScalarValue::try_from(data_type).ok(),
+            (None, Some(_)) => Some(ScalarValue::new_null_list(data_type, true, 1)),
+            (Some(bytes), Some(oid)) => Self { oid, ..self }.array(bytes, data_type)?,
+            (Some(bytes), None) if self.is_binary => {
+                let mut fields = Fields(bytes);
+                self.binary(&mut fields)?.filter(|_| fields.0.is_empty())
+            }
+            (Some(bytes), None) => {
+                let text = utf8(&bytes)?;
+                return self.text(text, &data_type).ok_or_else(|| self.invalid_text(text));
+            }
+        };
+        decoded.ok_or_else(|| {
+            let text = format!("invalid parameter value for type {}", self.name());
+            Failure::usage(text).with_sqlstate(if self.is_binary { "22P03" } else { "22P02" })
+        })
+    }
+
+    fn name(self) -> String {
+        match TYPES.iter().find(|(oid, array, _)| [*oid, *array].contains(&self.oid)) {
+            Some((oid, _, names)) if *oid == self.oid => names[0].to_owned(),
+            Some((.., names)) => format!("{}[]", names[0]),
+            None => self.oid.to_string(),
+        }
+    }
+
+    fn invalid_text(self, text: &str) -> Failure {
+        let code = match self.oid {
+            oid::DATE | oid::TIME | oid::TIMESTAMP | oid::TIMESTAMPTZ | oid::INTERVAL => "22007",
+            oid::INT2 | oid::INT4 | oid::INT8 if text.parse::<i128>().is_ok() => "22003",
+            oid::NUMERIC if text.parse::<f64>().is_ok() => "22003",
+            _ => "22P02",
+        };
+        let problem = if code == "22003" { "value out of range" } else { "invalid input syntax" };
+        let text: String = text.chars().take(100).collect();
+        Failure::usage(format!("{problem} for type {}: {text:?}", self.name())).with_sqlstate(code)
+    }
+
+    fn text(self, text: &str, data_type: &DataType) -> Option<ScalarValue> {
+        let trimmed = text.trim();
+        let text = match self.oid {
+            oid::NUMERIC => return decimal(trimmed),
+            oid::BYTEA => {
+                let bytes = text.strip_prefix("\\x").map_or_else(|| Some(text.into()), from_hex);
+                // The escape format is not supported.
+                let is_escaped = !text.starts_with("\\x") && text.contains('\\');
+                return bytes.filter(|_| !is_escaped).map(|it| ScalarValue::Binary(Some(it)));
+            }
+            oid::UUID => return uuid(&from_hex(&trimmed.replace(['-', '{', '}'], ""))?),
+            oid::INTERVAL => interval(trimmed),
+            oid::DATE => trimmed.split([' ', 'T']).next()?.to_owned(),
+            oid::TIME => trimmed.split(['+', '-']).next()?.to_owned(),
+            oid::TIMESTAMP | oid::TIMESTAMPTZ => {
+                let (date, rest) = trimmed.split_at_checked(10)?;
+                let (time, zone) = rest.split_at(rest.find(['+', '-', 'Z']).unwrap_or(rest.len()));
+                // JDBC sends a date with a UTC offset. A timestamp without a time zone ignores the offset.
+                let time = if time.trim().is_empty() { " 00:00:00" } else { time.trim_end() };
+                format!("{date}{time}{}", if self.oid == oid::TIMESTAMP { "" } else { zone })
+            }
+            _ if *data_type == DataType::Utf8 => return Some(text.into()),
+            _ => trimmed.to_owned(),
+        };
+        ScalarValue::try_from_string(text, data_type).ok()
+    }
+
+    fn binary(self, fields: &mut Fields) -> Result<Option<ScalarValue>, Failure> {
+        let all = fields.0.len();
+        Ok(Some(match self.oid {
+            oid::BOOL => (fields.array()? != [0]).into(),
+            oid::INT2 => i16::from_be_bytes(fields.array()?).into(),
+            oid::INT4 => i32::from_be_bytes(fields.array()?).into(),
+            oid::INT8 => i64::from_be_bytes(fields.array()?).into(),
+            oid::OID => i64::from(fields.long()?).into(),
+            oid::FLOAT4 => f32::from_be_bytes(fields.array()?).into(),
+            oid::FLOAT8 => f64::from_be_bytes(fields.array()?).into(),
+            oid::NUMERIC => return Ok(decimal(&numeric(fields)?)),
+            oid::BYTEA => ScalarValue::Binary(Some(fields.take(all)?.into())),
+            oid::UUID => return Ok(uuid(&fields.take(all)?)),
+            oid::DATE => ScalarValue::Date32(Some(
+                i32::from_be_bytes(fields.array()?).saturating_add(EPOCH_DAYS),
+            )),
+            oid::TIME => ScalarValue::Time64Microsecond(Some(i64::from_be_bytes(fields.array()?))),
+            oid::TIMESTAMP | oid::TIMESTAMPTZ => {
+                let time_us = i64::from_be_bytes(fields.array()?).saturating_add(EPOCH_US);
+                let zone = (self.oid == oid::TIMESTAMPTZ).then(|| Arc::clone(self.time_zone));
+                ScalarValue::TimestampMicrosecond(Some(time_us), zone)
+            }
+            oid::INTERVAL => {
+                let time_ns = i64::from_be_bytes(fields.array()?).checked_mul(1000);
+                let (days, months) = (fields.long()?.cast_signed(), fields.long()?.cast_signed());
+                let interval = time_ns.map(|time| IntervalMonthDayNano::new(months, days, time));
+                return Ok(interval.map(|it| ScalarValue::IntervalMonthDayNano(Some(it))));
+            }
+            // The first byte is a version number.
+            oid::JSONB => utf8(fields.take(all)?.get(1..).unwrap_or_default())?.into(),
+            known if known == oid::UNSPECIFIED || array_of(known).is_some() => {
+                utf8(&fields.take(all)?)?.into()
+            }
+            other => {
+                let text = format!("the binary format of type {other} is not supported");
+                return Err(Failure::usage(text)
+                    .hint("send the value as text")
+                    .with_sqlstate("0A000"));
+            }
+        }))
+    }
+
+    /// Decodes a one-dimensional array whose elements have this decoder's type.
+    fn array(self, bytes: Bytes, data_type: DataType) -> Result<Option<ScalarValue>, Failure> {
+        let elements = if self.is_binary {
+            let mut fields = Fields(bytes);
+            let (dimensions, _has_nulls, element) =
+                (fields.long()?, fields.long()?, fields.long()?);
+            if dimensions > 1 || element != self.oid {
+                return Ok(None);
+            }
+            let (count, _first) =
+                if dimensions == 0 { (0, 0) } else { (fields.long()?, fields.long()?) };
+            (0..count).map(|_| fields.value()).collect::<Result<_, _>>()?
+        } else {
+            let Some(elements) = array_elements(utf8(&bytes)?) else { return Ok(None) };
+            elements
+        };
+        let values = elements.into_iter().map(|element| self.decode(element));
+        let values = values.collect::<Result<Vec<_>, _>>()?;
+        // Decimals differ in their scale, but a list has one element type.
+        let scale = values.iter().map(|value| match value {
+            ScalarValue::Decimal128(.., scale) | ScalarValue::Decimal256(.., scale) => *scale,
+            _ => 0,
+        });
+        let data_type = match data_type {
+            DataType::Decimal128(..) => DataType::Decimal128(38, scale.max().unwrap_or(0)),
+            other => other,
+        };
+        let values: Option<Vec<_>> = values.iter().map(|it| it.cast_to(&data_type).ok()).collect();
+        Ok(values.map(|values| ScalarValue::List(ScalarValue::new_list(&values, &data_type, true))))
+    }
+}
+
+/// Splits a one-dimensional array literal such as `{1,NULL,"a \"b\""}` into its elements.
+fn array_elements(text: &str) -> Option<Vec<Option<Bytes>>> {
+    let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        if !elements.is_empty() {
+            rest = rest.strip_prefix(',')?.trim_start();
+        }
+        if let Some(quoted) = rest.strip_prefix('"') {
+            let (mut characters, mut element) = (quoted.chars(), String::new());
+            loop {
+                match characters.next()? {
+                    '"' => break,
+                    '\\' => element.push(characters.next()?),
+                    character => element.push(character),
+                }
+            }
+            rest = characters.as_str().trim_start();
+            elements.push(Some(element.into()));
+        } else {
+            let (element, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+            if element.is_empty() || element.contains(['{', '}', '"', '\\']) {
+                return None;
+            }
+            let element = element.trim_end();
+            elements
+                .push((!element.eq_ignore_ascii_case("NULL")).then(|| element.to_owned().into()));
+            rest = after;
+        }
+    }
+    Some(elements)
+}
+
+/// Parses a decimal number into the smallest type that holds it exactly. `NaN` and infinities become floats.
+fn decimal(text: &str) -> Option<ScalarValue> {
+    let float: f64 = text.parse().ok()?;
+    if !text.contains(|it: char| it.is_ascii_digit()) {
+        return Some(float.into());
+    }
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let shift = i32::from(exponent.parse::<i16>().ok()?) - i32::try_from(fraction.len()).ok()?;
+    let zeros = usize::try_from(shift).unwrap_or(0);
+    let unscaled = format!("{whole}{fraction}{:0<zeros$}", "");
+    let scale = i8::try_from(-shift.min(0)).ok()?;
+    let digits = u8::try_from(unscaled.trim_start_matches(['+', '-', '0']).len()).ok()?;
+    match digits.max(scale.cast_unsigned()).max(1) {
+        precision @ ..=38 => {
+            Some(ScalarValue::Decimal128(Some(unscaled.parse().ok()?), precision, scale))
+        }
+        precision @ ..=76 => {
+            Some(ScalarValue::Decimal256(Some(unscaled.parse().ok()?), precision, scale))
+        }
+        _ => None,
+    }
+}
+
+/// Converts a binary `numeric` to text. The value is a list of base-10,000 digits, the first of which has the exponent `weight`.
+fn numeric(fields: &mut Fields) -> Result<String, Failure> {
+    let (count, weight) = (fields.short()?, fields.short()?.cast_signed());
+    let (sign, scale) = (fields.short()?, fields.short()?);
+    let mut text = match sign {
+        0 => "0".to_owned(),
+        0x4000 => "-0".to_owned(),
+        0xd000 => return Ok("inf".to_owned()),
+        0xf000 => return Ok("-inf".to_owned()),
+        _ => return Ok("NaN".to_owned()),
+    };
+    for _ in 0..count {
+        write!(text, "{:04}", fields.short()?).expect("it is a String");
+    }
+    // Pads or truncates the digits, so that exactly `scale` of them follow the decimal point.
+    let length = (i32::from(weight) + 1) * 4 + i32::from(scale);
+    let length = usize::try_from(length).unwrap_or(0) + if sign == 0 { 1 } else { 2 };
+    let digits: String = text.chars().chain(std::iter::repeat('0')).take(length).collect();
+    Ok(format!("{digits}e-{scale}"))
+}
+
+/// Rewrites the `HH:MM:SS` part of an interval with units, which Arrow's parser requires.
+fn interval(text: &str) -> String {
+    let words = text.split_whitespace().map(|word| {
+        if !word.contains(':') {
+            return word.to_owned();
+        }
+        let sign = if word.starts_with('-') { "-" } else { "" };
+        let parts = word.trim_start_matches(['+', '-']).splitn(3, ':');
+        let parts = parts.zip(["hours", "minutes", "seconds"]);
+        parts.map(|(number, unit)| format!("{sign}{number} {unit}")).collect::<Vec<_>>().join(" ")
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn uuid(bytes: &[u8]) -> Option<ScalarValue> {
+    let hex = format!("{:032x}", u128::from_be_bytes(bytes.try_into().ok()?));
+    Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into())
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
+    text.as_bytes()
+        .chunks(2)
+        .map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?))
+        .collect()
+}

@@ -1,0 +1,389 @@
+//! Describes prepared statements, and runs them in portals.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{DataFusionError, ScalarValue};
+use datafusion::sql::parser::Statement;
+
+use super::fields::Fields;
+use super::parameters::{Decoder, array_of};
+use super::statement::{Command, Prepared, TypeHints, column_types, needs_inference, translate};
+use super::{Connection, Stop, missing_portal, unless_disconnected};
+use crate::arguments::prepare_typed;
+use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
+use crate::output::postgres::{Forms, count, message, oid, string};
+use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
+use crate::server::session::{Variables, view_command};
+use crate::server::system::System;
+use crate::server::user::User;
+use pyralog_engine::failure::{Failure, Status, explain};
+use pyralog_engine::statement::visit;
+
+/// A statement with its parameter values, and its result once the statement has started.
+pub(super) struct Portal {
+    statement: Arc<Prepared>,
+    parameters: Vec<ScalarValue>,
+    /// The format codes of the result columns.
+    codes: Vec<u16>,
+    result: Option<PortalResult>,
+}
+
+/// The unread part of a result.
+struct PortalResult {
+    /// The `RowDescription` message.
+    description: Bytes,
+    /// `DataRow` messages that have not been sent yet, followed by `CommandComplete` if they are the last.
+    unsent: Bytes,
+    /// `None` once the query has released its slot in the queue.
+    query: Option<RunningQuery>,
+}
+
+impl Portal {
+    pub(super) fn new(
+        statement: Arc<Prepared>,
+        parameters: Vec<ScalarValue>,
+        codes: Vec<u16>,
+    ) -> Self {
+        Self { statement, parameters, codes, result: None }
+    }
+}
+
+impl PortalResult {
+    /// Releases the query if it has finished and little of its result is unread. Drivers leave such portals open until the end of the
+    /// transaction.
+    fn release_if_finished(&mut self) {
+        if self.unsent.len() <= PORTAL_BYTES_MAX {
+            let (end, _) = row_messages(&self.unsent, u64::MAX);
+            if end < self.unsent.len() {
+                self.query = None;
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Handles `Bind`.
+    pub(super) async fn bind(&mut self, mut fields: Fields) -> Result<(), Stop> {
+        let (name, statement) = (fields.text()?, self.prepared(&fields.text()?)?);
+        let time_zone = self.session.variables.read(Variables::time_zone);
+        let forms = Forms { codes: fields.shorts()?, time_zone };
+        let (supplied, required) = (usize::from(fields.short()?), statement.declared_types.len());
+        if supplied != required {
+            let text = format!(
+                "the statement requires {required} parameters, but {supplied} were supplied"
+            );
+            return Err(Failure::usage(text).with_sqlstate("08P01").into());
+        }
+        let mut parameters = Vec::new();
+        for (index, &oid) in self.parameter_types(&statement).await?.iter().enumerate() {
+            let decoder =
+                Decoder { oid, is_binary: forms.is_binary(index), time_zone: &forms.time_zone };
+            let value = fields.value()?;
+            parameters.push(decoder.decode(value.clone()).or_else(|failure| {
+                // In `now() - $1`, the planner infers a timestamp, but clients usually send an interval.
+                let is_inferred_time = oid != statement.declared_types[index]
+                    && matches!(oid, oid::TIMESTAMP | oid::TIMESTAMPTZ)
+                    && statement.is_described.get().is_none();
+                let interval = Decoder { oid: oid::INTERVAL, ..decoder }.decode(value);
+                interval.ok().filter(|_| is_inferred_time).ok_or(failure)
+            })?);
+        }
+        Ok(self.add_portal(name, Portal::new(statement, parameters, fields.shorts()?))?)
+    }
+
+    /// Handles `Describe` for a prepared statement.
+    pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Stop> {
+        let statement = self.prepared(name)?;
+        statement.is_described.get_or_init(|| ());
+        let types = self.parameter_types(&statement).await?;
+        let description = match &statement.command {
+            Command::Query => {
+                let nulls = self.nulls(&types)?;
+                let (description, _) =
+                    self.run_statement(&statement, nulls, Output::Columns).await?;
+                statement.check_columns(column_types(Fields(description.clone()))?, false)?;
+                Some(description)
+            }
+            Command::Fetch(cursor, _) => Some(self.cursor_description(cursor)?),
+            _ => None,
+        };
+        self.send(|out| {
+            message(out, b't', |out| {
+                count(out, types.len());
+                out.extend(types.iter().flat_map(|oid| oid.to_be_bytes()));
+            });
+            match description {
+                Some(description) => out.extend(description),
+                None => message(out, b'n', |_| ()),
+            }
+        })
+        .await
+    }
+
+    /// Starts the query of a portal and returns its `RowDescription`, or `None` if the statement returns no rows.
+    pub(super) async fn describe_portal(
+        &mut self,
+        portal: &mut Portal,
+    ) -> Result<Option<Bytes>, Stop> {
+        self.check_transaction(&portal.statement)?;
+        Ok(match &portal.statement.command {
+            Command::Query => Some(self.start(portal, true).await?.description.clone()),
+            Command::Fetch(cursor, _) => Some(self.cursor_description(cursor)?),
+            _ => None,
+        })
+    }
+
+    /// Executes a portal, and suspends it after `rows_max` rows.
+    pub(super) async fn execute(&mut self, portal: &mut Portal, rows_max: u64) -> Result<(), Stop> {
+        let statement = Arc::clone(&portal.statement);
+        self.check_transaction(&statement)?;
+        let tag = match &statement.command {
+            Command::Empty => return self.send(|out| message(out, b'I', |_| ())).await,
+            Command::Control(tag, sql) => self.control(tag, sql).await?,
+            Command::View(tag) => {
+                self.send_rows(portal, rows_max).await.map(|_| (*tag).to_owned())?
+            }
+            Command::Query => match self.send_rows(portal, rows_max).await? {
+                rows if rows == rows_max => {
+                    return self.send(|out| message(out, b's', |_| ())).await;
+                }
+                rows => format!("SELECT {rows}"),
+            },
+            Command::Declare(name) => {
+                self.open_transaction("DECLARE CURSOR")?;
+                let types = self.parameter_types(&statement).await?;
+                let query = Arc::new(Prepared::new(statement.sql.clone(), types)?);
+                let mut cursor = Portal::new(query, portal.parameters.clone(), Vec::new());
+                self.start(&mut cursor, true).await?;
+                self.add_portal(name.clone(), cursor)?;
+                "DECLARE CURSOR".to_owned()
+            }
+            Command::Fetch(name, rows) => {
+                let is_text = |portal: &Portal| !portal.codes.contains(&1);
+                if !is_text(portal) || !self.portals.get(name).is_none_or(is_text) {
+                    let failure = Failure::usage("FETCH supports only the text format");
+                    return Err(failure.with_sqlstate("0A000").into());
+                }
+                self.cursor_description(name)?;
+                let mut cursor = self.portals.remove(name).ok_or_else(|| missing_portal(name))?;
+                let rows = self.send_rows(&mut cursor, *rows).await?;
+                self.portals.insert(name.clone(), cursor);
+                format!("FETCH {rows}")
+            }
+        };
+        self.send(|out| message(out, b'C', |out| string(out, &tag))).await
+    }
+
+    fn add_portal(&mut self, name: String, portal: Portal) -> Result<(), Failure> {
+        if !name.is_empty() && self.portals.contains_key(&name) {
+            return Err(
+                Failure::usage(format!("portal {name:?} already exists")).with_sqlstate("42P03")
+            );
+        }
+        if !name.is_empty() && self.portals.len() >= PORTALS_MAX {
+            let text = format!("a connection can have {PORTALS_MAX} open portals and cursors");
+            return Err(Failure::usage(text).with_sqlstate("54000"));
+        }
+        self.portals.insert(name, portal);
+        Ok(())
+    }
+
+    fn cursor_description(&self, name: &str) -> Result<Bytes, Failure> {
+        let result = self.portals.get(name).and_then(|cursor| cursor.result.as_ref());
+        Ok(result.ok_or_else(|| missing_portal(name))?.description.clone())
+    }
+
+    /// Returns the types of a statement's parameters. The types that the client has not specified are inferred once.
+    async fn parameter_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
+        let mut types = match prepared.types.get() {
+            Some(types) => types.clone(),
+            None if prepared.declared_types.iter().copied().any(needs_inference) => {
+                self.infer_types(prepared).await?
+            }
+            None => prepared.declared_types.clone(),
+        };
+        prepared.types.get_or_init(|| types.clone());
+        if prepared.is_described.get().is_some() {
+            for unknown in types.iter_mut().filter(|oid| **oid == oid::UNSPECIFIED) {
+                *unknown = oid::TEXT;
+            }
+        }
+        Ok(types)
+    }
+
+    async fn infer_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
+        let mut types = prepared.declared_types.clone();
+        let (user, system, mut statement) = self.parse(prepared).await?;
+        let mut hints = TypeHints { types: &mut types, arrays: BTreeSet::new() };
+        visit(&mut statement, &mut hints);
+        let arrays = hints.arrays;
+        if !types.iter().copied().any(needs_inference) {
+            return Ok(types);
+        }
+        let known =
+            types.iter().map(|&oid| if needs_inference(oid) { oid::UNSPECIFIED } else { oid });
+        let nulls = self.nulls(&known.collect::<Vec<_>>())?;
+        let query = self.query(prepared, (system, statement), &types, nulls);
+        let mut inferred =
+            match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
+                Ok((part, _)) => Fields(part),
+                // Some statements can be planned only with their values. Any other error occurs again when the statement runs.
+                Err(Stop::Failed(failure))
+                    if matches!(failure.status(), Status::Usage | Status::Failure) =>
+                {
+                    Fields(vec![0; 4 * types.len()].into())
+                }
+                Err(stop) => return Err(stop),
+            };
+        let mut floats = Vec::new();
+        for (index, known) in types.iter_mut().enumerate() {
+            let mut oid = inferred.long()?;
+            if matches!(oid, oid::FLOAT4 | oid::FLOAT8)
+                && needs_inference(*known)
+                && *known != oid::UNSPECIFIED
+            {
+                floats.push(index);
+            }
+            if arrays.contains(&index) {
+                oid = array_of(oid).or(array_of(oid::TEXT)).unwrap_or(oid);
+            }
+            if *known == oid::UNSPECIFIED {
+                *known = oid;
+            }
+        }
+        prepared.floats.get_or_init(|| floats);
+        Ok(types)
+    }
+
+    /// Returns a null of each type.
+    fn nulls(&self, types: &[u32]) -> Result<Vec<ScalarValue>, Failure> {
+        let time_zone = &self.session.variables.read(Variables::time_zone);
+        types.iter().map(|&oid| Decoder { oid, is_binary: false, time_zone }.decode(None)).collect()
+    }
+
+    /// Checks the user's current rights and parses a statement. Also returns the system catalog if the statement reads it.
+    async fn parse(
+        &self,
+        prepared: &Prepared,
+    ) -> Result<(User, Option<Arc<System>>, Statement), Failure> {
+        let user = self.user.again().await?;
+        let system = user.system()?;
+        if let Some(statement) = system.statement(&prepared.sql, &self.session) {
+            return Ok((user, Some(system), statement));
+        }
+        let statement = parse_one(&prepared.sql)?;
+        if view_command(&statement).is_none() {
+            check_read_only(&statement)?;
+        }
+        check_view(&statement)?;
+        Ok((user, None, statement))
+    }
+
+    fn query(
+        &self,
+        prepared: &Prepared,
+        (system, mut statement): (Option<Arc<System>>, Statement),
+        types: &[u32],
+        values: Vec<ScalarValue>,
+    ) -> Query {
+        translate(&mut statement, types);
+        let parameters = prepare_typed(&mut statement, values);
+        let (sql, session, cancel_key) =
+            (prepared.sql.clone(), self.session.clone(), Some(self.key));
+        Query { sql, statement: Some(statement), parameters, system, session, cancel_key }
+    }
+
+    /// Starts a query and waits for the first part of its output.
+    async fn first_part(
+        &mut self,
+        user: &User,
+        query: Query,
+        output: Output,
+    ) -> Result<(Bytes, RunningQuery), Stop> {
+        let first = async {
+            let mut running = query.start(user, output).await?;
+            Ok::<_, Failure>((running.next().await.transpose()?.unwrap_or_default(), running))
+        };
+        Ok(unless_disconnected(&mut self.stream, Box::pin(first)).await??)
+    }
+
+    /// Runs a statement with these parameters up to the first part of its output.
+    async fn run_statement(
+        &mut self,
+        prepared: &Prepared,
+        mut values: Vec<ScalarValue>,
+        output: Output,
+    ) -> Result<(Bytes, RunningQuery), Stop> {
+        let types = self.parameter_types(prepared).await?;
+        for &index in prepared.floats.get().into_iter().flatten() {
+            values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
+        }
+        let (user, system, statement) = self.parse(prepared).await?;
+        let query = self.query(prepared, (system, statement), &types, values);
+        self.first_part(&user, query, output).await
+    }
+
+    /// Returns the result of a portal, and starts its query if necessary.
+    async fn start<'p>(
+        &mut self,
+        portal: &'p mut Portal,
+        is_described: bool,
+    ) -> Result<&'p mut PortalResult, Stop> {
+        if portal.result.is_none() {
+            let time_zone = self.session.variables.read(Variables::time_zone);
+            let output = Output::Rows(Forms { codes: portal.codes.clone(), time_zone });
+            let values = portal.parameters.clone();
+            let (mut unsent, query) = self.run_statement(&portal.statement, values, output).await?;
+            let description = unsent.split_to(message_length(&unsent));
+            portal
+                .statement
+                .check_columns(column_types(Fields(description.clone()))?, is_described)?;
+            let result = PortalResult { description, unsent, query: Some(query) };
+            portal.result.insert(result).release_if_finished();
+        }
+        Ok(portal.result.as_mut().expect("the query has started"))
+    }
+
+    /// Sends up to `rows_max` rows of a portal, and returns their number.
+    async fn send_rows(&mut self, portal: &mut Portal, rows_max: u64) -> Result<u64, Stop> {
+        let (result, mut sent) = (self.start(portal, false).await?, 0);
+        loop {
+            let (end, rows) = row_messages(&result.unsent, rows_max - sent);
+            sent += rows;
+            self.send_bytes(&result.unsent.split_to(end)).await?;
+            result.release_if_finished();
+            let Some(query) = result.query.as_mut().filter(|_| sent < rows_max) else {
+                return Ok(sent);
+            };
+            let part = unless_disconnected(&mut self.stream, query.next()).await?;
+            result.unsent =
+                part.ok_or_else(|| Failure::new(Status::Failure, "the result is incomplete"))??;
+        }
+    }
+}
+
+/// Converts a decimal or a list of decimals to the nearest floats. Arrow's direct cast can be off by one bit.
+fn to_float(value: &ScalarValue) -> Result<ScalarValue, DataFusionError> {
+    let is_list = matches!(value, ScalarValue::List(_));
+    let target = |element| if is_list { DataType::new_list(element, true) } else { element };
+    value.cast_to(&target(DataType::Utf8))?.cast_to(&target(DataType::Float64))
+}
+
+/// Returns the length and the number of the `DataRow` messages at the start of `messages`, up to `rows_max` of them.
+fn row_messages(messages: &[u8], rows_max: u64) -> (usize, u64) {
+    let (mut end, mut rows) = (0, 0);
+    while rows < rows_max && messages.get(end) == Some(&b'D') {
+        end += message_length(&messages[end..]);
+        rows += 1;
+    }
+    (end, rows)
+}
+
+/// Returns the length of the first message, including its type byte.
+fn message_length(messages: &[u8]) -> usize {
+    let length = messages.get(1..5).and_then(|length| length.try_into().ok());
+    length.map_or(messages.len(), |length| u32::from_be_bytes(length) as usize + 1)
+}

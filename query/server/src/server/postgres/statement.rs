@@ -1,0 +1,337 @@
+//! Prepared statements: their classification, the types of their parameters, and their translation for the engine.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::OnceLock;
+
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    DataType, Expr, FetchDirection, FunctionArg, FunctionArgExpr, Ident, ObjectName,
+    Statement as Sql, TableFactor, Value, VisitorMut,
+};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
+
+use super::fields::Fields;
+use super::parameters::{array_of, type_named};
+use crate::arguments::{call, index, placeholder_index};
+use crate::output::postgres::oid;
+use crate::server::query::parse_one;
+use crate::server::session::{parse_command, view_command};
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::statement::visit;
+
+/// The kinds of statements that a connection executes differently.
+pub(super) enum Command {
+    Empty,
+    Query,
+    /// Creates or drops a view; contains the command tag.
+    View(&'static str),
+    /// Opens the cursor with this name on the statement's query.
+    Declare(String),
+    /// Reads up to this many rows from the cursor with this name.
+    Fetch(String, u64),
+    /// Controls the session or the transaction; contains the command tag.
+    Control(&'static str, Box<Sql>),
+}
+
+/// A prepared statement. Its portals share it.
+pub(super) struct Prepared {
+    pub(super) sql: String,
+    pub(super) command: Command,
+    /// The parameter types that the client has specified, with [`oid::UNSPECIFIED`] for the others.
+    pub(super) declared_types: Vec<u32>,
+    /// The parameter types after inference.
+    pub(super) types: OnceLock<Vec<u32>>,
+    /// The `numeric` parameters that are compared or combined with a float. `PostgreSQL` converts these to floats, whereas the
+    /// engine would convert the float to a decimal, which can overflow or lose digits.
+    pub(super) floats: OnceLock<Vec<usize>>,
+    /// Set once the client has described the statement itself, instead of only its portals.
+    pub(super) is_described: OnceLock<()>,
+    /// The column types that the client has last received.
+    columns: SharedCell<Option<Vec<u32>>>,
+}
+
+impl Prepared {
+    /// Classifies a statement. Errors in a query are reported when the query is planned.
+    pub(super) fn new(mut sql: String, mut declared_types: Vec<u32>) -> Result<Self, Failure> {
+        let tokens = Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize().ok();
+        let count = tokens.iter().flatten().filter_map(|token| match token {
+            Token::Placeholder(name) => Some(index(name)?.saturating_add(1)),
+            _ => None,
+        });
+        let count = count.max().unwrap_or(0).max(declared_types.len());
+        if count > usize::from(u16::MAX) {
+            return Err(
+                Failure::usage("a statement can have 65,535 parameters").with_sqlstate("54000")
+            );
+        }
+        declared_types.resize(count, oid::UNSPECIFIED);
+        for unknown in declared_types.iter_mut().filter(|oid| **oid == oid::UNKNOWN) {
+            *unknown = oid::UNSPECIFIED;
+        }
+        let is_blank = |token: &Token| matches!(token, Token::Whitespace(_) | Token::SemiColon);
+        let first = tokens.map(|tokens| tokens.into_iter().find(|token| !is_blank(token)));
+        let command = match first {
+            Some(None) => Command::Empty,
+            Some(Some(Token::Word(word))) if !word.value.eq_ignore_ascii_case("SELECT") => {
+                classify(&mut sql)?
+            }
+            _ => Command::Query,
+        };
+        let (types, is_described) = (OnceLock::new(), OnceLock::new());
+        Ok(Self {
+            sql,
+            command,
+            declared_types,
+            types,
+            floats: OnceLock::new(),
+            is_described,
+            columns: SharedCell::default(),
+        })
+    }
+
+    /// Returns whether the statement may run in a failed transaction.
+    pub(super) fn ends_failure(&self) -> bool {
+        matches!(self.command, Command::Empty | Command::Control("COMMIT" | "ROLLBACK", _))
+    }
+
+    /// Checks that a result has the column types with which the client will decode it.
+    ///
+    /// A client that describes each portal, and never the statement, learns the current types and needs no error.
+    ///
+    /// # Errors
+    /// Fails if the types have changed. Drivers recognize this error and prepare the statement again.
+    pub(super) fn check_columns(
+        &self,
+        types: Vec<u32>,
+        is_portal_described: bool,
+    ) -> Result<(), Failure> {
+        let may_change = is_portal_described && self.is_described.get().is_none();
+        if !may_change && self.columns.read(|known| known.as_ref().is_some_and(|it| *it != types)) {
+            return Err(Failure::usage(RESULT_TYPE_CHANGED)
+                .hint("new records have changed the result columns: prepare the statement again")
+                .with_sqlstate("0A000"));
+        }
+        self.columns.change(|known| *known = Some(types));
+        Ok(())
+    }
+}
+
+/// The message by which drivers recognize an outdated prepared statement.
+pub(super) const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
+
+/// Returns whether the treatment of a parameter of this type depends on the expression that contains it.
+pub(super) fn needs_inference(oid: u32) -> bool {
+    matches!(oid, oid::UNSPECIFIED | oid::NUMERIC) || Some(oid) == array_of(oid::NUMERIC)
+}
+
+/// Returns the column types of a `RowDescription` message.
+pub(super) fn column_types(mut description: Fields) -> Result<Vec<u32>, Failure> {
+    description.take(5)?;
+    let columns = (0..description.short()?).map(|_| {
+        description.text()?;
+        description.take(6)?;
+        let oid = description.long()?;
+        description.take(8).map(|_| oid)
+    });
+    columns.collect()
+}
+
+/// Returns the name that an identifier stands for.
+pub(super) fn normalized(name: &Ident) -> String {
+    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_lowercase() }
+}
+
+/// Splits a text at the semicolons between its statements. A text without a statement, or with a lexical error, stays whole.
+pub(super) fn split(sql: &str) -> Vec<&str> {
+    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location();
+    let (mut characters, mut location) = (sql.char_indices(), Location::new(1, 1));
+    let (mut statements, mut start, mut is_blank) = (Vec::new(), 0, true);
+    for token in tokens.unwrap_or_default() {
+        if token.token != Token::SemiColon {
+            is_blank &= matches!(token.token, Token::Whitespace(_));
+            continue;
+        }
+        let mut end = start;
+        while location <= token.span.start
+            && let Some((at, character)) = characters.next()
+        {
+            end = at;
+            location = match character {
+                '\n' => Location::new(location.line + 1, 1),
+                _ => Location::new(location.line, location.column + 1),
+            };
+        }
+        statements.extend((!is_blank).then(|| &sql[start..end]));
+        (start, is_blank) = (end + 1, true);
+    }
+    if !is_blank || statements.is_empty() {
+        statements.push(&sql[start..]);
+    }
+    statements
+}
+
+/// The parameter types that follow from the syntax of a statement.
+pub(super) struct TypeHints<'a> {
+    pub(super) types: &'a mut [u32],
+    /// The parameters of `ANY` and `ALL`. The statement is rewritten to a plain comparison, so that the planner infers the type of
+    /// their elements.
+    pub(super) arrays: BTreeSet<usize>,
+}
+
+impl TypeHints<'_> {
+    fn hint(&mut self, expr: &Expr, oid: Option<u32>) {
+        let known = placeholder_index(expr).and_then(|index| self.types.get_mut(index));
+        if let Some(known @ &mut oid::UNSPECIFIED) = known {
+            *known = oid.unwrap_or(oid::UNSPECIFIED);
+        }
+    }
+}
+
+impl VisitorMut for TypeHints<'_> {
+    type Break = ();
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, args: Some(call), .. } = table
+            && name.to_string().eq_ignore_ascii_case("generate_series")
+        {
+            for argument in &call.args {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
+                    self.hint(expr, Some(oid::INT8));
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            Expr::Cast { expr, data_type, .. } => {
+                self.hint(expr, type_named(&data_type.to_string()));
+            }
+            Expr::AnyOp { left, compare_op, right, .. }
+            | Expr::AllOp { left, compare_op, right } => {
+                if let Some(index) = placeholder_index(right)
+                    && self.types.get(index).is_some_and(|oid| needs_inference(*oid))
+                {
+                    self.arrays.insert(index);
+                    *expr = Expr::BinaryOp {
+                        left: left.clone(),
+                        op: compare_op.clone(),
+                        right: right.clone(),
+                    };
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
+pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
+    visit(statement, &mut Translator(types));
+}
+
+struct Translator<'a>(&'a [u32]);
+
+impl VisitorMut for Translator<'_> {
+    type Break = ();
+
+    // Clients find all tables in the schema `public`, which the engine does not have.
+    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
+        let first = relation.0.first().and_then(|part| part.as_ident());
+        if relation.0.len() == 2 && first.is_some_and(|first| first.value == "public") {
+            relation.0.remove(0);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            Expr::CompoundIdentifier(names) if names.len() >= 3 && names[0].value == "public" => {
+                names.remove(0);
+            }
+            Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
+                // The engine supports only the backslash as the escape character, so the pattern is converted.
+                let text = escape_char.as_ref().and_then(|it| it.value.clone().into_string());
+                if let Some(escape) = text.and_then(|text| text.parse::<char>().ok()) {
+                    let regex = format!(r"(?s)\x{{{:x}}}(.)|(\\)", u32::from(escape));
+                    let strings = [regex, r"\${1}${2}".to_owned(), "g".to_owned()];
+                    let strings = strings.map(|text| Expr::value(Value::SingleQuotedString(text)));
+                    **pattern =
+                        call("regexp_replace", [&[(**pattern).clone()], &strings[..]].concat());
+                    *escape_char = None;
+                }
+            }
+            Expr::Cast { expr: operand, data_type, .. } => {
+                let name = data_type.to_string();
+                let target = type_named(&name).filter(|_| !name.contains('('));
+                let source = placeholder_index(operand).and_then(|index| self.0.get(index));
+                if target.is_some() && target == source.copied() {
+                    // The engine's `numeric` and `timestamp` hold fewer values than a parameter can have.
+                    *expr = (**operand).clone();
+                } else if target == Some(oid::UUID) {
+                    *data_type = DataType::Text;
+                } else if target == Some(oid::BYTEA)
+                    && let Expr::Value(literal) = &mut **operand
+                    && let Value::SingleQuotedString(text) = &literal.value
+                    && let Some(hex) = text.strip_prefix("\\x")
+                {
+                    literal.value = Value::HexStringLiteral(hex.to_owned());
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Returns the kind of a statement. For `DECLARE`, replaces `sql` with the query of the cursor.
+fn classify(sql: &mut String) -> Result<Command, Failure> {
+    if let Some(tag) = parse_one(sql).ok().as_ref().and_then(view_command) {
+        return Ok(Command::View(tag));
+    }
+    let Some(statement) = parse_command(sql) else { return Ok(Command::Query) };
+    let unsupported = || {
+        Failure::usage("a cursor can only read forward, as text, within its transaction")
+            .with_sqlstate("0A000")
+    };
+    let tag = match &statement {
+        Sql::Declare { stmts } => {
+            let [cursor] = &stmts[..] else { return Err(unsupported()) };
+            let is_plain = ![cursor.hold, cursor.binary, cursor.scroll].contains(&Some(true));
+            let (Some(query), [name], true) = (&cursor.for_query, &cursor.names[..], is_plain)
+            else {
+                return Err(unsupported());
+            };
+            *sql = query.to_string();
+            return Ok(Command::Declare(normalized(name)));
+        }
+        Sql::Fetch { name, direction, .. } => {
+            let rows = match direction {
+                FetchDirection::Next | FetchDirection::Forward { limit: None } => Some(1),
+                FetchDirection::All | FetchDirection::ForwardAll => Some(u64::MAX),
+                FetchDirection::Count { limit }
+                | FetchDirection::Forward { limit: Some(limit) } => limit.to_string().parse().ok(),
+                _ => None,
+            };
+            return Ok(Command::Fetch(normalized(name), rows.ok_or_else(unsupported)?));
+        }
+        Sql::StartTransaction { .. } => "BEGIN",
+        Sql::Commit { .. } => "COMMIT",
+        Sql::Rollback { .. } => "ROLLBACK",
+        Sql::Savepoint { .. } => "SAVEPOINT",
+        Sql::ReleaseSavepoint { .. } => "RELEASE",
+        Sql::Set(_) => "SET",
+        Sql::Reset(_) => "RESET",
+        Sql::Close { .. } => "CLOSE CURSOR",
+        Sql::UNLISTEN { .. } => "UNLISTEN",
+        Sql::Discard { .. } => "DISCARD",
+        Sql::Deallocate { .. } => "DEALLOCATE",
+        _ => return Ok(Command::Query),
+    };
+    Ok(Command::Control(tag, Box::new(statement)))
+}

@@ -1,0 +1,383 @@
+//! The state that lasts for a `PostgreSQL` or WebSocket connection: variables and views.
+//!
+//! Each statement runs in a new engine session that starts with a copy of this state. A view is stored as SQL, so every statement
+//! opens the logs of its views again, with the permissions that its user has then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::arrow::array::timezone::Tz;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    ContextModifier, DiscardObject, Expr, ObjectName, ObjectType, Reset, Set, Statement as Sql,
+    visit_relations,
+};
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
+use tokio::sync::Mutex;
+
+use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
+use crate::output::{Format, Printer};
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::session::{Session, Views, parse};
+
+const TIME_ZONE: &str = "TimeZone";
+const STATEMENT_TIMEOUT: &str = "statement_timeout";
+
+/// The variables that `PostgreSQL` clients receive when they connect and whenever a value changes, with their defaults. `SET` changes
+/// only the first [`CHANGEABLE`]. The version is one that clients know, because some clients reject other servers.
+pub(super) const REPORTED: [(&str, &str); 16] = [
+    (TIME_ZONE, "UTC"),
+    (STATEMENT_TIMEOUT, "0"),
+    ("application_name", ""),
+    ("server_version", "15.0"),
+    ("server_version_num", "150000"),
+    ("server_encoding", "UTF8"),
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO, MDY"),
+    ("IntervalStyle", "postgres"),
+    ("integer_datetimes", "on"),
+    ("standard_conforming_strings", "on"),
+    ("search_path", "public"),
+    ("transaction_isolation", "repeatable read"),
+    ("default_transaction_isolation", "repeatable read"),
+    ("max_identifier_length", "63"),
+    ("max_index_keys", "32"),
+];
+const CHANGEABLE: usize = 3;
+
+/// Values by lower-case name. Savepoints share them until they change.
+type Values = Arc<BTreeMap<String, String>>;
+
+/// The variables of a connection.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Variables {
+    /// The values of the start-up message, which `RESET` restores.
+    initial: Values,
+    session: Values,
+    /// The values of `SET LOCAL`, which last until the end of the transaction.
+    local: Values,
+}
+
+impl Variables {
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        let name = name.to_lowercase();
+        let value = self.local.get(&name).or_else(|| self.session.get(&name));
+        value.map(String::as_str).or_else(|| Some(REPORTED[reported(&name)?].1))
+    }
+
+    /// Sets a variable, or restores its initial value if `value` is `None`.
+    ///
+    /// # Errors
+    /// Fails without a change if the value is invalid or exceeds a limit.
+    pub(super) fn set(
+        &mut self,
+        name: &str,
+        value: Option<&str>,
+        scope: ContextModifier,
+    ) -> Result<(), Failure> {
+        let (name, known) = (name.to_lowercase(), reported(name));
+        if known.is_some_and(|index| index >= CHANGEABLE) {
+            return Ok(());
+        }
+        let initial = self.initial.get(&name).map(String::as_str);
+        let value = value.or(initial).or(known.map(|index| REPORTED[index].1)).unwrap_or_default();
+        let is_full = self.session.len() + self.local.len() >= VARIABLES_MAX;
+        if name.len() + value.len() > VARIABLE_BYTES_MAX || (is_full && self.get(&name).is_none()) {
+            let text = format!(
+                "a connection can set {VARIABLES_MAX} variables of up to {VARIABLE_BYTES_MAX} bytes each"
+            );
+            return Err(Failure::usage(text).with_sqlstate("54000"));
+        }
+        let checked = match known.map(|index| REPORTED[index].0) {
+            Some(TIME_ZONE) => zone_name(value),
+            Some(STATEMENT_TIMEOUT) => duration(value).map(|_| value.to_owned()),
+            _ => Some(value.to_owned()),
+        };
+        let value = checked.ok_or_else(|| {
+            Failure::usage(format!("invalid value for parameter {name:?}: {value:?}"))
+                .with_sqlstate("22023")
+        })?;
+        if scope == ContextModifier::Local {
+            Arc::make_mut(&mut self.local).insert(name, value);
+        } else {
+            Arc::make_mut(&mut self.local).remove(&name);
+            Arc::make_mut(&mut self.session).insert(name, value);
+        }
+        Ok(())
+    }
+
+    /// Makes the current values the ones that `RESET` restores.
+    pub(super) fn keep_as_initial(&mut self) {
+        self.initial = Arc::clone(&self.session);
+    }
+
+    pub(super) fn end_transaction(&mut self) {
+        self.local = Values::default();
+    }
+
+    /// Returns the time zone in a form that Arrow accepts.
+    pub(super) fn time_zone(&self) -> Arc<str> {
+        let name = self.get(TIME_ZONE).unwrap_or_default();
+        posix_offset(name).map_or_else(|| name.into(), Arc::from)
+    }
+
+    pub(super) fn statement_timeout(&self) -> Option<Duration> {
+        duration(self.get(STATEMENT_TIMEOUT)?).filter(|timeout| !timeout.is_zero())
+    }
+}
+
+/// The session of a connection. Clones share its state.
+#[derive(Clone, Default)]
+pub(super) struct ConnectionSession {
+    pub(super) variables: SharedCell<Variables>,
+    views: Arc<Mutex<Views>>,
+    is_postgres: bool,
+}
+
+impl ConnectionSession {
+    pub(super) fn for_postgres() -> Self {
+        Self { is_postgres: true, ..Self::default() }
+    }
+
+    /// Sets a variable as [`Variables::set`] does.
+    pub(super) fn set(
+        &self,
+        name: &str,
+        value: Option<&str>,
+        scope: ContextModifier,
+    ) -> Result<(), Failure> {
+        let mut result = Ok(());
+        self.variables.change(|variables| result = variables.set(name, value, scope));
+        result
+    }
+
+    /// Executes `SET`, `RESET` or `DISCARD`. Returns `false` for other statements.
+    ///
+    /// `PostgreSQL` drivers set many variables that have no effect here. Other clients can set only the ones that have an effect.
+    ///
+    /// # Errors
+    /// Fails without a change if a value is invalid.
+    pub(super) async fn execute(&self, statement: &Sql) -> Result<bool, Failure> {
+        let reset_all = |variables: &mut Variables| {
+            variables.session = Arc::clone(&variables.initial);
+            variables.end_transaction();
+        };
+        let (name, values, scope) = match statement {
+            Sql::Set(Set::SetTimeZone { local, value }) => {
+                let scope = local.then_some(ContextModifier::Local);
+                (TIME_ZONE.to_owned(), std::slice::from_ref(value), scope)
+            }
+            Sql::Set(Set::SingleAssignment { scope, variable, values, .. }) => {
+                (dotted(variable), &values[..], *scope)
+            }
+            Sql::Set(_) => return Ok(self.is_postgres),
+            Sql::Reset(reset) => match &reset.reset {
+                Reset::ConfigurationParameter(name) => (dotted(name), &[][..], None),
+                Reset::ALL => {
+                    self.variables.change(reset_all);
+                    return Ok(true);
+                }
+            },
+            Sql::Discard { object_type } => {
+                if matches!(object_type, DiscardObject::ALL | DiscardObject::TEMP) {
+                    *self.views.lock().await = Views::default();
+                }
+                if *object_type == DiscardObject::ALL {
+                    self.variables.change(reset_all);
+                }
+                return Ok(true);
+            }
+            _ => return Ok(false),
+        };
+        let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
+        if !self.is_postgres && !is_zone && !name.eq_ignore_ascii_case(STATEMENT_TIMEOUT) {
+            return Ok(false);
+        }
+        let texts: Option<Vec<String>> = values.iter().map(text).collect();
+        let mut value = texts.filter(|texts| !texts.is_empty()).map(|texts| texts.join(", "));
+        // `PostgreSQL` reads the string '+02:00' as a POSIX offset, which is west of Greenwich. An interval is east.
+        if is_zone && (!self.is_postgres || matches!(values, [Expr::Interval(_)])) {
+            value = value.map(|value| east_offset(&value).unwrap_or(value));
+        }
+        let scope = scope.filter(|_| self.is_postgres).unwrap_or(ContextModifier::Session);
+        self.set(&name, value.as_deref(), scope).map(|()| true)
+    }
+
+    /// Gives a new engine session the time zone and the views of the connection.
+    ///
+    /// # Errors
+    /// Fails if the engine rejects the time zone, or if the statement uses views too often.
+    pub(super) async fn apply_to(
+        &self,
+        session: &mut Session,
+        statement: &Statement,
+    ) -> Result<(), Failure> {
+        let variables = self.variables.read(Clone::clone);
+        if self.is_postgres || variables.session.contains_key(&TIME_ZONE.to_lowercase()) {
+            let zone = variables.time_zone();
+            let set = parse(&format!("SET datafusion.execution.time_zone = '{zone}'"))?;
+            session.run(&set[0], &mut Printer::new(io::sink(), Format::Csv, None, None)).await?;
+        }
+        let views = self.views.lock().await.clone();
+        check_expansion(&views, statement)?;
+        *session.views_mut() = views;
+        Ok(())
+    }
+
+    /// Executes a statement for which [`view_command`] returns a tag.
+    ///
+    /// # Errors
+    /// Fails without a change if the statement is invalid, or if the views would exceed their size limit.
+    pub(super) async fn change_views(
+        &self,
+        session: &mut Session,
+        mut statement: Statement,
+    ) -> Result<(), Failure> {
+        let mut views = self.views.lock().await;
+        if let Statement::Statement(sql) = &mut statement
+            && let Sql::Drop { names, if_exists, .. } = &mut **sql
+        {
+            // For any other name, the engine would drop the materialized view that all clients share.
+            let exists = |name: &ObjectName| {
+                views.names().any(|view| view.to_lowercase() == dotted(name).to_lowercase())
+            };
+            if let Some(name) = names.iter().find(|name| !*if_exists && !exists(name)) {
+                let text = format!("this connection has no view `{}`", dotted(name));
+                return Err(Failure::usage(text).with_sqlstate("42P01"));
+            }
+            names.retain(exists);
+            if names.is_empty() {
+                return Ok(());
+            }
+        }
+        *session.views_mut() = views.clone();
+        session.run(&statement, &mut Printer::new(io::sink(), Format::Csv, None, None)).await?;
+        if session.views_mut().bytes() > SQL_BYTES_MAX {
+            let text =
+                format!("the views of a connection can have {} MiB of SQL", SQL_BYTES_MAX >> 20);
+            return Err(Failure::usage(text).with_sqlstate("54000"));
+        }
+        *views = session.views_mut().clone();
+        Ok(())
+    }
+}
+
+/// Parses a single statement in the `PostgreSQL` dialect, which has the statements that control a session.
+pub(super) fn parse_command(sql: &str) -> Option<Sql> {
+    // The parser does not know these two spellings.
+    let sql = match sql.trim().trim_end_matches(';') {
+        words if words.eq_ignore_ascii_case("ABORT") => "ROLLBACK",
+        words if words.eq_ignore_ascii_case("RESET TIME ZONE") => "RESET timezone",
+        _ => sql,
+    };
+    let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).ok()?;
+    statements.pop().filter(|_| statements.is_empty())
+}
+
+/// Returns the command tag of a statement that creates or drops a session view.
+pub(super) fn view_command(statement: &Statement) -> Option<&'static str> {
+    let Statement::Statement(sql) = statement else { return None };
+    match &**sql {
+        Sql::CreateView(view) if !view.materialized => Some("CREATE VIEW"),
+        Sql::Drop { object_type: ObjectType::View, .. } => Some("DROP VIEW"),
+        _ => None,
+    }
+}
+
+/// Rejects a statement that could become too large when the engine replaces each use of a view with its query.
+fn check_expansion(views: &Views, statement: &Statement) -> Result<(), Failure> {
+    let sql = match statement {
+        Statement::Explain(explain) => return check_expansion(views, &explain.statement),
+        Statement::Statement(sql) => sql,
+        _ => return Ok(()),
+    };
+    let names: BTreeSet<String> = views.names().map(str::to_lowercase).collect();
+    let (mut bytes, mut each) = (0, None);
+    let flow = visit_relations(sql, |name| {
+        if names.contains(&dotted(name).to_lowercase()) {
+            bytes += *each.get_or_insert_with(|| views.bytes());
+        }
+        if bytes > EXPANDED_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    if flow.is_break() {
+        let failure = Failure::usage("the statement uses large views too many times");
+        return Err(failure.with_sqlstate("54001"));
+    }
+    Ok(())
+}
+
+/// Returns the index of a variable in [`REPORTED`].
+pub(super) fn reported(name: &str) -> Option<usize> {
+    REPORTED.iter().position(|(known, _)| known.eq_ignore_ascii_case(name))
+}
+
+fn dotted(name: &ObjectName) -> String {
+    let parts = name.0.iter().filter_map(|part| Some(part.as_ident()?.value.as_str()));
+    parts.collect::<Vec<_>>().join(".")
+}
+
+/// Returns a value of a `SET` statement as text, or `None` if it requests the default.
+fn text(value: &Expr) -> Option<String> {
+    match value {
+        Expr::Identifier(word) => {
+            let is_default = ["default", "local"].contains(&word.value.to_lowercase().as_str());
+            (!is_default).then(|| word.value.clone())
+        }
+        Expr::Value(literal) => literal.value.clone().into_string().or(Some(value.to_string())),
+        Expr::Interval(interval) => text(&interval.value),
+        _ => Some(value.to_string()),
+    }
+}
+
+/// Parses a duration. A number without a unit is in milliseconds.
+fn duration(value: &str) -> Option<Duration> {
+    value.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(value).ok())
+}
+
+/// Returns the name under which a time zone is stored and shown, or `None` if the zone is unknown.
+fn zone_name(value: &str) -> Option<String> {
+    // A plain number counts hours east of Greenwich.
+    let value = east_offset(value).filter(|_| !value.contains(':')).unwrap_or(value.to_owned());
+    if let Some(offset) = posix_offset(&value) {
+        return offset.parse::<Tz>().is_ok().then_some(value);
+    }
+    // Arrow's names are case-sensitive, unlike those of `PostgreSQL`.
+    let lower = value.to_lowercase();
+    let words = lower.split_inclusive(['/', '_', '-']);
+    let capitalized = words.flat_map(|word| {
+        word.char_indices().map(|(at, it)| if at == 0 { it.to_ascii_uppercase() } else { it })
+    });
+    let names = [value.clone(), value.to_uppercase(), capitalized.collect()];
+    names.into_iter().find(|name| name.parse::<Tz>().is_ok())
+}
+
+/// Parses an offset such as `2`, `-5.5` or `+05:30` into its sign and its magnitude as `HH:MM`.
+fn offset(text: &str) -> Option<(bool, String)> {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let (hours, minutes) = match digits.split_once('.') {
+        Some((hours, "5")) => (hours, "30"),
+        Some((hours, "75")) => (hours, "45"),
+        _ => digits.split_once(':').unwrap_or((digits, "0")),
+    };
+    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    (minutes < 60).then(|| (text.starts_with('-'), format!("{hours:02}:{minutes:02}")))
+}
+
+/// Converts an offset east of Greenwich to a POSIX zone name such as `<+02:00>-02:00`.
+fn east_offset(text: &str) -> Option<String> {
+    let (is_negative, time) = offset(text)?;
+    let (east, west) = if is_negative { ('-', '+') } else { ('+', '-') };
+    Some(format!("<{east}{time}>{west}{time}"))
+}
+
+/// Converts a POSIX zone name such as `UTC-2`, whose offset counts west of Greenwich, to an ISO 8601 offset.
+fn posix_offset(name: &str) -> Option<String> {
+    let text = name.rsplit('>').next()?.trim_start_matches(|it: char| it.is_ascii_alphabetic());
+    let (is_negative, time) = offset(text)?;
+    Some(format!("{}{time}", if is_negative { '+' } else { '-' }))
+}
