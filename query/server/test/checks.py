@@ -1,0 +1,327 @@
+"""Checks with psql, psycopg, asyncpg and SQLAlchemy. Each must pass on both Pyralog and PostgreSQL."""
+
+import asyncio
+import subprocess
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import asyncpg
+import psycopg
+import sqlalchemy
+from psycopg.pq import TransactionStatus
+
+Connection = psycopg.Connection[tuple[Any, ...]]
+
+NOON = datetime(2026, 7, 1, 12, 0, 0, 123456, tzinfo=UTC)
+PATH = 'it\'s "x", \\'
+# Values with the name of their type.
+VALUES: list[tuple[Any, str]] = [
+    (True, "bool"),
+    (-7, "smallint"),
+    (70_000, "int"),
+    (-(2**63), "bigint"),
+    (2.5, "float8"),
+    (float("-inf"), "float8"),
+    (Decimal("-12345.678"), "numeric"),
+    (Decimal("0.000000000000012"), "numeric"),
+    (Decimal("5E+8"), "numeric"),
+    (Decimal("0"), "numeric"),
+    (Decimal("1" * 45 + ".5"), "numeric"),
+    (PATH + " é", "text"),
+    (b"\x00\xff\\", "bytea"),
+    (date(1999, 12, 31), "date"),
+    (time(23, 59, 1, 500), "time"),
+    (datetime(9999, 12, 31, 1, 2, 3), "timestamp"),
+    (NOON.astimezone(timezone(timedelta(hours=5, minutes=30))), "timestamptz"),
+    (datetime(1880, 1, 1, tzinfo=UTC), "timestamptz"),
+    (timedelta(days=3, seconds=3600, microseconds=50), "interval"),
+    (timedelta(days=-1, seconds=10), "interval"),
+    (timedelta(days=10), "interval"),
+    (timedelta(0), "interval"),
+]
+
+
+@dataclass
+class Server:
+    port: int
+    is_postgres: bool
+    create: Callable[[str], None]
+    """Creates a table with three rows."""
+    widen: Callable[[str], None]
+    """Adds a row whose `status` is 0.5, which changes the type of that column."""
+
+    def connect(self, autocommit: bool = True, options: str = "") -> Connection:
+        return psycopg.connect(self.url("postgresql"), autocommit=autocommit, options=options)
+
+    def url(self, scheme: str) -> str:
+        return f"{scheme}://ann@127.0.0.1:{self.port}/postgres"
+
+
+def one(connection: Connection, sql: str, *parameters: object, binary: bool = False) -> Any:  # noqa: ANN401
+    """Returns the first value of a result, or the SQLSTATE of the error."""
+    try:
+        cursor = connection.execute(sql, parameters or None, binary=binary)
+        return cursor.fetchall()[0][0] if cursor.description else cursor.statusmessage
+    except psycopg.Error as error:
+        if error.sqlstate == "XX000" or not error.sqlstate:
+            return repr(error)
+        return error.sqlstate
+
+
+def expect(connection: Connection, *cases: tuple[Any, ...]) -> None:
+    """Runs statements in order. A case is the SQL, its parameters, and the expected result of `one`."""
+    results = [(case, one(connection, *case[:-1])) for case in cases]
+    wrong = [f"{case!r:.300} gives {result!r}" for case, result in results if result != case[-1]]
+    assert not wrong, "\n".join(wrong)
+
+
+def check_values_keep_their_type_in_text_and_binary(server: Server) -> None:
+    with server.connect(options="-c TimeZone=Europe/Berlin") as connection:
+        for placeholder, binary in (("%t", False), ("%b", True)):
+            results = [(value, one(connection, f"SELECT {placeholder}", value, binary=binary)) for value, _ in VALUES]
+            wrong = [(value, got) for value, got in results if got != value or type(got) is not type(value)]
+            assert not wrong, (placeholder, wrong)
+            assert str(one(connection, f"SELECT {placeholder}", UUID(int=5))) == str(UUID(int=5))
+
+
+def check_parameters(server: Server) -> None:
+    count = "SELECT count(*) FROM access WHERE "
+    with server.connect() as connection:
+        expect(
+            connection,
+            (count + "status >= %s", "302", 2),
+            (count + "status = %s", None, 0),
+            (count + "ms > %s", Decimal("2.5"), 2),
+            (count + "ok = %s", "yes", 1),
+            (count + "path LIKE %s || '%%'", "/", 2),
+            (count + "path LIKE %s ESCAPE '/'", "//lo%", 1),
+            (count + "path LIKE %s ESCAPE '/'", "///_%", 0),
+            (count + "path LIKE %s ESCAPE '/'", "%\\", 1),
+            (count + "path = %s", "x' OR true --", 0),
+            (count + "trace::uuid = %s", UUID(int=5), 1),
+            (count + "status = ANY(%t)", [200, None, 302], 2),
+            (count + "status = ANY(%b)", [200, 302, 2**40], 2),
+            (count + "status = ANY(%s)", [], 0),
+            (count + "status <> ALL(%s)", [200], 2),
+            (count + "status <> ALL(%s)", [200, None], 0),
+            (count + "status > ANY(%s)", [400, 300], 2),
+            (count + "path = ANY(%s)", [PATH, "NULL", "/"], 2),
+            (count + "ms = ANY(%s)", [Decimal("2.5"), Decimal("41")], 2),
+            (count + "status = %s", "abc", "22P02"),
+            (count + "status = %s", "9" * 20, "22003"),
+            ("SELECT status FROM access ORDER BY 1 LIMIT %s OFFSET %s", 1, "2", 500),
+            ("SELECT %s + %s", 1, 1, 2),
+            ("SELECT %s, %s", 1, 1, 1),
+            ("SELECT coalesce(%s, 5)", None, 5),
+            ("SELECT sum(n) FROM generate_series(1, %s) AS t(n)", 4, 10),
+            ("SELECT sum(n) FROM unnest(%s::int[]) AS t(n)", [1, 2], 3),
+            ("SELECT date_trunc(%s, %s - %s)", "day", NOON, timedelta(days=1), datetime(2026, 6, 30, tzinfo=UTC)),
+            ("SELECT date_part(%s, %s)", "year", NOON, 2026),
+            ("SELECT now() - %s < now()", timedelta(hours=1), True),
+            ("SELECT '\\x00ff'::bytea", b"\x00\xff"),
+        )
+
+
+def check_error_codes(server: Server) -> None:
+    with server.connect() as connection:
+        expect(
+            connection,
+            ("SELEC 1", "42601"),
+            ("SELECT * FROM missing", "42P01"),
+            ("SELECT missing FROM access", "42703"),
+            ("SELECT path FROM access a, access b", "42702"),
+            ("SELECT missing(1)", "42883"),
+            ("SELECT sqrt(1, 2, 3)", "42883"),
+            ("SELECT path, count(*) FROM access", "42803"),
+            ("SELECT 1 / (status - 200) FROM access", "22012"),
+            ("SELECT (status * 1000)::smallint FROM access", "22003"),
+            ("SELECT path::int FROM access", "22P02"),
+            ("SELECT 'never'::timestamp", "22007"),
+            ("SELECT $1", "42P02"),
+            ("SHOW missing", "42704"),
+            ("SET statement_timeout = '50ms'", "SET"),
+            ("SELECT count(*) FROM generate_series(1, 200000000) AS t(n) WHERE n % 7 = 8", "57014"),
+        )
+
+
+def check_transactions(server: Server) -> None:
+    with server.connect() as connection:
+        expect(connection, ("SAVEPOINT a", "25P01"), ("BEGIN", "BEGIN"), ("SELECT 1 / 0", "22012"))
+        assert connection.info.transaction_status == TransactionStatus.INERROR
+        expect(
+            connection,
+            ("SELECT 1", "25P02"),
+            ("SELECT %s", 1, "25P02"),
+            ("COMMIT", "ROLLBACK"),
+            ("BEGIN", "BEGIN"),
+            ("SET TIME ZONE 'Asia/Tokyo'", "SET"),
+            ("SAVEPOINT a", "SAVEPOINT"),
+            ("SET TIME ZONE 'Europe/Paris'", "SET"),
+            ("ROLLBACK TO b", "3B001"),
+            ("ROLLBACK TO a", "ROLLBACK"),
+            ("SHOW timezone", "Asia/Tokyo"),
+            ("RELEASE a", "RELEASE"),
+            ("SET LOCAL timezone = 'Europe/Rome'", "SET"),
+            ("SHOW timezone", "Europe/Rome"),
+            ("COMMIT", "COMMIT"),
+            ("BEGIN; RESET timezone; ABORT", "BEGIN"),
+            ("SHOW timezone", "Asia/Tokyo"),
+        )
+
+
+def check_time_zones(server: Server) -> None:
+    with server.connect(options="-c TimeZone=America/New_York") as connection:
+        # PostgreSQL converts a literal only once, when it prepares the statement.
+        connection.prepare_threshold = None
+        for statement, hours in [
+            ("SET a.b = 1", -4),
+            ("SET TIME ZONE 'europe/berlin'", 2),
+            ("SET timezone TO 'UTC+3'", -3),
+            ("SET TIME ZONE '+03:00'", -3),
+            ("SET TIME ZONE -7", -7),
+            ("SET TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE", 5.5),
+            ("SET TIME ZONE DEFAULT", -4),
+            ("SELECT set_config('TimeZone', 'Asia/Tokyo', false)", 9),
+        ]:
+            connection.execute(statement)
+            for binary in (False, True):
+                got = one(connection, "SELECT '2026-07-01 12:00:00.123456'::timestamptz", binary=binary)
+                assert got == NOON - timedelta(hours=hours), (statement, got)
+        assert connection.info.parameter_status("TimeZone") == "Asia/Tokyo"
+        result = connection.execute("SELECT %s", (NOON,)).pgresult
+        assert result
+        assert (result.get_value(0, 0) or b"").startswith(b"2026-07-01 21:00:00.123456+09")
+        assert abs(one(connection, "SELECT now()") - datetime.now(UTC)) < timedelta(minutes=10)
+        expect(connection, ("SET TIME ZONE 'Mars/Base'", "22023"), ("SHOW TIME ZONE", "Asia/Tokyo"))
+
+
+def check_session_state(server: Server) -> None:
+    with server.connect() as connection, server.connect() as other:
+        view = "CREATE TEMPORARY VIEW failed AS SELECT path FROM access WHERE status >= 300"
+        expect(connection, (view, "CREATE VIEW"), (view, "42P07"))
+        expect(other, ("SELECT * FROM failed", "42P01"))
+        connection.pgconn.prepare(b"named", b"SELECT 1")
+        expect(
+            connection,
+            ("SELECT count(*) FROM failed WHERE path <> %s", "/login", 1),
+            ("DROP VIEW failed", "DROP VIEW"),
+            ("DROP VIEW failed", "42P01"),
+            ("DROP VIEW IF EXISTS failed", "DROP VIEW"),
+            ("DEALLOCATE named", "DEALLOCATE"),
+            ("DEALLOCATE named", "26000"),
+            ("DEALLOCATE ALL", "DEALLOCATE ALL"),
+            (view, "CREATE VIEW"),
+            ("SET application_name = 'report'", "SET"),
+            ("SELECT current_setting('application_name')", "report"),
+            ("DISCARD ALL", "DISCARD ALL"),
+            ("SHOW application_name", ""),
+            ("SELECT * FROM failed", "42P01"),
+            ("SELECT current_user, session_user", "ann"),
+            ("WITH t AS (SELECT current_user AS u) SELECT u FROM t", "ann"),
+            ("WITH access AS (SELECT count(*) AS n FROM access) SELECT n FROM access", 3),
+            ("SELECT ';' -- é;\n; SELECT 2;", ";"),
+        )
+
+
+def check_cursors(server: Server) -> None:
+    with server.connect(autocommit=False) as connection, connection.cursor("rows") as cursor:
+        cursor.execute("SELECT status FROM access WHERE status > %s ORDER BY 1", (0,))
+        assert cursor.fetchmany(2) == [(200,), (302,)]
+        assert one(connection, "SELECT 1") == 1
+        assert cursor.fetchall() == [(500,)]
+        assert cursor.fetchone() is None
+
+
+def check_idle_connections_hold_no_query_slot(server: Server) -> None:
+    with ExitStack() as stack:
+        for _ in range(70):
+            connection = stack.enter_context(server.connect(autocommit=False))
+            expect(connection, ("DECLARE unread CURSOR FOR SELECT 1", "DECLARE CURSOR"), ("SELECT %s", 1, 1))
+
+
+def check_an_oversized_query_gets_a_response(server: Server) -> None:
+    with server.connect() as connection:
+        text = "x" * 1_100_000
+        result = len(text) if server.is_postgres else "54000"
+        expect(connection, (f"SELECT length('{text}')", result), ("SELECT length(%s)", text, result), ("SELECT 1", 1))
+
+
+def check_asyncpg(server: Server) -> None:
+    async def run() -> None:
+        connection = await asyncpg.connect(server.url("postgresql"))
+        for value, name in VALUES:
+            assert await connection.fetchval(f"SELECT $1::{name}", value) == value, value
+        sql = "SELECT count(*) FROM access WHERE status = ANY($1) AND path <> ALL($2) AND ms < $3"
+        assert await connection.fetchval(sql, [200, 302], ["/"], 100) == 1
+        assert await connection.fetchval("SELECT count(*) FROM access WHERE trace::uuid = $1::uuid", UUID(int=5)) == 1
+        assert await connection.fetchval("SELECT count(*) FROM generate_series(1, $1::int)", 3) == 3
+        assert await connection.fetchval("SELECT $1::timestamptz - $2::interval", NOON, timedelta(0)) == NOON
+        assert await connection.fetchval("SELECT 1 UNION SELECT 2.5 ORDER BY 1 DESC") == 2.5
+        async with connection.transaction():
+            assert [row[0] async for row in connection.cursor("SELECT ok FROM access", prefetch=2)][:2] == [True, False]
+        await connection.reset()
+        await connection.close()
+
+    asyncio.run(run())
+
+
+def check_a_changed_result_type_is_never_misread(server: Server) -> None:
+    async def run() -> None:
+        connection = await asyncpg.connect(server.url("postgresql"))
+        sql = "SELECT sum(status) FROM widened"
+        statement = await connection.prepare(sql)
+        assert await connection.fetchval(sql) == 1002
+        server.widen("widened")
+        # asyncpg prepares the statements of its own cache again.
+        assert await connection.fetchval(sql) == 1002.5
+        (error,) = await asyncio.gather(statement.fetchval(), return_exceptions=True)
+        assert isinstance(error, asyncpg.InvalidCachedStatementError), error
+        await connection.close()
+
+    server.create("widened")
+    asyncio.run(run())
+
+
+def check_sqlalchemy_reflection(server: Server) -> None:
+    engine = sqlalchemy.create_engine(server.url("postgresql+psycopg"))
+    inspector = sqlalchemy.inspect(engine)
+    assert "public" in inspector.get_schema_names()
+    assert "access" in inspector.get_table_names()
+    assert inspector.has_table("access")
+    assert not inspector.has_table("missing")
+    metadata = sqlalchemy.MetaData()
+    metadata.reflect(engine, schema="public", views=True)
+    table = metadata.tables["public.access"]
+    types = [str(table.c[name].type) for name in ("status", "path", "ms", "ok")]
+    assert types == ["BIGINT", "TEXT", "DOUBLE PRECISION", "BOOLEAN"], types
+    assert not (table.primary_key.columns or table.indexes or table.foreign_keys)
+    with engine.connect() as connection:
+        query = table.select().where(table.c.status.in_([200, 302]), table.c.path.startswith("/l")).limit(5)
+        assert [row.status for row in connection.execute(query)] == [302]
+    engine.dispose()
+
+
+def check_psql(server: Server) -> None:
+    wrong = []
+    for command, expected in [
+        ("\\dt", "public|access|table"),
+        ("\\d", "public|access|table"),
+        ("\\d access", "status|bigint"),
+        ("\\dn", "public"),
+        ("\\dt+", "public|access|table"),
+        ("\\d+ access", "status|bigint"),
+        ("\\df", ""),
+        ("\\l", "|"),
+        ("SELECT 1 AS a; SELECT path FROM access WHERE ok", "1\n/\n"),
+        ("SELECT INTERVAL '14 months 1 day 90 minutes'", "1 year 2 mons 1 day 01:30:00"),
+    ]:
+        arguments = ["psql", "-XAt", server.url("postgresql"), "-c", command]
+        done = subprocess.run(arguments, capture_output=True, text=True, check=False)
+        if expected not in done.stdout or done.stderr:
+            wrong.append((command, done.stdout, done.stderr))
+    assert not wrong, wrong
