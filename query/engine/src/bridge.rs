@@ -137,6 +137,7 @@ pub async fn bounded(
         () = limit => {
             let time = humantime::format_duration(longest.unwrap_or_default());
             Err(Failure::new(Status::Failure, format!("the query was ended after {time}"))
+                .with_sqlstate("57014")
                 .hint("raise the limit with --max-time 10m or the setting query.max_time"))
         }
         done = AssertUnwindSafe(query).catch_unwind() => done.unwrap_or_else(|_| {

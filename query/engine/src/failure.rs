@@ -1,5 +1,7 @@
 //! Errors as users see them: an exit code, a message, a location in the SQL text, and a hint.
 
+mod sqlstate;
+
 use std::fmt::Write as _;
 
 use datafusion::arrow::error::ArrowError;
@@ -40,13 +42,21 @@ pub struct Failure {
     hint: Option<String>,
     /// The error code, if the log server rejected a request.
     code: Option<ErrorCode>,
+    sqlstate: Option<[u8; 5]>,
 }
 
 impl Failure {
     /// Creates a failure. The message must be a single line without a final period.
     #[must_use]
     pub fn new(status: Status, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), place: None, hint: None, code: None }
+        Self {
+            status,
+            message: message.into(),
+            place: None,
+            hint: None,
+            code: None,
+            sqlstate: None,
+        }
     }
 
     /// Creates a failure for an invalid statement or argument.
@@ -60,6 +70,18 @@ impl Failure {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Sets the five-character SQLSTATE code (appendix A of the `PostgreSQL` manual). An empty code removes it.
+    #[must_use]
+    pub fn with_sqlstate(self, code: &str) -> Self {
+        Self { sqlstate: code.as_bytes().try_into().ok(), ..self }
+    }
+
+    /// Returns the SQLSTATE code, if the failure has a more specific code than its status implies.
+    #[must_use]
+    pub fn sqlstate(&self) -> Option<&str> {
+        str::from_utf8(self.sqlstate.as_ref()?).ok()
     }
 
     /// Replaces the location in the SQL text.
@@ -180,7 +202,7 @@ pub fn explain(error: &DataFusionError) -> Failure {
             explain_text(status, &root.strip_backtrace())
         }
     };
-    Failure { place, ..failure }
+    Failure { place, ..failure }.with_sqlstate(sqlstate::classify(error).unwrap_or_default())
 }
 
 /// Converts the text of a `DataFusion` error: strips its prefix, and uses the lines after the first as the hint.

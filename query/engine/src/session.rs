@@ -48,7 +48,7 @@ use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
 use crate::stores::Stores;
 pub use crate::syntax::parse;
 use crate::usage::{Extent, Usage};
-use crate::views::Views;
+pub use crate::views::Views;
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
@@ -275,6 +275,11 @@ impl Session {
     /// Sets the values of the placeholders `$1`, `$2` and so on for the following statements.
     pub fn bind(&mut self, parameters: Vec<ScalarValue>) {
         self.parameters = parameters;
+    }
+
+    /// Returns the session's views. The query server keeps them between the statements of a connection.
+    pub fn views_mut(&mut self) -> &mut Views {
+        &mut self.views
     }
 
     /// Returns the `DataFusion` context in which statements are planned, with its registered tables.

@@ -15,7 +15,7 @@ use crate::statement::{dotted, visit};
 
 /// The views of a session, keyed by lowercase name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Views(BTreeMap<String, View>);
+pub struct Views(BTreeMap<String, View>);
 
 #[derive(Clone, Debug)]
 struct View {
@@ -25,8 +25,15 @@ struct View {
 }
 
 impl Views {
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    /// Returns the names as they were written.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(|view| view.name.as_str())
+    }
+
+    /// Returns the total length of the SQL text of the views, including the text of the views that they use.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.values().map(|view| view.query.to_string().len()).sum()
     }
 
     /// Replaces each reference to a view with the view's query, if the name is in `tables`.
@@ -89,7 +96,7 @@ impl Views {
         let name = dotted(name);
         if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
             let failure = Failure::usage(format!("view `{name}` already exists"));
-            return Err(failure.hint("use CREATE OR REPLACE VIEW to replace it"));
+            return Err(failure.hint("use CREATE OR REPLACE VIEW to replace it").with_sqlstate("42P07"));
         }
         let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
         let columns = columns.iter().map(|defined| column(&defined.name)).collect();

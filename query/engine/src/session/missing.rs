@@ -56,7 +56,7 @@ impl Session {
             }
             None => format!("available tables: {}", listed(&names)),
         };
-        Failure::usage(format!("there is no log `{missing}`")).hint(hint)
+        Failure::usage(format!("there is no log `{missing}`")).hint(hint).with_sqlstate("42P01")
     }
 }
 
