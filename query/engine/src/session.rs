@@ -409,6 +409,7 @@ impl Session {
             }
         }
         self.register(tables, &statement, &[])?;
+        let has_views = !views.is_empty();
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
         }
@@ -426,7 +427,7 @@ impl Session {
         let mut plan = plan.with_param_values(self.parameters.clone())?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
         let export = export.transpose()?.flatten();
-        let read = self.execute(plan, sink).await;
+        let read = self.execute(plan, has_views, sink).await;
         if let Some(export) = export {
             Box::pin(export.finish(read.is_ok())).await?;
         }
@@ -434,9 +435,18 @@ impl Session {
     }
 
     /// Executes a plan and writes its result to `sink`. Returns the number of records that were read from logs.
-    async fn execute(&self, plan: LogicalPlan, sink: &mut impl Sink) -> Result<usize, Stopped> {
+    async fn execute(
+        &self,
+        plan: LogicalPlan,
+        has_views: bool,
+        sink: &mut impl Sink,
+    ) -> Result<usize, Stopped> {
         let is_in_order = is_in_order(&plan);
         let (plan, context) = Box::pin(self.physical(plan, is_in_order)).await?;
+        // A statement on a materialized view may have to run again, so its result begins only with the first rows.
+        if !has_views {
+            sink.begin(&plan.schema())?;
+        }
         let mut batches = execute(Arc::clone(&plan), context)?;
         let mut next = batches.next().await.transpose().map_err(|error| {
             match cause::<StateUnavailable>(&error) {
@@ -444,7 +454,9 @@ impl Session {
                 None => error.into(),
             }
         })?;
-        sink.begin(&plan.schema())?;
+        if has_views {
+            sink.begin(&plan.schema())?;
+        }
         while let Some(rows) = next {
             sink.write(&rows)?;
             next = batches.next().await.transpose()?;

@@ -96,7 +96,9 @@ impl Views {
         let name = dotted(name);
         if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
             let failure = Failure::usage(format!("view `{name}` already exists"));
-            return Err(failure.hint("use CREATE OR REPLACE VIEW to replace it").with_sqlstate("42P07"));
+            return Err(failure
+                .hint("use CREATE OR REPLACE VIEW to replace it")
+                .with_sqlstate("42P07"));
         }
         let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
         let columns = columns.iter().map(|defined| column(&defined.name)).collect();

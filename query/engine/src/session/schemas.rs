@@ -168,13 +168,15 @@ impl Session {
                     conjuncts.extend([&**left, &**right]);
                 }
                 // A conjunct that needs another column cannot be planned here, and sets no bound.
-                _ => {
-                    if let Ok(LogicalPlan::Filter(filter)) = self.plan_filter(alias, conjunct) {
+                _ => match self.plan_filter(alias, conjunct) {
+                    Ok(LogicalPlan::Filter(filter)) => {
                         for part in split_conjunction(&filter.predicate) {
                             bounds.narrow(part);
                         }
                     }
-                }
+                    Ok(LogicalPlan::EmptyRelation(_)) => bounds.offsets = 0..0,
+                    _ => {}
+                },
             }
         }
         bounds

@@ -204,7 +204,7 @@ impl Write for Pipe {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(room) = &mut self.room {
             *room = room.checked_sub(bytes.len() as u64).ok_or_else(|| {
-                io::Error::other("it is longer than --max-bytes (query.max_bytes) allows")
+                io::Error::other("the result exceeds --max-bytes (query.max_bytes)")
             })?;
         }
         let part = Ok(Bytes::copy_from_slice(bytes));

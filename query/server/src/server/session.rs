@@ -23,7 +23,7 @@ use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIA
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
-use pyralog_engine::session::{Session, Views, parse};
+use pyralog_engine::session::{Session, Views};
 
 const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
@@ -219,9 +219,7 @@ impl ConnectionSession {
     ) -> Result<(), Failure> {
         let variables = self.variables.read(Clone::clone);
         if self.is_postgres || variables.session.contains_key(&TIME_ZONE.to_lowercase()) {
-            let zone = variables.time_zone();
-            let set = parse(&format!("SET datafusion.execution.time_zone = '{zone}'"))?;
-            session.run(&set[0], &mut Printer::new(io::sink(), Format::Csv, None, None)).await?;
+            session.set_time_zone(&variables.time_zone())?;
         }
         let views = self.views.lock().await.clone();
         check_expansion(&views, statement)?;

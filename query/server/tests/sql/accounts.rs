@@ -176,14 +176,14 @@ fn decoding_values_requires_access_to_the_schemas() {
     let world = World::open();
     crate::registry::fill_quantities(&world.served);
     world.add_accounts();
-    let sum = |door| world.sql(door, ANN, "SELECT sum(qty) AS n FROM quantities");
+    let sum = |client| world.sql(client, ANN, "SELECT sum(qty) AS n FROM quantities");
     world.grant(&["read:query", "read:log:quantities"]);
-    assert!(sum(Door::Http).unwrap_err().1.contains("read:log:_schemas"));
+    assert!(sum(Protocol::Http).unwrap_err().1.contains("read:log:_schemas"));
     world.grant(&["read:query", "read:log:quantities", "read:schema:*"]);
-    assert!(sum(Door::Http).unwrap().contains('8'));
-    assert_refused(sum(Door::CommandLine), "1", "read:log:_schemas");
+    assert!(sum(Protocol::Http).unwrap().contains('8'));
+    assert_refused(sum(Protocol::CommandLine), "1", "read:log:_schemas");
     world.grant(&["read:log:quantities", "read:log:_schemas"]);
-    assert_eq!(sum(Door::CommandLine).unwrap(), "{\"n\":8}\n");
+    assert_eq!(sum(Protocol::CommandLine).unwrap(), "{\"n\":8}\n");
 }
 
 /// A driver's connection.
