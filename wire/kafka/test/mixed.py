@@ -4,6 +4,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 
 from clients import PATIENCE, name, poll, reader, served, server, settle
 from confluent_kafka import Producer
@@ -27,10 +28,16 @@ def both_split_a_topic_and_hand_it_over(program: str, address: str) -> None:
         try:
             settle([kafka], [3], time.monotonic() + PATIENCE)
             produce("both")
-            lines = ours.communicate(timeout=PATIENCE)[0].decode().splitlines()
+            messages, until = poll(kafka, 3), time.monotonic() + PATIENCE
+            # librdkafka may need another poll to release the partitions that it has stopped reading.
+            while ours.poll() is None:
+                assert time.monotonic() < until and kafka.poll(0) is None
+                with suppress(subprocess.TimeoutExpired):
+                    ours.wait(0.05)
+            lines = ours.communicate()[0].decode().splitlines()
         finally:
             ours.kill()
-    lines += [f"{it.partition()} {(it.value() or b'').decode()}" for it in poll(kafka, 3)]
+    lines += [f"{it.partition()} {(it.value() or b'').decode()}" for it in messages]
     assert sorted(lines) == [f"{partition} both" for partition in range(6)], lines
     produce("after")
     assert [it.value() for it in poll(kafka, 6)] == [b"after"] * 6
