@@ -9,6 +9,7 @@
 //! Compaction reads from files, never from the tail cache. The tail may still hold records that an earlier compaction
 //! run removed, and writing those records again would undo that run.
 
+mod progress_file;
 mod swap;
 
 use std::ops::ControlFlow;
@@ -23,9 +24,9 @@ use crate::compaction::plan::{
     CompactionBacklog, CompactionInputs, CompactionPlan, CompactionProgress, RetainedRecords,
     groups, plan, work,
 };
-use crate::compaction::{self, CompactionPolicy, CompactionStats, PROGRESS_NAME};
+use crate::compaction::{CompactionPolicy, CompactionStats};
 use crate::ids::{Offset, Timestamp};
-use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
+use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
 use crate::partition::walk::ReadTarget;
 use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult, ReadError};
@@ -575,38 +576,4 @@ fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
 fn last_offset_of(group: &[ClosedSegment]) -> Offset {
     let end = group.last().map_or(0, |closed| closed.end.get());
     Offset::new(end.saturating_sub(1))
-}
-
-impl PartitionShell {
-    /// Reads the compaction progress, so that the statistics include it even while compaction is off.
-    pub(super) async fn load_compaction_progress(&self) {
-        if let Some(files) = &self.files {
-            self.read_progress(files).await;
-        }
-    }
-
-    /// Returns the compaction progress, or the initial progress if the file is missing or unreadable.
-    pub(super) async fn read_progress(&self, files: &PartitionFiles) -> CompactionProgress {
-        if let Some(progress) = self.compaction.borrow().progress {
-            return progress;
-        }
-        let path = files.dir.join(PROGRESS_NAME);
-        let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap_or_default();
-        let progress = compaction::decode(&bytes, self.log, self.partition).unwrap_or_default();
-        let mut state = self.compaction.borrow_mut();
-        state.progress = Some(progress);
-        state.report_progress();
-        progress
-    }
-
-    /// Saves the compaction progress in memory and on disk.
-    async fn write_progress(
-        &self,
-        files: &PartitionFiles,
-        progress: &CompactionProgress,
-    ) -> Result<(), IoError> {
-        self.compaction.borrow_mut().progress = Some(*progress);
-        let bytes = compaction::encode(self.log, self.partition, progress);
-        file::write_small_atomic(&files.dir.join(PROGRESS_NAME), bytes).await
-    }
 }

@@ -72,9 +72,9 @@ pub(crate) enum KeyConversion {
     Number,
     /// Works like `Comparable` for timestamps, and gives null for other values.
     Timestamp,
-    /// Appends the text to the key, which breaks ties and makes the key reversible.
-    Sortable(TextClass),
-    /// Reverses `Sortable`.
+    /// Appends the text to the key, which makes the key reversible.
+    Reversible(TextClass),
+    /// Reverses `Reversible`.
     Value(TextClass),
 }
 
@@ -94,11 +94,11 @@ impl KeyConversion {
                 let value = text.strip_prefix('6').or(text.split_once(' ').map(|it| it.1));
                 out.push_str(value.unwrap_or_default());
             }
-            Self::Comparable(class) | Self::Sortable(class) => {
+            Self::Comparable(class) | Self::Reversible(class) => {
                 let is_number = class == TextClass::Mixed && write_number(text, out).is_some();
                 if !is_number && write_timestamp(text, zone, out).is_none() {
                     out.extend(["6", text]);
-                } else if self == Self::Sortable(class) {
+                } else if self == Self::Reversible(class) {
                     out.extend([" ", text]);
                 }
             }
@@ -184,7 +184,7 @@ impl ScalarUDFImpl for KeyFunction {
             KeyConversion::Comparable(_) => "text_key",
             KeyConversion::Number => "number_key",
             KeyConversion::Timestamp => "timestamp_key",
-            KeyConversion::Sortable(_) => "sort_key",
+            KeyConversion::Reversible(_) => "reversible_key",
             KeyConversion::Value(_) => "value_of_key",
         }
     }
@@ -239,7 +239,7 @@ mod tests {
         .join("|");
         let keys: Vec<_> = ascending
             .split('|')
-            .map(|text| convert(KeyConversion::Sortable(TextClass::Mixed), text))
+            .map(|text| convert(KeyConversion::Reversible(TextClass::Mixed), text))
             .collect();
         assert!(keys.is_sorted_by(|a, b| a < b), "{keys:?}");
         let values = keys.iter().map(|key| convert(KeyConversion::Value(TextClass::Mixed), key));

@@ -4,11 +4,11 @@ mod missing;
 mod resolve;
 mod rights;
 mod schemas;
+mod time_zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
@@ -24,7 +24,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, Ident, Set, Statement as SqlStatement};
+use datafusion::sql::sqlparser::ast::Ident;
 use futures_util::StreamExt as _;
 use pyralog_client::{Client, ClientError};
 
@@ -206,7 +206,7 @@ impl Session {
         statement: &Statement,
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
-        if let Some(zone) = time_zone_setting(statement) {
+        if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
         }
         let statement = &self.with_views(statement)?;
@@ -239,37 +239,6 @@ impl Session {
     #[must_use]
     pub fn with_progress(self, listener: ProgressListener) -> Self {
         Self { progress: Some(listener), ..self }
-    }
-
-    /// Returns the time zone in which the session shows times, and reads times that have no offset.
-    #[must_use]
-    pub fn time_zone(&self) -> String {
-        let zone = self.context.state_ref().read().config_options().execution.time_zone.clone();
-        zone.unwrap_or_else(|| "UTC".to_owned())
-    }
-
-    /// Sets the time zone, by its IANA name or as an offset.
-    ///
-    /// # Errors
-    /// Fails if the time zone is unknown.
-    pub fn set_time_zone(&mut self, zone: &str) -> Result<(), Failure> {
-        let is_utc = ["utc", "default", "local"].contains(&&*zone.to_lowercase());
-        let zone = if is_utc { "UTC" } else { zone };
-        zone.parse::<Tz>().map_err(|_| {
-            Failure::usage(format!("unknown time zone `{zone}`"))
-                .hint("use a name such as 'Europe/Berlin', or an offset such as '+02:00'")
-        })?;
-        let state = self.context.state_ref();
-        state.write().config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
-        // Functions such as `now` copy the time zone when they are created.
-        let config = self.context.copied_config();
-        let functions: Vec<_> = state.read().scalar_functions().values().cloned().collect();
-        for function in
-            functions.iter().filter_map(|it| it.inner().with_updated_config(config.options()))
-        {
-            self.context.register_udf(function);
-        }
-        Ok(())
     }
 
     /// Sets the values of the placeholders `$1`, `$2` and so on for the following statements.
@@ -580,22 +549,6 @@ impl Session {
     pub fn fields(&self) -> Vec<String> {
         self.field_names.iter().cloned().collect()
     }
-}
-
-/// Returns the time zone that a statement sets.
-fn time_zone_setting(statement: &Statement) -> Option<String> {
-    let Statement::Statement(statement) = statement else { return None };
-    let value = match &**statement {
-        SqlStatement::Set(Set::SetTimeZone { value, .. }) => value,
-        SqlStatement::Set(Set::SingleAssignment { variable, values, .. })
-            if variable.to_string().eq_ignore_ascii_case("timezone") =>
-        {
-            values.first()?
-        }
-        _ => return None,
-    };
-    let text = if let SqlExpr::Value(it) = value { it.value.clone().into_string() } else { None };
-    Some(text.unwrap_or_else(|| value.to_string()))
 }
 
 /// Returns the names of the parameters that are used in `LIMIT` or `OFFSET`.

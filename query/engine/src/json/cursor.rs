@@ -219,8 +219,10 @@ impl<'a> Cursor<'a> {
 /// The bytes that end a number, `true`, `false` or `null`.
 const ENDS: [bool; 256] = {
     let (mut ends, mut at) = ([false; 256], 0);
-    while at < b",}] \n\r\t".len() {
-        ends[b",}] \n\r\t"[at] as usize] = true;
+    // A token must not contain a bracket or a quote, or skipping its container would find another end than reading it.
+    let bytes = b",{}[]\" \n\r\t";
+    while at < bytes.len() {
+        ends[bytes[at] as usize] = true;
         at += 1;
     }
     ends

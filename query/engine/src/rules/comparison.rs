@@ -49,7 +49,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             return Ok(None);
         }
         let Some(class) = scope.ordered_class(argument)? else { return Ok(None) };
-        *argument = KeyConversion::Sortable(class).of(argument.clone());
+        *argument = KeyConversion::Reversible(class).of(argument.clone());
         Ok(Some(Box::new(move |key| KeyConversion::Value(class).of(key))))
     })
 }
@@ -109,8 +109,11 @@ impl<'p> Scope<'p> {
                 if class < TextClass::Times || !call.args.iter().all(is_text) {
                     return Ok(Expr::ScalarFunction(call));
                 }
-                call.args =
-                    call.args.into_iter().map(|it| KeyConversion::Sortable(class).of(it)).collect();
+                call.args = call
+                    .args
+                    .into_iter()
+                    .map(|it| KeyConversion::Reversible(class).of(it))
+                    .collect();
                 KeyConversion::Value(class).of(Expr::ScalarFunction(call))
             }
             Expr::ScalarFunction(call)
@@ -185,7 +188,7 @@ impl<'p> Scope<'p> {
     fn sort_by_keys(&self, sorts: &mut [Sort]) -> Result<()> {
         for sort in sorts {
             if let Some(class) = self.ordered_class(&sort.expr)? {
-                sort.expr = KeyConversion::Sortable(class).of(sort.expr.clone().unalias());
+                sort.expr = KeyConversion::Comparable(class).of(sort.expr.clone().unalias());
             }
         }
         Ok(())
