@@ -128,7 +128,7 @@ def check(program: str, server: str, home: Path) -> None:
             assert "--memory" in migrate(target, *live).stderr
         clients[0]("FLUSHALL")
         clients[0]("SET", "large", b"x" * (20 << 20))
-        for policy in ["none", "lru"]:
+        for policy in ["refuse", "lru"]:
             with pyralog(program) as target:
                 target.run("kv", "create", "small", "--database", "0", "--memory", "16MiB", "--evict", policy)
                 Client(target.port)("SET", "large", "old")
