@@ -12,7 +12,6 @@ use crate::log::Log;
 use crate::materialized::View;
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
-use crate::usage::Usage;
 
 /// A table that a statement refers to and that was not created in the session.
 pub(crate) enum ResolvedTable {
@@ -27,15 +26,20 @@ pub(crate) enum ResolvedTable {
 }
 
 impl ResolvedTable {
-    /// Returns the table with the column types that `usage` needs, or `None` for a view, which must be planned first.
+    /// Returns whether the table has a field that is only sometimes an object or a list.
+    pub(crate) fn has_ambiguous_field(&self) -> bool {
+        let (Self::Log(_, schema) | Self::Files(_, schema)) = self else { return false };
+        schema.fields.types(&|_| true) != schema.fields.types(&|_| false)
+    }
+
+    /// Returns the table with its column types, or `None` for a view, which must be planned first.
     /// A log also gets the `declared` fields that none of its records has.
     pub(crate) fn provider(
         &self,
-        usage: &Usage,
+        is_structured: &dyn Fn(&str) -> bool,
         declared: &[String],
         time_zone: &str,
     ) -> Option<Arc<dyn TableProvider>> {
-        let is_structured = |name: &str| usage.is_structured(name);
         Some(match self {
             Self::Log(log, schema) => {
                 let mut schema = schema.clone();
@@ -44,12 +48,12 @@ impl ResolvedTable {
                         schema.fields.add_null_field(field);
                     }
                 }
-                let columns = schema.log_columns(&is_structured, time_zone);
+                let columns = schema.log_columns(is_structured, time_zone);
                 Arc::new(RecordTable::new(Arc::new(log.clone()), columns))
             }
             Self::Files(files, schema) => Arc::new(RecordTable::new(
                 Arc::new(files.clone()),
-                schema.file_columns(&is_structured),
+                schema.file_columns(is_structured),
             )),
             Self::Binary(table) => Arc::clone(table),
             Self::View(_) => return None,

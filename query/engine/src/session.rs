@@ -47,7 +47,7 @@ use crate::spill::Encrypting;
 use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
 use crate::stores::Stores;
 pub use crate::syntax::parse;
-use crate::usage::{Extent, Usage};
+use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::Views;
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
@@ -120,6 +120,7 @@ pub struct Description {
 /// The reason why an attempt to run a statement ended early.
 pub(crate) enum Stopped {
     Plan(DataFusionError),
+    Execution(DataFusionError),
     /// A stored aggregate has vanished before any output, so the statement can run again.
     Retry,
     Sink(Failure),
@@ -313,8 +314,10 @@ impl Session {
         sink: &mut impl Sink,
     ) -> Result<usize, Failure> {
         let mut is_complete = Box::pin(self.infer_schemas(statement, tables, None)).await?;
+        let mut ambiguous = Ambiguous::Structured;
         for _ in 0..RUNS_MAX {
-            let attempt = Box::pin(self.attempt(statement.clone(), tables, inspect, sink)).await;
+            let attempt = self.attempt(statement.clone(), (tables, ambiguous), inspect, sink);
+            let attempt = Box::pin(attempt).await;
             for reference in tables.keys() {
                 self.context
                     .deregister_table(reference.clone())
@@ -329,7 +332,13 @@ impl Session {
                     let inferred = self.infer_schemas(statement, tables, Some(&Extent::All));
                     is_complete = Box::pin(inferred).await?;
                 }
-                Err(Stopped::Plan(error)) => {
+                Err(Stopped::Plan(_))
+                    if ambiguous == Ambiguous::Structured
+                        && tables.values().any(ResolvedTable::has_ambiguous_field) =>
+                {
+                    ambiguous = Ambiguous::Text;
+                }
+                Err(Stopped::Plan(error) | Stopped::Execution(error)) => {
                     Box::pin(self.forget_coverage(tables, &error)).await;
                     return Err(hint_from_logs(self.explain(&error).await, statement, tables));
                 }
@@ -364,7 +373,7 @@ impl Session {
     async fn attempt(
         &self,
         mut statement: Statement,
-        tables: &Tables,
+        (tables, ambiguous): (&Tables, Ambiguous),
         inspect: &mut Inspect<'_>,
         sink: &mut impl Sink,
     ) -> Result<usize, Stopped> {
@@ -373,11 +382,11 @@ impl Session {
         for (reference, found) in tables {
             if let ResolvedTable::View(view) = found {
                 let declared = view.definition.fields.as_deref().unwrap_or_default();
-                self.register(tables, &view.definition.query, declared)?;
+                self.register(tables, &view.definition.query, declared, ambiguous)?;
                 views.push((reference, Box::pin(self.view_table(view, may_write)).await?));
             }
         }
-        self.register(tables, &statement, &[])?;
+        self.register(tables, &statement, &[], ambiguous)?;
         let has_views = !views.is_empty();
         for (reference, view) in views {
             self.context.register_table(reference.clone(), view)?;
@@ -398,7 +407,7 @@ impl Session {
         let export = export.transpose()?.flatten();
         let read = self.execute(plan, has_views, sink).await;
         if let Some(export) = export {
-            Box::pin(export.finish(read.is_ok())).await?;
+            Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
         }
         read
     }
@@ -416,11 +425,11 @@ impl Session {
         if !has_views {
             sink.begin(&plan.schema())?;
         }
-        let mut batches = execute(Arc::clone(&plan), context)?;
+        let mut batches = execute(Arc::clone(&plan), context).map_err(Stopped::Execution)?;
         let mut next = batches.next().await.transpose().map_err(|error| {
             match cause::<StateUnavailable>(&error) {
                 Some(_) => Stopped::Retry,
-                None => error.into(),
+                None => Stopped::Execution(error),
             }
         })?;
         if has_views {
@@ -428,7 +437,7 @@ impl Session {
         }
         while let Some(rows) = next {
             sink.write(&rows)?;
-            next = batches.next().await.transpose()?;
+            next = batches.next().await.transpose().map_err(Stopped::Execution)?;
         }
         Ok(records_read(&*plan))
     }
@@ -460,11 +469,19 @@ impl Session {
     }
 
     /// Registers all tables except views in the context.
-    fn register(&self, tables: &Tables, statement: &Statement, declared: &[String]) -> Result<()> {
+    fn register(
+        &self,
+        tables: &Tables,
+        statement: &Statement,
+        declared: &[String],
+        ambiguous: Ambiguous,
+    ) -> Result<()> {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.ensure_schema(reference);
-            if let Some(table) = found.provider(&usage, declared, &time_zone) {
+            if let Some(table) =
+                found.provider(&|name| usage.is_structured(name, ambiguous), declared, &time_zone)
+            {
                 self.context.deregister_table(reference.clone())?;
                 self.context.register_table(reference.clone(), table)?;
             }

@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-    LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript, TableFactor, Value,
-    VisitorMut,
+    AccessExpr, BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    GroupByExpr, LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript,
+    TableFactor, Value, VisitorMut,
 };
 
 use crate::schema::SYSTEM;
@@ -27,10 +27,21 @@ pub(crate) enum Extent {
     All,
 }
 
+/// The type of a field that is only sometimes an object or a list, unless the statement's syntax decides it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ambiguous {
+    /// A struct or a list. A statement is first planned this way, because these types keep the structure.
+    Structured,
+    /// Mixed text, for a statement that cannot be planned otherwise.
+    Text,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     /// The names, in lower case, that the statement uses as a struct or as a list.
     structured: BTreeSet<String>,
+    /// The names, in lower case, that the statement casts to a scalar type or reads as JSON text.
+    textual: BTreeSet<String>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -46,9 +57,11 @@ impl Usage {
         usage
     }
 
-    /// Returns whether the statement uses a field of this name as a struct or as a list.
-    pub(crate) fn is_structured(&self, name: &str) -> bool {
-        self.structured.contains(&name.to_lowercase())
+    /// Returns whether a field that is only sometimes an object or a list is a struct or a list for this statement.
+    pub(crate) fn is_structured(&self, name: &str, default: Ambiguous) -> bool {
+        let name = name.to_lowercase();
+        self.structured.contains(&name)
+            || default == Ambiguous::Structured && !self.textual.contains(&name)
     }
 
     pub(crate) fn extent(&self, table: &str) -> Extent {
@@ -56,6 +69,10 @@ impl Usage {
             Some(_) if !self.reads_inferred_column => Extent::Nothing,
             extent => extent.cloned().unwrap_or(Extent::All),
         }
+    }
+
+    fn mark_textual(&mut self, expr: &Expr) {
+        self.textual.extend(path(expr).last().map(|name| name.to_lowercase()));
     }
 
     fn mark_structured(&mut self, expr: &Expr) {
@@ -178,11 +195,23 @@ impl VisitorMut for Usage {
             } => {
                 self.mark_structured(list);
             }
-            Expr::Function(call) if takes_structure(&dotted(&call.name).to_lowercase()) => {
+            Expr::Cast { expr: text, .. }
+            | Expr::BinaryOp {
+                left: text,
+                op: BinaryOperator::Arrow | BinaryOperator::LongArrow,
+                ..
+            } => {
+                self.mark_textual(text);
+            }
+            Expr::Function(call) => {
                 if let FunctionArguments::List(list) = &call.args
                     && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..]
                 {
-                    self.mark_structured(first);
+                    match dotted(&call.name).to_lowercase() {
+                        name if takes_structure(&name) => self.mark_structured(first),
+                        name if name.starts_with("json_") => self.mark_textual(first),
+                        _ => {}
+                    }
                 }
             }
             _ => {}

@@ -1,11 +1,14 @@
 //! Makes comparisons, sorting, `min` and `max` use the [keys](crate::mixed) of mixed values and of timestamps in strings.
 
+use std::sync::Arc;
+
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema, Result, plan_err};
 use datafusion::logical_expr::expr::{Between, Case, InList, Sort};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, binary_expr, cast, not,
+    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator,
+    Subquery, binary_expr, cast, not,
 };
 
 use super::{convert_aggregates, rewrite_expressions};
@@ -81,6 +84,17 @@ impl<'p> Scope<'p> {
                 self.sort_by_keys(&mut call.params.order_by)?;
             }
             Expr::WindowFunction(call) => self.sort_by_keys(&mut call.params.order_by)?,
+            Expr::SetComparison(it) => {
+                let is_equality = matches!(it.op, Operator::Eq | Operator::NotEq);
+                self.compare_with_rows(&mut it.expr, &mut it.subquery, is_equality)?;
+            }
+            Expr::InSubquery(it)
+                if self.class(&it.expr).max(output_class(&it.subquery.subquery, 0))
+                    >= TextClass::Times
+                    && it.subquery.subquery.schema().fields().len() == 1 =>
+            {
+                self.compare_with_rows(&mut it.expr, &mut it.subquery, true)?;
+            }
             _ => {}
         }
         let has_keys =
@@ -136,7 +150,15 @@ impl<'p> Scope<'p> {
             Lt | LtEq | Gt | GtEq => false,
             _ => return Ok(binary_expr(left, operator, right)),
         };
-        let convert = Self::conversion(self.operand(&left), self.operand(&right), is_equality)?;
+        let operands = [self.operand(&left), self.operand(&right)];
+        // `DataFusion` can decorrelate an aggregate only if it is correlated on a column or on a cast of a column.
+        if is_equality
+            && operands.contains(&Operand::Text(TextClass::Times))
+            && (left.contains_outer() || right.contains_outer())
+        {
+            return Ok(binary_expr(left, operator, right));
+        }
+        let convert = Self::conversion(operands[0], operands[1], is_equality)?;
         Ok(binary_expr(convert(left), operator, convert(right)))
     }
 
@@ -159,16 +181,44 @@ impl<'p> Scope<'p> {
             (Mixed, Operand::Number, true) => KeyConversion::Comparable(Mixed),
             (Mixed, Operand::Number, false) => KeyConversion::Number,
             (Mixed | Times, Operand::Timestamp, false) => KeyConversion::Timestamp,
-            // Two strings such as `007` and `7` are different, even though both equal the number 7.
-            (Mixed | Times, Operand::Timestamp | Operand::Text(Mixed | Times), true) => {
-                KeyConversion::Comparable(Times)
-            }
+            (Mixed | Times, Operand::Timestamp, true) => KeyConversion::Comparable(Times),
+            // Two columns are equal only if their text is, as in `GROUP BY`, `USING` and set operations.
             (Mixed | Times, Operand::Text(other @ (Mixed | Times)), false) => {
                 KeyConversion::Comparable(class.max(other))
             }
             _ => return Ok(Box::new(|it| it)),
         };
         Ok(Box::new(move |it| conversion.of(it)))
+    }
+
+    /// Converts both sides of a comparison with all rows of a subquery.
+    fn compare_with_rows(
+        &self,
+        value: &mut Expr,
+        rows: &mut Subquery,
+        is_equality: bool,
+    ) -> Result<()> {
+        let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
+        let operand = Scope::new(vec![&rows.subquery]).operand(&column);
+        let convert = Self::conversion(self.operand(value), operand, is_equality)?;
+        let converted = match &*rows.subquery {
+            // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
+            plan if rows.outer_ref_columns.is_empty() => LogicalPlanBuilder::from(plan.clone())
+                .project([convert(column).alias("__value")])?
+                .alias("__compared")?,
+            _ if convert(value.clone()) == *value => return Ok(()),
+            // Further nodes would prevent the decorrelation.
+            LogicalPlan::Projection(it) => LogicalPlanBuilder::from(Arc::clone(&it.input))
+                .project([convert(it.expr[0].clone().unalias())])?,
+            _ => {
+                return plan_err!(
+                    "cannot compare mixed values with this correlated subquery\ncast both sides to one type"
+                );
+            }
+        };
+        *value = convert(value.clone());
+        rows.subquery = Arc::new(converted.build()?);
+        Ok(())
     }
 
     /// Splits an `IN` list into one list for each kind of operand, because each kind needs its own conversion.
@@ -214,6 +264,10 @@ impl<'p> Scope<'p> {
             Ok(DataType::Boolean) => Operand::Boolean,
             Ok(other) if other.is_numeric() => Operand::Number,
             Ok(other) if other.is_string() => Operand::Text(self.class(expr)),
+            // A union has the types of its first input until types are coerced.
+            Ok(DataType::Null) if self.class(expr) > TextClass::Plain => {
+                Operand::Text(self.class(expr))
+            }
             _ => Operand::Other,
         }
     }
