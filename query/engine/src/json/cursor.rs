@@ -27,8 +27,12 @@ impl<'a> Text<'a> {
             return unescaped(self.raw) == name;
         }
         // Most names differ in their length or first byte, and checking those avoids a call to `memcmp`.
-        let name = name.as_bytes();
-        self.raw.len() == name.len() && self.raw.first() == name.first() && self.raw == name
+        let (raw, bytes) = (self.raw, name.as_bytes());
+        if raw.len() == bytes.len() && raw.first() == bytes.first() && raw == bytes {
+            return true;
+        }
+        // The name may contain replacements of invalid UTF-8, which never shorten a string.
+        raw.len() <= bytes.len() && !raw.is_ascii() && text_of(raw) == name
     }
 }
 
