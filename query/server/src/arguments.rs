@@ -34,7 +34,7 @@ pub(crate) fn prepare_json(
     for name in placeholders(statement) {
         let Some(index) = index(&name) else {
             return Err(Failure::usage(format!(
-                "{name} is no place for an argument: they are called $1, $2 and so on"
+                "{name} is not a valid parameter: parameters are named $1, $2 and so on"
             )));
         };
         match arguments.get(index) {

@@ -1,4 +1,4 @@
-//! Opens connections to the source of a migration, with TLS if the user asks for it.
+//! Opens connections to the source of a migration, with optional TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};

@@ -130,7 +130,7 @@ impl Observed {
             b'{' | b'[' => {
                 let start = cursor.clone();
                 if self.is_opaque || depth >= DEPTH_MAX || self.nested(cursor, depth) != Ok(true) {
-                    // This fails for a truncated record, which is no reason to give up the structure.
+                    // A truncated record fails here, so the field keeps its structure.
                     *cursor = start;
                     cursor.raw()?;
                     *self = Self::opaque();

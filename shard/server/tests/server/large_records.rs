@@ -25,7 +25,7 @@ fn large_records_need_the_option_and_a_current_client() {
     client.allow_large_records("a", true).unwrap();
     builder.push(&Row { value: Some(b"small"), ..Row::default() }).unwrap();
     old.append(log, 0, &builder.finish(None).unwrap()).unwrap();
-    assert_eq!(old.values(log, 0, 0), [b"small"], "the option alone locks nobody out");
+    assert_eq!(old.values(log, 0, 0), [b"small"], "the option alone rejects no client");
     old.append(log, 0, &batches).unwrap();
     client.allow_large_records("a", false).unwrap();
     assert_refused(old.append(log, 0, &batches), ErrorCode::BatchTooLarge);
