@@ -269,7 +269,7 @@ pub struct ResourceUsage {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemoryBudget {
-    /// The direct I/O buffers, which are allocated at startup (`memory.io_bytes`).
+    /// The budget of the direct I/O buffers (`memory.io_bytes`).
     pub buffers: u64,
     /// Appends in flight (`memory.in_flight_bytes_max`).
     pub in_flight: u64,

@@ -53,10 +53,6 @@ use output::Output;
 use pyralog_client::ChangeAccount;
 use session::Session;
 
-/// The global allocator. The servers and load generators in this program use it to keep their I/O data in huge pages.
-#[global_allocator]
-static MEMORY: pyralog_runtime::buffer::IoPages = pyralog_runtime::buffer::IoPages;
-
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let output = Output::new(cli.global.json, cli.global.color);

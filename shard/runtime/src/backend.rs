@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::io::{self, IoSlice};
-use std::net::{Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,7 +15,6 @@ use crate::error::IoError;
 use crate::glommio_backend::FrozenBuffer;
 use crate::net::{ListenOptions, StreamOptions};
 use crate::sim::is_simulated;
-use crate::task::Class;
 use crate::{glommio_backend, sim};
 
 /// A core's executor.
@@ -26,9 +25,9 @@ pub(crate) enum Core {
 
 impl Core {
     /// Spawns `future` as a task of this core, which must be the current one.
-    pub(crate) fn spawn(&self, class: Class, future: impl Future<Output = ()> + 'static) -> Handle {
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Handle {
         match self {
-            Self::Glommio(core) => Handle::Glommio(core.spawn(class, future)),
+            Self::Glommio(core) => Handle::Glommio(core.spawn(future)),
             Self::Sim(_) => Handle::Sim(sim::Core::spawn(future)),
         }
     }
@@ -121,7 +120,7 @@ pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send 
 /// The bytes returned by a direct I/O read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadBytes {
-    Glommio(glommio_backend::ReadBytes),
+    Glommio(FrozenBuffer),
     Sim(sim::ReadBytes),
 }
 
@@ -156,10 +155,26 @@ impl Listener {
         }
     }
 
-    pub(crate) async fn accept(&self) -> io::Result<Stream> {
+    pub(crate) async fn accept(&self) -> io::Result<Accepted> {
         match self {
-            Self::Glommio(listener) => listener.accept().await.map(Stream::Glommio),
-            Self::Sim(listener) => listener.accept().await.map(Stream::Sim),
+            Self::Glommio(listener) => listener.accept().await.map(Accepted::Glommio),
+            Self::Sim(listener) => listener.accept().await.map(Accepted::Sim),
+        }
+    }
+}
+
+/// An accepted connection that belongs to no core yet.
+#[derive(Debug)]
+pub(crate) enum Accepted {
+    Glommio(TcpStream),
+    Sim(sim::End),
+}
+
+impl Accepted {
+    pub(crate) fn attach(self) -> Stream {
+        match self {
+            Self::Glommio(socket) => Stream::Glommio(glommio_backend::Stream::adopt(socket)),
+            Self::Sim(end) => Stream::Sim(sim::Stream::adopt(end)),
         }
     }
 }
@@ -243,7 +258,7 @@ pub(crate) enum DirectFile {
 }
 
 impl DirectFile {
-    /// Opens a file. With `create`, creates it and fails if it exists. The path must not contain a zero byte.
+    /// Opens a file. With `create`, creates it and fails if it exists.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         if is_simulated() {
             sim::DirectFile::open(path, create).await.map(Self::Sim)

@@ -2,13 +2,12 @@
 //!
 //! One owner fills a [`BufferMut`]. [`BufferMut::freeze`] turns it into an immutable [`Buffer`], so the same memory can
 //! be written to disk, sent to a socket and served to a reader without a copy. A [`Slice`] refers to part of a buffer,
-//! of a file read, or of externally owned bytes, and keeps that memory alive. Memory comes from the core's registered
-//! region (`buffer_bytes` in the machine configuration), and returns to it when the last reference is dropped. If the
-//! region is exhausted, memory comes from the heap. Every buffer belongs to one core, which may [`lend`] it to other
+//! of a file read, or of externally owned bytes, and keeps that memory alive. Memory comes from the core's pool, and
+//! returns to it when the last reference is dropped. Every buffer belongs to one core, which may [`lend`] it to other
 //! threads.
 
 mod lent;
-mod pages;
+pub(crate) mod pages;
 
 use crate::backend::ReadBytes;
 use crate::glommio_backend::{FrozenBuffer, Memory};
@@ -20,7 +19,6 @@ use std::rc::Rc;
 
 pub(crate) use lent::Loans;
 pub use lent::lend;
-pub use pages::IoPages;
 
 thread_local! {
     /// The total size of the live buffers on this thread, in bytes.
@@ -71,12 +69,12 @@ impl BufferMut {
         Self { memory: Memory::pooled(bytes), len: 0, charge: Charge::new(bytes) }
     }
 
-    /// Like `with_capacity`, but allocates from the heap. Use it for long-lived bytes, so that they do not exhaust the
-    /// pool.
+    /// Like `with_capacity`, but for long-lived bytes: the buffer uses no more memory than its capacity, and keeps no
+    /// other memory from being released.
     #[must_use]
     pub fn heap(capacity: usize) -> Self {
         let bytes = rounded(capacity);
-        Self { memory: Memory::heap(bytes), len: 0, charge: Charge::new(bytes) }
+        Self { memory: Memory::exact(bytes), len: 0, charge: Charge::new(bytes) }
     }
 
     /// Returns the number of bytes written so far.

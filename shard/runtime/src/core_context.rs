@@ -10,10 +10,9 @@ use crate::task::{Class, Panicked, spawn_into};
 use crate::time::{self, Monotonic};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
 
 /// The state of one core. It exists on the core's thread from before `shard_main` starts until after the last task has
 /// ended.
@@ -110,38 +109,25 @@ pub(crate) async fn run_core(
     world: &Rc<CoreContext>,
     main: impl Future<Output = ()> + 'static,
 ) -> Option<Panicked> {
-    let listening = listen(world);
     let outcome = spawn_into(Class::Foreground, main).await;
     if outcome.is_err() {
         world.stop.request();
     }
     world.end().await;
-    world.bell.retire();
-    listening.cancel().await;
     outcome.err()
 }
 
-/// Spawns the task that handles wake-ups from the core's `Doorbell`.
-fn listen(world: &Rc<CoreContext>) -> backend::Handle {
-    let listener = Rc::clone(world);
-    world.body.spawn(
-        Class::Foreground,
-        poll_fn(move |context| {
-            if listener.bell.poll(context) {
-                listener.loans.release_returned();
-                listener.rung.notify_all();
-            }
-            Poll::Pending
-        }),
-    )
-}
-
 impl CoreContext {
+    /// Handles a ring of the core's `Doorbell`.
+    pub(crate) fn answer_bell(&self) {
+        self.loans.release_returned();
+        self.rung.notify_all();
+    }
+
     /// Notes that a task of `class` is about to be polled.
     pub(crate) fn begin_run(&self, class: Class) {
         self.run_started.set(time::now());
         self.class.set(class);
-        self.bell.record_activity();
         if class != Class::Background {
             self.foreground_polls.set(self.foreground_polls.get().wrapping_add(1));
         }

@@ -11,28 +11,9 @@ pub const ALIGNMENT_BYTES: usize = 4096;
 /// with one slot each. No available host has more than a few hundred hardware threads.
 pub const SHARDS_MAX: usize = 1024;
 
-/// Period of the pulse thread. While none of an executor's tasks runs, the thread wakes the executor after two, four
-/// and eight periods.
-///
-/// The pulse works around glommio's parking defect, in which an executor sleeps despite runnable tasks. It limits the
-/// resulting delay to three periods. The defect occurs only after the core has already waited [`PREEMPT_TIMER`] for a
-/// CPU. Each pulse costs the core a wake-up, a reactor iteration and its spin time: 160 us in total if the spin time is
-/// 50 us.
-pub const PULSE_PERIOD: Duration = Duration::from_millis(10);
-
-/// Interval at which the pulse thread wakes an executor that has been idle for at least this long.
-///
-/// On an idle core, glommio's parking defect (sleeping despite runnable tasks) can only delay the first request that
-/// arrives, and only if the core then gets no CPU time for [`PREEMPT_TIMER`].
-pub const PULSE_PERIOD_IDLE: Duration = PULSE_PERIOD.saturating_mul(PULSES_UNTIL_IDLE);
-
-/// A core counts as idle once no task has run for this many pulse periods. It is also the number of periods between two
-/// wake-ups of an idle core.
-pub(crate) const PULSES_UNTIL_IDLE: u32 = 10;
-
-/// Preemption timer of every executor. With a timer below 2 ms, executors hung within seconds in tests. With 2 ms or
-/// more, none hung in minutes of testing. This value is five times that threshold.
-pub const PREEMPT_TIMER: Duration = Duration::from_millis(10);
+/// Time after which the reactor processes I/O and timers although tasks are still runnable. Only tasks that keep waking
+/// each other reach this limit, because [`RUN_TIME_MAX`] bounds the run of a single task.
+pub const TURN_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// Run time after which a task yields at its next [`yield_if_needed`](crate::yield_if_needed).
 ///
@@ -52,12 +33,27 @@ pub const BACKGROUND_PAUSE_FACTOR: u32 = 20;
 /// keep one slow call, such as removing a large file, from delaying the others.
 pub const BLOCKING_THREADS: usize = 8;
 
-/// Number of `io_uring` rings per core. Each ring registers the core's buffers, and the kernel counts the buffers as
-/// locked memory once per ring.
-pub(crate) const RINGS_PER_CORE: u64 = 3;
-
-/// Depth of the submission queue of each ring of a core, in entries.
+/// Depth of the submission queue of a core's ring, in entries.
 pub const RING_DEPTH: usize = 256;
+
+/// Number of buffers that a core provides for multishot receives. If more connections receive in one turn, the others
+/// read with a system call.
+pub const RECEIVE_BUFFERS: u16 = 512;
+
+/// Size in bytes of a provided buffer. Copying this much out of it costs about as much as a system call.
+pub const RECEIVE_BUFFER_BYTES: usize = 8 << 10;
+
+/// Maximum bytes that a connection queues behind its send in progress. A larger write is not copied, for the reason
+/// given at [`RECEIVE_BUFFER_BYTES`].
+pub const QUEUED_SEND_BYTES_MAX: usize = 8 << 10;
+
+/// Time for which a closed connection with queued bytes waits for a peer that reads nothing. TCP retransmits about seven
+/// times in this period.
+pub const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// A core releases the buffers that it has not used for between one and two of these periods. Mapping them again costs
+/// about a millisecond per megabyte, which is negligible at this interval.
+pub const BUFFER_IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of messages that one [`recv_many`](crate::mesh::Inbox::recv_many) returns, so that full lanes cannot
 /// starve a core's sockets.
@@ -74,11 +70,8 @@ pub const READ_BYTES_MAX: usize = 1 << 30;
 /// Minimum `RLIMIT_MEMLOCK` in bytes that glommio requires to start an executor.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
-/// Minimum registered memory per core in bytes. glommio always allocates at least this much.
+/// Minimum size of a core's buffer pool in bytes: one small write group.
 pub const BUFFER_BYTES_MIN: usize = 64 * 1024;
-
-/// Length of the probe file in bytes: one block that holds data.
-pub(crate) const PROBE_FILE_BYTES: usize = ALIGNMENT_BYTES;
 
 /// Default number of connections that may wait to be accepted. The kernel caps it at `net.core.somaxconn` (4096 since
 /// Linux 5.4).
@@ -89,8 +82,7 @@ pub const BACKLOG_DEFAULT: u32 = 1024;
 pub const SECURE_TIME_MAX: Duration = Duration::from_secs(5);
 
 const _: () = assert!(ALIGNMENT_BYTES.is_power_of_two());
-const _: () = assert!(PREEMPT_TIMER.as_millis() >= 10);
-const _: () = assert!(PULSE_PERIOD.as_millis() >= 1);
+const _: () = assert!(RECEIVE_BUFFERS.is_power_of_two());
 const _: () = assert!(BACKGROUND_RUN_TIME_MAX.as_nanos() <= RUN_TIME_MAX.as_nanos());
 const _: () = assert!(READ_BYTES_MAX.is_multiple_of(ALIGNMENT_BYTES));
 const _: () = assert!(BLOCKING_THREADS >= 2);
@@ -126,17 +118,7 @@ pub fn limits() -> Vec<Limit> {
             "shards",
             "the number of lanes is the square of the number of shards",
         ),
-        ms(
-            "runtime.pulse_period",
-            PULSE_PERIOD,
-            "bounds the delay from the parking defect of glommio 0.9",
-        ),
-        ms(
-            "runtime.pulse_period_at_rest",
-            PULSE_PERIOD_IDLE,
-            "bounds the delay from the parking defect on an idle core",
-        ),
-        ms("runtime.preempt_timer", PREEMPT_TIMER, "a shorter timer triggers the parking defect"),
+        ms("runtime.turn_time_max", TURN_TIME_MAX, "runnable tasks delay I/O by at most this long"),
         ms("runtime.run_time_max", RUN_TIME_MAX, "a task yields after running this long"),
         ms(
             "runtime.background_run_time_max",
@@ -150,7 +132,12 @@ pub fn limits() -> Vec<Limit> {
             "threads per core",
             "concurrent syncs share a disk flush",
         ),
-        row("runtime.ring_depth", RING_DEPTH, "entries", "submissions per reactor iteration"),
+        row("runtime.ring_depth", RING_DEPTH, "entries", "submissions per system call"),
+        row("runtime.receive_buffers", RECEIVE_BUFFERS.into(), "per core", "receives per turn"),
+        row("runtime.receive_buffer_bytes", RECEIVE_BUFFER_BYTES, "bytes", "more is not copied"),
+        row("runtime.queued_send_bytes_max", QUEUED_SEND_BYTES_MAX, "bytes", "more is not copied"),
+        ms("runtime.closing_time_max", CLOSING_TIME_MAX, "bounds the last send of a connection"),
+        ms("runtime.buffer_idle_time", BUFFER_IDLE_TIME, "unused buffers are then released"),
         row(
             "runtime.receive_batch_max",
             RECEIVE_BATCH_MAX,

@@ -2,7 +2,7 @@
 
 use crate::doorbell::Doorbell;
 use crate::file::descriptors;
-use crate::glommio_backend::{self, CoreLaunchConfig, CoreThread, Pulse, StartDecision};
+use crate::glommio_backend::{self, CoreLaunchConfig, CoreThread, StartDecision};
 use crate::limits::{MEMLOCK_BYTES_MIN, SHARDS_MAX};
 use crate::{core_context, probe, rng};
 use rustix::process::{Resource, Rlimit};
@@ -25,6 +25,16 @@ pub enum Pin {
     List(Vec<usize>),
 }
 
+/// The `io_uring` features that the cores use.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum RingFeatures {
+    /// All features that the kernel supports.
+    #[default]
+    Detected,
+    /// Only those of the oldest supported kernel, so that tests on a newer kernel can cover that code.
+    Baseline,
+}
+
 /// The configuration of the cores of one node.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
@@ -36,8 +46,10 @@ pub struct MachineConfig {
     /// wake a blocked thread on a virtual machine. Zero disables spinning. With [`Pin::Auto`], this setting is ignored
     /// if there are more cores than CPUs.
     pub spin: Duration,
-    /// Direct I/O memory per core in bytes. It is registered with the kernel and faulted in at startup.
+    /// The bytes of unused direct I/O buffers that a core may keep for reuse.
     pub buffer_bytes: usize,
+    /// The `io_uring` features to use.
+    pub ring: RingFeatures,
     /// Name of the core threads, to which `-<shard>` is appended. The kernel shows only the first 15 bytes.
     pub name: String,
     /// Seed of every [`rng::stream`]. If `None`, a random seed is used.
@@ -52,6 +64,7 @@ impl Default for MachineConfig {
             pin: Pin::None,
             spin: Duration::ZERO,
             buffer_bytes: 16 * 1024 * 1024,
+            ring: RingFeatures::Detected,
             name: "pyralog".to_owned(),
             seed: None,
         }
@@ -147,26 +160,6 @@ impl fmt::Display for JoinError {
 }
 
 impl std::error::Error for JoinError {}
-
-/// The locked memory limit before and after the runtime tried to raise it.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct MemlockReport {
-    /// Soft limit at startup in bytes. `None` means unlimited.
-    pub before: Option<u64>,
-    /// Current soft limit in bytes.
-    pub after: Option<u64>,
-    /// Locked memory in bytes that the registered buffers of all cores need.
-    pub needed: u64,
-}
-
-impl MemlockReport {
-    /// Returns whether the buffers fit within the locked memory limit. If they do not and the process lacks
-    /// `CAP_IPC_LOCK`, the buffers are not registered with the kernel, which makes each write slightly slower.
-    #[must_use]
-    pub fn is_enough(&self) -> bool {
-        self.after.is_none_or(|limit| limit >= self.needed)
-    }
-}
 
 /// The stop flag, and every core's `Doorbell`, which wakes that core when the flag is set.
 #[derive(Debug)]
@@ -267,9 +260,6 @@ impl Core {
 pub struct Machine {
     threads: Vec<CoreThread>,
     stopper: Stopper,
-    memlock: MemlockReport,
-    /// The pulse thread. It outlives the cores, because without its wake-ups a core could stay parked during shutdown.
-    pulse: Option<Pulse>,
 }
 
 impl Machine {
@@ -277,12 +267,6 @@ impl Machine {
     #[must_use]
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
-    }
-
-    /// Returns the result of raising the locked memory limit.
-    #[must_use]
-    pub fn memlock(&self) -> MemlockReport {
-        self.memlock
     }
 
     /// Waits until every core's `shard_main` has returned and its tasks have ended.
@@ -299,30 +283,14 @@ impl Machine {
             };
             first.get_or_insert(JoinError { shard, message });
         }
-        self.pulse = None;
         first.map_or(Ok(()), Err)
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if self.threads.is_empty() {
-            return;
-        }
-        self.stopper.stop();
-        let (threads, pulse) = (std::mem::take(&mut self.threads), self.pulse.take());
-        let janitor = std::thread::Builder::new().name("pyralog-end".to_owned()).spawn(move || {
-            for thread in threads {
-                if thread.join().is_err() {
-                    tracing::error!("a core's thread panicked");
-                }
-            }
-            drop(pulse);
-        });
-        if janitor.is_err() {
-            tracing::error!(
-                "cannot start a thread to wait for the cores: the pulse thread stops now"
-            );
+        if !self.threads.is_empty() {
+            self.stopper.stop();
         }
     }
 }
@@ -333,10 +301,9 @@ impl Drop for Machine {
 /// `shard_main` is called once on every core. When it returns, the core's remaining tasks are cancelled, newest first,
 /// and the core ends. If it panics, all cores are requested to stop.
 ///
-/// This also raises `RLIMIT_MEMLOCK` and `RLIMIT_NOFILE` as far as permitted and installs two signal handlers. With the
-/// SIGXFSZ handler, a write beyond the file size limit returns
-/// [`IoErrorKind::FileTooLarge`](crate::IoErrorKind::FileTooLarge) instead of killing the process. SIGURG is used to
-/// wake cores that have not started.
+/// This also raises `RLIMIT_MEMLOCK` and `RLIMIT_NOFILE` as far as permitted and installs a handler for
+/// SIGXFSZ, so that a write beyond the file size limit returns
+/// [`IoErrorKind::FileTooLarge`](crate::IoErrorKind::FileTooLarge) instead of killing the process.
 ///
 /// # Errors
 /// Fails if the kernel, the process limits or the CPUs are unsuitable. No core runs in that case.
@@ -363,15 +330,17 @@ fn start_cores(
         return Err(StartError::Shards { found: config.shards });
     }
     probe::require_io_uring().map_err(|reason| StartError::IoUring { reason })?;
-    let memlock = raise_memlock(config)?;
+    raise_memlock()?;
     require_memory((config.buffer_bytes as u64).saturating_mul(config.shards as u64))?;
     let open_files_max = descriptors::open_files_per_core(raise_open_files(), config.shards);
     install_file_size_signal_handler();
     let cpus = probe::cpus();
-    let seats = glommio_backend::assign_cpus(&config.pin, config.shards, &cpus, config.spin)
-        .map_err(StartError::Pin)?;
+    let seats =
+        glommio_backend::assign_cpus(&config.pin, config.shards, &cpus).map_err(StartError::Pin)?;
 
-    let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Doorbell::new())).collect();
+    // Spinning cores that share a CPU would slow each other down.
+    let is_crowded = config.pin == Pin::Auto && config.shards > cpus.len();
+    let bells: Vec<Arc<Doorbell>> = (0..config.shards).map(|_| Arc::default()).collect();
     let stop = Arc::new(Stop::new(bells.clone()));
     let stopper = Stopper::new(Arc::clone(&stop));
     let seed = config.seed.unwrap_or_else(rng::entropy_u64);
@@ -386,7 +355,8 @@ fn start_cores(
             shard,
             seed,
             affinity,
-            spin: config.spin,
+            spin: if is_crowded { Duration::ZERO } else { config.spin },
+            ring: config.ring,
             buffer_bytes: config.buffer_bytes,
             open_files_max,
             bell: Arc::clone(&bells[shard]),
@@ -397,10 +367,8 @@ fn start_cores(
         };
         cores.push((launch, core));
     }
-    let pulse = Pulse::start(&config.name, bells)
-        .map_err(|source| StartError::Core { shard: 0, source })?;
     let threads = launch_all(cores, &verdict, shard_main)?;
-    Ok(Machine { threads, stopper, memlock, pulse: Some(pulse) })
+    Ok(Machine { threads, stopper })
 }
 
 /// Creates all cores. Either all of them run or none does.
@@ -411,7 +379,6 @@ fn launch_all(
 ) -> Result<Vec<CoreThread>, StartError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     let mut threads = Vec::with_capacity(cores.len());
-    let bells: Vec<_> = cores.iter().map(|(launch, _)| Arc::clone(&launch.bell)).collect();
     let mut failure = None;
     for (launch, core) in cores {
         let shard = core.shard;
@@ -443,12 +410,7 @@ fn launch_all(
         thread.thread().unpark();
     }
     match failure {
-        None => {
-            for (thread, bell) in threads.iter().zip(&bells) {
-                glommio_backend::wait_until_started(thread, || bell.is_armed());
-            }
-            Ok(threads)
-        }
+        None => Ok(threads),
         Some(error) => {
             for thread in threads {
                 if thread.join().is_err() {
@@ -462,7 +424,7 @@ fn launch_all(
 
 /// Removes the locked memory limit if the process has permission to do so. Otherwise raises the soft limit to the hard
 /// limit.
-fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
+fn raise_memlock() -> Result<(), StartError> {
     let before = rustix::process::getrlimit(Resource::Memlock);
     if before.current.is_some() {
         let unlimited = Rlimit { current: None, maximum: None };
@@ -473,29 +435,16 @@ fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
             tracing::warn!(%error, "cannot raise the locked memory limit");
         }
     }
-    let after = rustix::process::getrlimit(Resource::Memlock);
-    let needed = probe::memlock_needed(config.buffer_bytes, config.shards);
-    let report = MemlockReport { before: before.current, after: after.current, needed };
-    if let Some(limit) = after.current
-        && limit < MEMLOCK_BYTES_MIN
-    {
-        return Err(StartError::Memlock { found: limit, needed: MEMLOCK_BYTES_MIN });
+    match rustix::process::getrlimit(Resource::Memlock).current {
+        Some(found @ ..MEMLOCK_BYTES_MIN) => {
+            Err(StartError::Memlock { found, needed: MEMLOCK_BYTES_MIN })
+        }
+        _ => Ok(()),
     }
-    if !report.is_enough() {
-        // Log at debug level: `doctor` reports this too, and a warning at every start on an ordinary host would be
-        // noise.
-        tracing::debug!(
-            limit = ?report.after,
-            needed,
-            "the locked memory limit is too low to register all buffers, which makes direct I/O \
-             slightly slower: raise it with LimitMEMLOCK= or `ulimit -l`"
-        );
-    }
-    Ok(report)
 }
 
-/// Checks that the memory for all buffers is available by allocating and freeing it. glommio panics if a core cannot
-/// allocate its buffers.
+/// Checks that the memory for all buffers is available by allocating and freeing it, because a core that later
+/// fails to allocate a buffer ends the process.
 fn require_memory(needed: u64) -> Result<(), StartError> {
     let mut asked = Vec::<u8>::new();
     let len = usize::try_from(needed).unwrap_or(usize::MAX);

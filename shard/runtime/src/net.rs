@@ -23,6 +23,8 @@ pub use std::net::Shutdown;
 /// because all unsent buffers must be processed again after a partial send.
 const PARTS_MAX: usize = 64;
 
+const ACCEPT: &str = "accept a connection";
+
 /// Options of a listener.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ListenOptions {
@@ -96,9 +98,37 @@ impl Listener {
     /// After `TooManyFiles` or a similar error, wait before retrying. `ConnectionReset` means that the peer
     /// disconnected before it was accepted, so retry immediately. The listener remains usable.
     pub async fn accept(&self) -> Result<Stream, IoError> {
-        let fail = |error| IoError::new("accept a connection", None, error);
-        let body = self.body.accept().await.map_err(fail)?;
-        body.set_options(&self.options.stream).map_err(fail)?;
+        self.accept_unattached().await?.attach()
+    }
+
+    /// Accepts a connection like [`Self::accept`], but lets the caller choose the core that serves it.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Self::accept`].
+    pub async fn accept_unattached(&self) -> Result<Accepted, IoError> {
+        let body = self.body.accept().await.map_err(|error| IoError::new(ACCEPT, None, error))?;
+        Ok(Accepted { body, options: self.options.stream })
+    }
+}
+
+/// An accepted connection that may be sent to another core.
+#[derive(Debug)]
+pub struct Accepted {
+    body: backend::Accepted,
+    options: StreamOptions,
+}
+
+impl Accepted {
+    /// Makes the connection a stream of the current core.
+    ///
+    /// # Errors
+    /// Fails if the peer has disconnected.
+    ///
+    /// # Panics
+    /// Panics if called outside a core.
+    pub fn attach(self) -> Result<Stream, IoError> {
+        let body = self.body.attach();
+        body.set_options(&self.options).map_err(|error| IoError::new(ACCEPT, None, error))?;
         Ok(Stream { socket: Socket::Plain(body), side: Side::Server })
     }
 }
@@ -217,7 +247,7 @@ impl Stream {
         read_exact(&self.socket, bytes).await
     }
 
-    /// Writes all of `bytes` and completes when the kernel has accepted them. If the future is dropped midway, an
+    /// Writes all of `bytes` and completes when they are queued for sending. If the future is dropped midway, an
     /// unknown part was sent, and the stream should be closed.
     ///
     /// # Errors

@@ -1,6 +1,5 @@
 //! Facts about this host that `pyralog doctor` shows and that [`start`](crate::start) needs.
 
-use crate::limits::RINGS_PER_CORE;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::process::{Resource, getrlimit};
 use std::io;
@@ -29,8 +28,8 @@ pub fn kernel() -> Kernel {
 pub struct UringFeatures {
     /// Names of the operations that a core needs but the kernel lacks. Empty if all are supported.
     pub operations_missing: Vec<&'static str>,
-    /// Whether the kernel's `io_uring` workers are threads of this process (since Linux 5.12). On older kernels, the
-    /// workers cannot see `/proc/self`, through which data files are opened.
+    /// Whether the kernel's `io_uring` workers are threads of this process (since Linux 5.12). Older kernels also
+    /// cannot wait for completions with a timeout.
     pub native_workers: bool,
 }
 
@@ -162,13 +161,6 @@ pub fn memlock_limit() -> ProcessLimit {
     process_limit(Resource::Memlock)
 }
 
-/// Returns the locked memory in bytes that `shards` cores need in total, if each registers `buffer_bytes` of buffers
-/// with the kernel.
-#[must_use]
-pub fn memlock_needed(buffer_bytes: usize, shards: usize) -> u64 {
-    (buffer_bytes as u64).saturating_mul(shards as u64).saturating_mul(RINGS_PER_CORE)
-}
-
 /// Returns the file size limit of the process, in bytes.
 #[must_use]
 pub fn file_size_limit() -> ProcessLimit {
@@ -206,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_whose_workers_cannot_open_files_is_refused_with_the_one_that_is_needed() {
+    fn a_kernel_without_native_workers_is_refused_with_the_one_that_is_needed() {
         assert_eq!(features().problem(), None);
         let old = UringFeatures { native_workers: false, ..features() };
         assert!(old.problem().unwrap().contains("Linux 5.12 or later"), "{old:?}");

@@ -41,6 +41,6 @@ pub use faults::{DiskFault, DiskFaults, MisdirectedWrite, NetFault, NetFaults};
 pub use simulation::{Simulation, elapsed, note};
 pub use trace::{NodeId, TraceEvent, TraceKind};
 
-pub(crate) use backend::{Core, DirectFile, Handle, Listener, ReadBytes, Stream, Timer};
+pub(crate) use backend::{Core, DirectFile, End, Handle, Listener, ReadBytes, Stream, Timer};
 pub(crate) use backend::{blocking, yield_to_reactor};
 pub(crate) use state::{entropy, is_simulated, monotonic, report_task_panic, wall};

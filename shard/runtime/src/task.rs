@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
-/// The latency class of a task, which selects its queue on the core.
+/// The latency class of a task, which determines how much of a busy core it gets.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Class {
     /// Work that clients wait for: appends, reads and admin requests.
@@ -276,7 +276,7 @@ fn spawn_contained<T: 'static>(
         class,
         durable,
     };
-    let handle = world.body.spawn(class, contained);
+    let handle = world.body.spawn(contained);
     world.tasks.insert(number, handle);
     Task { outcome, world: Rc::downgrade(&world), number, detached: false }
 }
@@ -332,8 +332,6 @@ pub async fn yield_now() {
     loop {
         let before = world.foreground_polls.get();
         backend::yield_to_reactor().await;
-        // Throttle background tasks here, because glommio's queue shares cannot throttle them. A task that waits for
-        // the reactor leaves its queue, and glommio resets the accounting of an empty queue.
         let others_ran = world.foreground_polls.get() != before;
         if !background || !others_ran || time::now().since(started) >= rest {
             return;
@@ -388,7 +386,7 @@ fn spawn_blocking_erased(
         // Wait in a separate task that outlives the caller, because the pool thread sends its result to this core even
         // if the caller is dropped. Catch panics, because a panic on the pool thread would leave the caller waiting
         // forever.
-        let asking = world.body.spawn(world.class.get(), async move {
+        let asking = world.body.spawn(async move {
             let call = move || catch_unwind(AssertUnwindSafe(call)).map_err(Panicked::from_payload);
             let result = backend::blocking(call).await;
             drop(pass);

@@ -13,8 +13,6 @@ mod child;
 #[path = "runtime/file.rs"]
 mod file;
 #[cfg(test)]
-#[path = "runtime/glommio_pitfalls.rs"]
-mod glommio_pitfalls;
 #[cfg(test)]
 #[path = "runtime/harness.rs"]
 mod harness;
@@ -37,6 +35,8 @@ mod net;
 #[path = "runtime/offload.rs"]
 mod offload;
 #[cfg(test)]
+#[path = "runtime/reactor.rs"]
+mod reactor;
 #[path = "runtime/short_io.rs"]
 mod short_io;
 #[cfg(test)]

@@ -197,7 +197,7 @@ const IO_BYTES: usize = 256 << 20;
 /// The memory budgets of each core, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryConfig {
-    /// The buffer pool for direct I/O, allocated at startup.
+    /// The budget of the buffer pool for direct I/O.
     pub io_bytes: usize,
     /// The limit on the bytes of appends and forwarded requests in flight. Above it, the core responds with `Busy`.
     pub in_flight_bytes_max: u64,

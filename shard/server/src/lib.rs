@@ -16,7 +16,7 @@
 //! | allocations | none per record; a constant per request (`tests/allocations`) |
 //!
 //! ```text
-//! socket -> receive buffer -> ServerConnection -> service -> Partition::append -> group buffer -> O_DSYNC write
+//! socket -> receive buffer -> ServerConnection -> service -> Partition::append -> group buffer -> synced write
 //!                                                                          |
 //! socket <- writer <- outbox <- Completions: the answer is encoded here <--+
 //! ```

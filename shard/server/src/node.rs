@@ -212,8 +212,7 @@ impl Node {
                 DataConfig::Dir(_) => config.memory.io_bytes,
                 DataConfig::MemoryOnly { .. } => config.memory.io_bytes.min(MEMORY_ONLY_IO_BYTES),
             },
-            name: "pyralog".into(),
-            seed: None,
+            ..MachineConfig::default()
         }
     }
 

@@ -79,7 +79,7 @@ pub(super) fn run_all_checks(facts: &SystemFacts) -> Vec<DoctorCheckResult> {
     let mut verdicts = vec![
         kernel(facts),
         io_uring(facts),
-        memlock(facts.memlock, facts.memlock_needed),
+        memlock(facts.memlock),
         open_files(facts.open_files),
         file_size(facts.file_size, facts.segment_bytes),
         processors(facts.cpus, facts.shards),
@@ -164,20 +164,12 @@ fn io_uring(facts: &SystemFacts) -> DoctorCheckResult {
     }
 }
 
-fn memlock(limit: ProcessLimit, needed: u64) -> DoctorCheckResult {
+fn memlock(limit: ProcessLimit) -> DoctorCheckResult {
     let found = format!("{}, up to {}", amount(limit.soft), amount(limit.hard));
     if limit.hard.is_some_and(|hard| hard < MEMLOCK_BYTES_MIN) {
         let least = size_exact(MEMLOCK_BYTES_MIN);
         return DoctorCheckResult::new("memlock", Level::Fail, found)
             .advice(format!("at least {least} are needed: raise `ulimit -l` or LimitMEMLOCK="));
-    }
-    if limit.hard.is_some_and(|hard| hard < needed) {
-        let advice = format!(
-            "{} are needed to register all buffers with the kernel, and direct I/O is slightly \
-             slower with less; set LimitMEMLOCK=infinity",
-            size_exact(needed)
-        );
-        return DoctorCheckResult::new("memlock", Level::Warn, found).advice(advice);
     }
     DoctorCheckResult::new("memlock", Level::Ok, found)
 }
@@ -236,8 +228,7 @@ fn memory(bytes: Option<u64>) -> DoctorCheckResult {
     }
 }
 
-/// Checks that transparent huge pages are available, because direct I/O buffers are allocated in huge pages. See
-/// `IoPages`.
+/// Checks that transparent huge pages are available, because direct I/O buffers are allocated in huge pages.
 fn huge_pages(choices: Option<&str>) -> DoctorCheckResult {
     let chosen = choices.and_then(|choices| choices.split(['[', ']']).nth(1));
     match chosen {

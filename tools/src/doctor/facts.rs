@@ -20,8 +20,6 @@ pub(super) struct SystemFacts {
     pub(super) kernel: Kernel,
     pub(super) uring: Result<UringFeatures, String>,
     pub(super) memlock: ProcessLimit,
-    /// Bytes that the server must lock to register its buffers.
-    pub(super) memlock_needed: u64,
     pub(super) file_size: ProcessLimit,
     pub(super) open_files: ProcessLimit,
     pub(super) cpus: usize,
@@ -77,10 +75,6 @@ pub(super) fn collect(settings: &Settings, read_only: bool) -> SystemFacts {
         kernel: probe::kernel(),
         uring: probe::io_uring_features().map_err(|error| probe::explain_no_ring(&error)),
         memlock: probe::memlock_limit(),
-        memlock_needed: probe::memlock_needed(
-            settings.server.memory.io_bytes,
-            settings.server.shards,
-        ),
         file_size: probe::file_size_limit(),
         open_files: probe::open_files_limit(),
         cpus: std::thread::available_parallelism().map_or(1, usize::from),

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 /// A signal without a payload. Create a [`Listener`], check the state, then await the listener. A notification between
 /// the creation and the await is not lost. Clones refer to the same event.
@@ -31,10 +31,9 @@ impl Event {
     /// Wakes all listeners that currently exist.
     pub fn notify_all(&self) {
         self.inner.count.set(self.inner.count.get() + 1);
-        let wakers = self.inner.waiters.borrow_mut().take_all();
-        for waker in wakers {
-            waker.wake();
-        }
+        // Waking only queues a task, so no listener can join during this loop.
+        let next = || self.inner.waiters.borrow_mut().take_one();
+        std::iter::from_fn(next).for_each(Waker::wake);
     }
 
     /// Returns a future that resolves at the first notification after this call.

@@ -1,7 +1,7 @@
 //! A per-core cache of descriptors for direct I/O files, so that more files can be in use than the process may keep
 //! open.
 //!
-//! `RLIMIT_NOFILE` is often 1024, and a direct I/O file needs two descriptors. A server has thousands of partitions,
+//! `RLIMIT_NOFILE` is often 1024. A server has thousands of partitions,
 //! but only a few are written at a time. A file can therefore opt in to this cache
 //! ([`DirectFile::permit_descriptor_release`](super::DirectFile::permit_descriptor_release)). It then keeps its
 //! descriptors only until other files need them, and is reopened on its next use.
@@ -20,9 +20,6 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// The number of descriptors per direct file. One of them is for synchronous writes.
-const DESCRIPTORS_PER_FILE: u64 = 2;
-
 /// The minimum number of direct I/O files that a core may keep open, however low the process's limit is. It equals the
 /// number of files that a core opens concurrently.
 const OPEN_FILES_MIN: usize = 8;
@@ -30,7 +27,7 @@ const OPEN_FILES_MIN: usize = 8;
 /// Returns the number of direct files that each core may keep open. Half of the process's `limit` is left for
 /// connections, listeners, rings and briefly opened files. A `limit` of `None` means unlimited.
 pub(crate) fn open_files_per_core(limit: Option<u64>, shards: usize) -> usize {
-    let share = limit.unwrap_or(u64::MAX) / 2 / DESCRIPTORS_PER_FILE / shards as u64;
+    let share = limit.unwrap_or(u64::MAX) / 2 / shards as u64;
     usize::try_from(share).unwrap_or(usize::MAX).max(OPEN_FILES_MIN)
 }
 

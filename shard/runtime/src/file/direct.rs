@@ -15,7 +15,6 @@ use crate::limits::{ALIGNMENT_BYTES, READ_BYTES_MAX};
 use rustix::io::Errno;
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -143,12 +142,6 @@ impl DirectFile {
 
     /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
     async fn open_or_create(path: &Path, create: bool) -> Result<Self, IoError> {
-        if path.as_os_str().as_bytes().contains(&0) {
-            // glommio would panic on such a path.
-            let operation = if create { "create" } else { "open" };
-            let text = "the path contains a zero byte";
-            return Err(IoError::with_kind(IoErrorKind::InvalidInput, operation, Some(path), text));
-        }
         let (body, counted) = descriptors::open(path, create).await?;
         let identity = body.identity().map_err(|error| IoError::new("stat", Some(path), error))?;
         let slot = DirectFileState {

@@ -1,64 +1,71 @@
-//! The executor and its task queues: spawning, timers, yielding, blocking calls, and the thread of a core.
+//! The thread of a core, and glommio's executor on it.
+//!
+//! All tasks share one queue and run in turn. The [reactor](super::reactor) keeps that queue runnable, and the
+//! preemption timer never fires, so the executor does not return to glommio's own reactor while the core lives. A
+//! task's waker must therefore be used only on its core: other threads ring the [`Doorbell`].
 
+use super::blocking::BlockingPool;
+use super::memory::Pool;
 use super::placement::CpuAffinity;
+use super::reactor::Reactor;
+use super::ring::Ring;
 use crate::backend;
 use crate::buffer::Loans;
 use crate::channel::{Event, FairLock, Gate};
 use crate::core_context::{self, CoreContext, Tasks};
 use crate::doorbell::Doorbell;
 use crate::file::descriptors::Descriptors;
-use crate::limits;
-use crate::machine::Stop;
+use crate::machine::{RingFeatures, Stop};
 use crate::task::{Class, Panicked};
 use crate::time::Monotonic;
-use glommio::{
-    Latency, LocalExecutor, LocalExecutorBuilder, PoolPlacement, Shares, TaskQueueHandle,
-};
-use nix::sys::pthread::pthread_kill;
-use nix::sys::signal::Signal;
+use glommio::{LocalExecutor, LocalExecutorBuilder, PoolPlacement, TaskQueueHandle};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::any::Any;
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::os::unix::thread::JoinHandleExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Once};
-use std::task::{Context, Poll};
-use std::thread::JoinHandle;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// The task queues of one executor, one per class. The foreground class uses glommio's default queue.
-///
-/// All queues have equal shares. Background tasks get lower priority by pausing after every run; see `task::yield_now`.
-/// Separate queues limit how long a task that never yields to the reactor can delay other tasks.
+/// glommio's preemption timer. If it fires at the wrong moment, glommio 0.9 sleeps despite runnable tasks
+/// (glommio/glommio#53), so it is set to a century.
+const PREEMPT_TIMER: Duration = Duration::from_hours(100 * 365 * 24);
+/// The depth of glommio's own rings, which carry only its timers.
+const GLOMMIO_RING_DEPTH: usize = 16;
+
+/// The executor of a core.
 pub(crate) struct Core {
-    replication: TaskQueueHandle,
-    background: TaskQueueHandle,
+    reactor: Rc<Reactor>,
 }
 
-impl Core {
-    fn new() -> Self {
-        // `Latency::Matters` would shorten the preemption timer below its safe length.
-        let queue = |name| {
-            let shares = Shares::default();
-            glommio::executor().create_task_queue(shares, Latency::NotImportant, name)
-        };
-        Self { replication: queue("replication"), background: queue("background") }
-    }
+/// Tells the reactor whenever a task is polled or dropped, because either can wake other tasks.
+struct RunReporter(Rc<Reactor>);
 
-    /// Queues `future`. glommio's `spawn_local` would instead run it inside this call.
-    pub(crate) fn spawn(&self, class: Class, future: impl Future<Output = ()> + 'static) -> Handle {
-        let queue = match class {
-            Class::Foreground => TaskQueueHandle::default(),
-            Class::Replication => self.replication,
-            Class::Background => self.background,
-        };
-        let task = glommio::spawn_local_into(future, queue);
-        Handle { task: task.expect("queues live as long as the executor") }
+impl Core {
+    /// Queues `future`.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Handle {
+        Handle::spawn(RunReporter(Rc::clone(&self.reactor)).run(future))
+    }
+}
+
+impl RunReporter {
+    async fn run<F: Future>(self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        poll_fn(|context| {
+            self.0.has_run_task.set(true);
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+}
+
+impl Drop for RunReporter {
+    fn drop(&mut self) {
+        self.0.has_run_task.set(true);
     }
 }
 
@@ -68,6 +75,12 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
+    /// Queues `future`. glommio's `spawn_local` would instead run it inside this call.
+    fn spawn(future: impl Future<Output = ()> + 'static) -> Self {
+        let task = glommio::spawn_local_into(future, TaskQueueHandle::default());
+        Self { task: task.expect("the default queue lives as long as the executor") }
+    }
+
     /// Cancels the task, and waits until its future has been dropped.
     pub(crate) async fn cancel(self) {
         self.task.cancel().await;
@@ -79,50 +92,20 @@ impl Handle {
     }
 }
 
-/// A reactor timer.
-#[derive(Debug)]
-pub(crate) struct Timer {
-    timer: glommio::timer::Timer,
-}
-
-impl Timer {
-    pub(crate) fn after(duration: Duration) -> Self {
-        // A deadline centuries away would overflow the clock arithmetic.
-        let duration = duration.min(Duration::from_secs(u32::MAX.into()));
-        Self { timer: glommio::timer::Timer::new(duration) }
+/// Returns the reactor of the current core, or `None` if this thread is not a real core.
+pub(super) fn try_reactor() -> Option<Rc<Reactor>> {
+    match &core_context::try_current()?.body {
+        backend::Core::Glommio(core) => Some(Rc::clone(&core.reactor)),
+        backend::Core::Sim(_) => None,
     }
 }
 
-impl Future for Timer {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.timer).poll(context).map(|_| ())
-    }
-}
-
-/// Yields to the reactor by waiting for an expired timer, because only the reactor wakes timers. glommio's yield
-/// functions do not work for this: they leave the task runnable, and the reactor runs only when no task is runnable or
-/// the preemption timer has fired. A new zero-length timer would be ready at its first poll, so this function registers
-/// a long timer and then resets it to zero.
-pub(crate) async fn yield_to_reactor() {
-    let mut timer = glommio::timer::Timer::new(Duration::from_hours(1));
-    let mut registered = false;
-    poll_fn(|context| {
-        if registered {
-            return Pin::new(&mut timer).poll(context).map(|_| ());
-        }
-        registered = true;
-        let poll = Pin::new(&mut timer).poll(context).map(|_| ());
-        timer.reset(Duration::ZERO);
-        poll
-    })
-    .await;
-}
-
-/// Runs `call` on the blocking pool. `call` must not panic, or the caller waits forever.
-pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> R {
-    glommio::executor().spawn_blocking(call).await
+/// Returns the reactor of the current core.
+///
+/// # Panics
+/// Panics if called outside a core.
+pub(super) fn reactor() -> Rc<Reactor> {
+    try_reactor().expect("must be called on a core that runtime::start created")
 }
 
 /// The parameters for starting the thread of a core.
@@ -133,6 +116,7 @@ pub(crate) struct CoreLaunchConfig {
     pub(crate) affinity: CpuAffinity,
     pub(crate) spin: Duration,
     pub(crate) buffer_bytes: usize,
+    pub(crate) ring: RingFeatures,
     /// Number of open direct files at which the core starts to close idle ones.
     pub(crate) open_files_max: usize,
     pub(crate) bell: Arc<Doorbell>,
@@ -186,8 +170,8 @@ where
     std::thread::Builder::new().name(launch.name.clone()).spawn(move || {
         // Unwind safety: no state is used after a panic.
         let made = catch_unwind(AssertUnwindSafe(|| create_executor(&launch)));
-        let executor = match made.unwrap_or_else(|payload| Err(no_executor(payload))) {
-            Ok(executor) => executor,
+        let (executor, reactor) = match made.unwrap_or_else(|payload| Err(no_executor(payload))) {
+            Ok(made) => made,
             Err(error) => {
                 ready(Err(error));
                 return None;
@@ -198,7 +182,8 @@ where
             return None;
         }
         let stop = Arc::clone(&launch.stop);
-        let ended = catch_unwind(AssertUnwindSafe(|| executor.run(run_glommio_core(launch, main))));
+        let running = RunReporter(Rc::clone(&reactor)).run(run_glommio_core(launch, reactor, main));
+        let ended = catch_unwind(AssertUnwindSafe(|| executor.run(running)));
         ended.unwrap_or_else(|payload| {
             stop.request();
             Some(Panicked::from_payload(payload))
@@ -216,32 +201,7 @@ fn no_executor(payload: Box<dyn Any + Send>) -> io::Error {
     ))
 }
 
-/// Waits until the executor of `thread` has started, and wakes it repeatedly until then.
-///
-/// glommio sets the preemption timer before it runs its first task. If the thread gets no CPU time for a whole
-/// preemption interval in between, glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse
-/// thread cannot help, because it needs a task's waker and no task has run yet. This function therefore sends a
-/// signal, which interrupts any sleep.
-pub(crate) fn wait_until_started<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let unused = Arc::new(AtomicBool::new(false));
-        // A signal interrupts a system call only if it has a handler.
-        if let Err(error) = signal_hook::flag::register(signal_hook::consts::SIGURG, unused) {
-            tracing::warn!(%error, "cannot install the SIGURG handler: a core that gets no CPU time may fail to start");
-        }
-    });
-    while !has_begun() && !thread.is_finished() {
-        std::thread::park_timeout(limits::PULSE_PERIOD);
-        if !has_begun()
-            && let Err(error) = pthread_kill(thread.as_pthread_t(), Signal::SIGURG)
-        {
-            tracing::debug!(%error, "cannot wake a core that has not started");
-        }
-    }
-}
-
-fn create_executor(launch: &CoreLaunchConfig) -> io::Result<LocalExecutor> {
+fn create_executor(launch: &CoreLaunchConfig) -> io::Result<(LocalExecutor, Rc<Reactor>)> {
     if !launch.spare_cpus.is_empty() {
         let mut spare = CpuSet::new();
         launch.spare_cpus.iter().for_each(|cpu| spare.set(*cpu));
@@ -249,23 +209,23 @@ fn create_executor(launch: &CoreLaunchConfig) -> io::Result<LocalExecutor> {
         // when its executor is created.
         sched_setaffinity(None, &spare)?;
     }
-    let mut builder = LocalExecutorBuilder::new(launch.affinity.placement())
+    let blocking = BlockingPool::start(&launch.name, &launch.bell)
+        .map_err(|error| no_executor(Box::new(error.to_string())))?;
+    let executor = LocalExecutorBuilder::new(launch.affinity.placement())
         .name(&launch.name)
-        .io_memory(launch.buffer_bytes)
-        .ring_depth(limits::RING_DEPTH)
-        .preempt_timer(limits::PREEMPT_TIMER)
-        // The pool is created before this thread is pinned, so its threads run on the spare CPUs or on all allowed
-        // CPUs. On the core's own CPU they would starve while the core spins.
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(limits::BLOCKING_THREADS));
-    if !launch.spin.is_zero() {
-        builder = builder.spin_before_park(launch.spin);
-    }
-    Ok(builder.make()?)
+        .io_memory(0)
+        .ring_depth(GLOMMIO_RING_DEPTH)
+        .preempt_timer(PREEMPT_TIMER)
+        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
+        .make()?;
+    let (ring, pool) = (Ring::new(launch.ring)?, Pool::new(launch.buffer_bytes));
+    Ok((executor, Rc::new(Reactor::new(ring, pool, blocking, launch.spin)?)))
 }
 
 /// Runs a core from its first task to its last.
 async fn run_glommio_core<F: Future<Output = ()> + 'static>(
     launch: CoreLaunchConfig,
+    reactor: Rc<Reactor>,
     main: impl FnOnce() -> F,
 ) -> Option<Panicked> {
     let world = Rc::new(CoreContext {
@@ -283,37 +243,16 @@ async fn run_glommio_core<F: Future<Output = ()> + 'static>(
         run_started: Cell::new(Monotonic::ZERO),
         class: Cell::new(Class::Foreground),
         foreground_polls: Cell::new(0),
-        body: backend::Core::Glommio(Core::new()),
+        body: backend::Core::Glommio(Core { reactor: Rc::clone(&reactor) }),
     });
     let _installed = core_context::install(Rc::clone(&world));
-    // The first timer of a process fires tens of milliseconds late, so run a warm-up timer before any real work waits
-    // for a timer.
-    Timer::after(Duration::from_micros(100)).await;
+    let (maintained, driven, served) =
+        (Rc::clone(&reactor), Rc::clone(&reactor), Rc::clone(&world));
+    let maintaining = world.body.spawn(async move { maintained.maintain().await });
+    let driving = Handle::spawn(async move { driven.run(&served).await });
     let panicked = core_context::run_core(&world, main()).await;
-    // Yield to the reactor, whose next iterations close the descriptors that were dropped without being closed.
-    yield_to_reactor().await;
-    yield_to_reactor().await;
+    maintaining.cancel().await;
+    driving.cancel().await;
+    reactor.ring.drain();
     panicked
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn executor_that_was_preempted_before_its_first_task_begins() {
-        for _ in 0..200 {
-            let has_begun = Arc::new(AtomicBool::new(false));
-            let begun = Arc::clone(&has_begun);
-            let thread = std::thread::spawn(move || {
-                // The timer is so short that it often fires before the first task has run.
-                let timer = Duration::from_micros(10);
-                let builder = LocalExecutorBuilder::new(glommio::Placement::Unbound);
-                let executor = builder.preempt_timer(timer).make().unwrap();
-                executor.run(async move { begun.store(true, Ordering::SeqCst) });
-            });
-            wait_until_started(&thread, || has_begun.load(Ordering::SeqCst));
-            thread.join().unwrap();
-        }
-    }
 }

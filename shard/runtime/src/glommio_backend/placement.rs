@@ -1,9 +1,8 @@
 //! Assignment of cores to CPUs.
 
 use crate::machine::Pin;
-use glommio::{CpuSet, Placement};
+use glommio::Placement;
 use std::io;
-use std::time::Duration;
 
 /// The CPU affinity of one core's thread.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -12,9 +11,6 @@ pub(crate) enum CpuAffinity {
     Pinned(usize),
     /// The thread runs on any CPU that the process may use.
     Unpinned,
-    /// The thread may run on any CPU that the process may use. The CPUs are listed explicitly, because glommio disables
-    /// spinning for an unbound executor.
-    CpuSet(Vec<usize>),
 }
 
 impl CpuAffinity {
@@ -22,11 +18,6 @@ impl CpuAffinity {
         match self {
             Self::Pinned(cpu) => Placement::Fixed(*cpu),
             Self::Unpinned => Placement::Unbound,
-            Self::CpuSet(cpus) => match CpuSet::online() {
-                Ok(online) => Placement::Fenced(online.filter(|place| cpus.contains(&place.cpu))),
-                // If the CPU topology is unreadable, the core still runs but does not spin.
-                Err(_) => Placement::Unbound,
-            },
         }
     }
 }
@@ -48,17 +39,13 @@ pub(crate) fn assign_cpus(
     pin: &Pin,
     shards: usize,
     cpus: &[usize],
-    spin: Duration,
 ) -> io::Result<Vec<CpuAffinity>> {
     let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     match pin {
         Pin::Auto if shards <= cpus.len() => {
             Ok(cpus[..shards].iter().map(|cpu| CpuAffinity::Pinned(*cpu)).collect())
         }
-        // Spinning cores that share a CPU would slow each other down.
-        Pin::Auto => Ok(vec![CpuAffinity::Unpinned; shards]),
-        Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![CpuAffinity::Unpinned; shards]),
-        Pin::None => Ok(vec![CpuAffinity::CpuSet(cpus.to_vec()); shards]),
+        Pin::Auto | Pin::None => Ok(vec![CpuAffinity::Unpinned; shards]),
         Pin::List(list) if list.len() < shards => {
             Err(invalid(format!("only {} CPUs are listed for {shards} shards", list.len())))
         }
@@ -81,27 +68,14 @@ mod tests {
 
     #[test]
     fn auto_pins_shard_i_on_the_ith_allowed_cpu() {
-        let seats = assign_cpus(&Pin::Auto, 2, &[3, 5, 7], Duration::ZERO).unwrap();
+        let seats = assign_cpus(&Pin::Auto, 2, &[3, 5, 7]).unwrap();
         assert_eq!(seats, fixed(&[3, 5]));
     }
 
     #[test]
     fn auto_does_not_pin_more_shards_than_cpus() {
-        let seats = assign_cpus(&Pin::Auto, 3, &[0, 1], Duration::from_micros(50)).unwrap();
+        let seats = assign_cpus(&Pin::Auto, 3, &[0, 1]).unwrap();
         assert_eq!(seats, vec![CpuAffinity::Unpinned; 3]);
-    }
-
-    #[test]
-    fn unpinned_cores_that_spin_are_fenced_to_every_allowed_cpu() {
-        let spin = Duration::from_micros(50);
-        assert_eq!(
-            assign_cpus(&Pin::None, 1, &[0, 1], spin).unwrap(),
-            vec![CpuAffinity::CpuSet(vec![0, 1])]
-        );
-        assert_eq!(
-            assign_cpus(&Pin::None, 1, &[0, 1], Duration::ZERO).unwrap(),
-            vec![CpuAffinity::Unpinned]
-        );
     }
 
     #[test]
@@ -113,11 +87,8 @@ mod tests {
 
     #[test]
     fn list_must_be_long_enough_and_allowed() {
-        assert_eq!(
-            assign_cpus(&Pin::List(vec![1]), 1, &[0, 1], Duration::ZERO).unwrap(),
-            fixed(&[1])
-        );
-        assert!(assign_cpus(&Pin::List(vec![1]), 2, &[0, 1], Duration::ZERO).is_err());
-        assert!(assign_cpus(&Pin::List(vec![9]), 1, &[0, 1], Duration::ZERO).is_err());
+        assert_eq!(assign_cpus(&Pin::List(vec![1]), 1, &[0, 1]).unwrap(), fixed(&[1]));
+        assert!(assign_cpus(&Pin::List(vec![1]), 2, &[0, 1]).is_err());
+        assert!(assign_cpus(&Pin::List(vec![9]), 1, &[0, 1]).is_err());
     }
 }

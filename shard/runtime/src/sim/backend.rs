@@ -393,10 +393,10 @@ impl Listener {
         state::current().net.borrow().local_addr_of_listener(self.id)
     }
 
-    pub(crate) async fn accept(&self) -> io::Result<Stream> {
+    pub(crate) async fn accept(&self) -> io::Result<End> {
         let accepted =
             poll_fn(|context| state::current().net.borrow_mut().poll_accept(self.id, context));
-        accepted.await.map(Stream::new)
+        accepted.await.map(|id| End { id })
     }
 }
 
@@ -414,7 +414,9 @@ pub(crate) struct Stream {
     end: Rc<End>,
 }
 
-struct End {
+/// One end of a connection. Dropping it closes that end.
+#[derive(Debug)]
+pub(crate) struct End {
     id: StreamId,
 }
 
@@ -429,8 +431,8 @@ impl Drop for End {
 }
 
 impl Stream {
-    fn new(id: StreamId) -> Self {
-        Self { end: Rc::new(End { id }) }
+    pub(crate) fn adopt(end: End) -> Self {
+        Self { end: Rc::new(end) }
     }
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
@@ -440,7 +442,7 @@ impl Stream {
         let now = universe.now.get();
         let id = universe.net.borrow_mut().connect(now, node, address);
         universe.trace_net();
-        let stream = Self::new(id);
+        let stream = Self::adopt(End { id });
         poll_fn(|context| universe.net.borrow_mut().poll_connected(id, context)).await?;
         Ok(stream)
     }

@@ -154,7 +154,7 @@ impl Simulation {
         self.state.net.borrow_mut().up(node);
         self.state.trace(Some(node.0), TraceKind::Boot { shards: config.shards });
         let seed = config.seed.unwrap_or_else(|| self.state.rng.borrow_mut().next_u64());
-        let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Doorbell::new())).collect();
+        let bells: Vec<Arc<Doorbell>> = (0..config.shards).map(|_| Arc::default()).collect();
         let stop = Arc::new(Stop::new(bells.clone()));
         let stopper = Stopper::new(Arc::clone(&stop));
         for (shard, bell) in bells.into_iter().enumerate() {
@@ -428,8 +428,18 @@ impl Simulation {
 fn spawn_core(world: &Rc<CoreContext>, node: usize, main: impl Future<Output = ()> + 'static) {
     let living = Rc::clone(world);
     let life = async move {
-        let shard = living.shard;
-        if let Some(panicked) = core_context::run_core(&living, main).await {
+        let (shard, listener) = (living.shard, Rc::clone(&living));
+        let listening = Body::spawn(std::future::poll_fn(move |context| {
+            listener.bell.register(context.waker());
+            if listener.bell.take() {
+                listener.answer_bell();
+            }
+            std::task::Poll::Pending
+        }));
+        let panicked = core_context::run_core(&living, main).await;
+        living.bell.unregister();
+        listening.cancel().await;
+        if let Some(panicked) = panicked {
             note(format!("core {shard} panicked: {}", panicked.message()));
         }
         state::current().core_ended(node, shard);

@@ -89,9 +89,9 @@ fn low_memlock_is_raised_or_reported() {
     setrlimit(Resource::Memlock, low).unwrap();
     match start(&config(1), |_| async {}) {
         Ok(machine) => {
-            let report = machine.memlock();
-            assert_eq!(report.before, Some(64 << 10));
-            assert!(report.after.is_none_or(|limit| limit >= limits::MEMLOCK_BYTES_MIN));
+            assert!(
+                probe::memlock_limit().soft.is_none_or(|limit| limit >= limits::MEMLOCK_BYTES_MIN)
+            );
             machine.join().unwrap();
         }
         Err(StartError::Memlock { found, needed }) => {

@@ -38,8 +38,6 @@ fn run_in<F: Future<Output = ()> + 'static>(test: impl Fn(PathBuf) -> F + Clone 
 
 #[test]
 fn first_file_of_a_core_may_be_empty() {
-    // Without the probe file, glommio would assume here that the device supports polled I/O, and the read below would
-    // fail with `EOPNOTSUPP`.
     run_in(|dir| async move {
         let empty = DirectFile::create_new(dir.join("empty"), 0).await.unwrap();
         let file = DirectFile::create_new(dir.join("data"), 0).await.unwrap();
@@ -68,7 +66,7 @@ fn first_file_of_a_core_may_be_preallocated() {
 }
 
 #[test]
-fn both_handles_see_what_the_other_wrote() {
+fn synced_and_unsynced_writes_see_each_other() {
     run_in(|dir| async move {
         let path = dir.join("a");
         let file = DirectFile::create_new(&path, 0).await.unwrap();
@@ -131,8 +129,6 @@ fn reads_of_any_alignment_are_those_of_the_bytes_short_only_at_the_end() {
 
 #[test]
 fn stale_bytes_of_a_reused_buffer_are_never_read() {
-    // glommio's unaligned read returns the full requested length whenever the containing *block* can be read, even past
-    // the end of the file.
     run_in(|dir| async move {
         let file = DirectFile::create_new(dir.join("a"), 0).await.unwrap();
         file.write(0, &buffer(&pattern(8192, 5)), Sync::No).await.unwrap();
@@ -166,8 +162,7 @@ fn length_follows_the_file_and_not_its_name() {
 
 #[test]
 fn a_file_that_goes_while_it_is_opened_ends_nobody() {
-    // After opening a path, glommio looks up the path's file system and panics if the path is gone. Each iteration of
-    // this test renames or removes the file at a different poll of the open, so one iteration hits that window. Opening
+    // Each iteration renames or removes the file at a different poll of the open. Opening
     // must either succeed or return `NotFound`.
     run_in(|dir| async move {
         let (path, away) = (dir.join("a"), dir.join("b"));
@@ -383,5 +378,26 @@ fn what_a_task_begins_to_read_is_with_the_device_once_another_has_given_way() {
             assert_eq!(read.await.unwrap(), 1 << 20);
         }
         Rc::into_inner(file).unwrap().close().await.unwrap();
+    });
+}
+
+#[test]
+fn dropped_transfers_keep_their_buffers_and_their_file() {
+    run_in(|dir| async move {
+        let (path, bytes) = (dir.join("data"), pattern(1 << 20, 0));
+        let file = DirectFile::create_new(&path, 0).await.unwrap();
+        file.write(0, &buffer(&bytes), Sync::Data).await.unwrap();
+        for _ in 0..20 {
+            let file = DirectFile::open(&path).await.unwrap();
+            let source = buffer(&bytes);
+            let both =
+                futures_util::future::join(file.read(0, 1 << 20), file.write(0, &source, Sync::No));
+            drop(futures_util::future::select(Box::pin(both), Box::pin(yield_now())).await);
+            drop((file, source));
+            // These would get the memory of the transfers, if it had been freed.
+            let others = [(); 2].map(|()| buffer(&vec![7; 1 << 20]));
+            let read = DirectFile::open(&path).await.unwrap().read(0, 1 << 20).await.unwrap();
+            assert!(*read == *bytes && others.iter().all(|it| **it == *vec![7; 1 << 20]));
+        }
     });
 }

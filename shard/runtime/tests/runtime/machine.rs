@@ -201,22 +201,6 @@ fn pinned_core_runs_on_its_cpu_and_its_blocking_pool_does_not() {
 }
 
 #[test]
-fn memlock_is_reported_with_what_the_buffers_need() {
-    let machine = start(&config(2), |_| async {}).unwrap();
-    let report = machine.memlock();
-    assert_eq!(
-        report.needed,
-        3 * 2 * (4 << 20),
-        "each of three rings locks the buffers of two cores"
-    );
-    assert_eq!(report.after, probe::memlock_limit().soft);
-    if let (Some(before), Some(after)) = (report.before, report.after) {
-        assert!(after >= before);
-    }
-    machine.join().unwrap();
-}
-
-#[test]
 fn streams_repeat_per_seed_core_and_name() {
     let draw = || {
         let numbers = Arc::new([const { AtomicU64::new(0) }; 4]);

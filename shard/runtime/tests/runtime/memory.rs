@@ -27,7 +27,7 @@ fn buffers_are_aligned_in_address_and_capacity() {
 }
 
 #[test]
-fn pool_gives_the_same_memory_again_and_the_heap_when_it_is_used_up() {
+fn pool_reuses_its_memory_and_grows_with_the_load() {
     let small = MachineConfig { buffer_bytes: 1 << 20, ..config(1) };
     let machine = start(&small, |_| async {
         let mut addresses: Vec<_> = (0..100)

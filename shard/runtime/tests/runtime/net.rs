@@ -1,12 +1,21 @@
 //! Tests of listeners and streams.
 
-use crate::harness::run;
-use pyralog_runtime::IoErrorKind;
+use crate::harness::config;
+use futures_util::FutureExt;
 use pyralog_runtime::net::{ListenOptions, Listener, Shutdown, Stream, StreamOptions};
+use pyralog_runtime::{Core, IoErrorKind, MachineConfig, RingFeatures, limits, start};
 use pyralog_runtime::{spawn, time, yield_now};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// Runs `main` with this kernel's features, and again with those of the oldest supported kernel.
+fn run<F: Future<Output = ()> + 'static>(main: impl Fn(Core) -> F + Clone + Send + 'static) {
+    for ring in [RingFeatures::Detected, RingFeatures::Baseline] {
+        let ended = start(&MachineConfig { ring, ..config(1) }, main.clone()).unwrap().join();
+        assert_eq!(ended, Ok(()), "{ring:?}");
+    }
+}
 
 fn any() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
@@ -257,9 +266,8 @@ fn restarted_listener_takes_its_port_back_at_once() {
         let mut client = connect(&listener).await;
         drop(listener.accept().await.unwrap());
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        assert!(listener.accept().now_or_never().is_none());
         drop((client, listener));
-        // The descriptor is closed only after the cancelled accept has left the ring.
-        yield_now().await;
         Listener::bind(address, ListenOptions::default()).unwrap();
     });
 }
@@ -287,4 +295,106 @@ fn connections_come_from_other_threads_while_the_core_sleeps() {
         }
         pyralog_runtime::spawn_blocking(move || client.join().unwrap()).await.unwrap();
     });
+}
+
+/// Returns a connection whose second end waits in a multishot receive, if the kernel has one.
+async fn chatty_pair() -> (Stream, Stream) {
+    let (mut client, mut server) = pair().await;
+    for _ in 0..10 {
+        client.write_all(b"x").await.unwrap();
+        server.read_exact(&mut [0]).await.unwrap();
+    }
+    assert!(server.read(&mut [0]).now_or_never().is_none());
+    (client, server)
+}
+
+#[test]
+fn bytes_stay_in_order_when_small_and_large_transfers_alternate_and_calls_are_dropped() {
+    for seed in 0..8 {
+        run(move |_| async move {
+            let (client, mut server) = chatty_pair().await;
+            let (bytes, mut random) =
+                (Rc::new(pattern(4 << 20, 0)), fastrand::Rng::with_seed(seed));
+            let (sent, mut sizes) = (Rc::clone(&bytes), random.fork());
+            let size = |random: &mut fastrand::Rng| {
+                let most = if random.u8(..) < 8 { 300_000 } else { 600 };
+                random.usize(1..most)
+            };
+            let writing = spawn(async move {
+                let (mut writer, mut rest) = (client.split().1, &sent[..]);
+                while !rest.is_empty() {
+                    let part = [std::io::IoSlice::new(&rest[..size(&mut sizes).min(rest.len())])];
+                    let written = writer.write_some(&part).now_or_never();
+                    rest = &rest[written.map_or(0, Result::unwrap)..];
+                    if sizes.bool() {
+                        yield_now().await;
+                    }
+                }
+            });
+            let (mut received, mut buffer) = (Vec::new(), vec![0; 300_000]);
+            loop {
+                match server.read(&mut buffer[..size(&mut random) * 4 % 299_999 + 1]).now_or_never()
+                {
+                    Some(Ok(0)) => break,
+                    Some(count) => received.extend_from_slice(&buffer[..count.unwrap()]),
+                    None => yield_now().await,
+                }
+            }
+            writing.await.unwrap();
+            assert!(received == *bytes, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn connections_that_hold_all_receive_buffers_do_not_stop_the_others() {
+    run(|_| async {
+        let mut stalled = Vec::new();
+        for _ in 0..limits::RECEIVE_BUFFERS / 8 {
+            stalled.push(chatty_pair().await);
+        }
+        for byte in 0..40 {
+            for (client, _) in &mut stalled {
+                client.write_all(&[byte]).await.unwrap();
+            }
+            yield_now().await;
+        }
+        let (mut client, mut server) = chatty_pair().await;
+        client.write_all(b"y").await.unwrap();
+        server.read_exact(&mut [0]).await.unwrap();
+        for (_, server) in &mut stalled {
+            let mut bytes = [0; 40];
+            server.read_exact(&mut bytes).await.unwrap();
+            assert!(bytes.into_iter().eq(0..40));
+        }
+    });
+}
+
+#[test]
+fn queued_bytes_precede_the_end_of_the_stream() {
+    run(|_| async {
+        for how in [None, Some(Shutdown::Write), Some(Shutdown::Both)] {
+            let (mut client, mut server) = chatty_pair().await;
+            server.write_all(b"first").await.unwrap();
+            server.write_all(b"second").await.unwrap();
+            let _kept = how.map(|how| server.shutdown(how).unwrap()).map(|()| server);
+            let mut bytes = [0; 11];
+            client.read_exact(&mut bytes).await.unwrap();
+            assert_eq!((&bytes, client.read(&mut [0]).await.unwrap()), (b"firstsecond", 0));
+        }
+    });
+}
+
+#[test]
+fn bytes_that_are_queued_when_the_core_ends_are_sent() {
+    let listener = std::net::TcpListener::bind(any()).unwrap();
+    let address = listener.local_addr().unwrap();
+    run(move |_| async move {
+        let mut stream = Stream::connect(address, StreamOptions::default()).await.unwrap();
+        stream.write_all(b"last ").await.unwrap();
+        stream.write_all(b"words").await.unwrap();
+    });
+    for stream in listener.incoming().take(2) {
+        assert_eq!(std::io::read_to_string(stream.unwrap()).unwrap(), "last words");
+    }
 }

@@ -85,7 +85,7 @@ impl Completions for ShardCompletions {
         }
     }
 
-    /// Returns whether the core's buffers exceed its memory budget. The budget is the buffer pool allocated at startup,
+    /// Returns whether the core's buffers exceed its memory budget. The budget is the size of the buffer pool,
     /// plus the bytes that wait to be written. Each tail cache gets a share of the budget, but never less than one
     /// write group. A thousand active partitions together therefore exceed the budget.
     fn is_short(&self) -> bool {

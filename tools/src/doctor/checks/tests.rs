@@ -28,7 +28,6 @@ fn good() -> SystemFacts {
         kernel: Kernel { release: "6.18.44-generic".to_owned(), machine: "x86_64".to_owned() },
         uring: Ok(UringFeatures { operations_missing: vec![], native_workers: true }),
         memlock: UNLIMITED,
-        memlock_needed: 192 << 20,
         file_size: UNLIMITED,
         open_files: limit(65_536),
         cpus: 4,
@@ -97,8 +96,7 @@ fn old_kernels_and_missing_operations_fail() {
 #[test]
 fn limits_that_are_too_low_say_which_to_raise() {
     assert_eq!(trouble(|facts| facts.memlock = limit(511 << 10)), "fail memlock");
-    assert_eq!(trouble(|facts| facts.memlock = limit((192 << 20) - 1)), "warn memlock");
-    let fits = run_all_checks(&SystemFacts { memlock: limit(192 << 20), ..good() });
+    let fits = run_all_checks(&SystemFacts { memlock: limit(512 << 10), ..good() });
     assert!(fits.iter().all(|verdict| verdict.level == Level::Ok), "{fits:?}");
     assert_eq!(trouble(|facts| facts.file_size = limit(1 << 20)), "fail file size");
     assert_eq!(trouble(|facts| facts.file_size = limit(2 << 30)), "fail file size");
