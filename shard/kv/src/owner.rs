@@ -229,6 +229,27 @@ impl SpacePartition {
         self.waiters.add(Waiter { ticket, asked, header, answered, wait, lease: u64::MAX });
     }
 
+    /// Executes a request like [`Self::run`], and returns its response.
+    ///
+    /// # Panics
+    /// Panics if the request may block.
+    pub fn run_at_once(
+        &mut self,
+        ticket: Ticket,
+        asked: AskSpace,
+        payload: &[u8],
+        has_gone: &dyn Fn(Ticket) -> bool,
+    ) -> PartitionResponse {
+        assert_eq!(asked.client, 0, "only a request without a client never blocks");
+        self.run(ticket, asked, payload, has_gone);
+        let mut response = self.answers.pop().expect("its response is the last");
+        assert_eq!(response.ticket, ticket);
+        if response.replies.len() > UNSPLIT_BYTES_MAX {
+            self.transfers.keep(&mut response, self.table.random.u32(..), self.table.now());
+        }
+        response
+    }
+
     /// After a command has run, retries the commands that are blocked on the keys that it changed.
     fn retry_blocked_commands(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
@@ -320,7 +341,7 @@ impl SpacePartition {
         for large in self.answers.iter_mut().filter(|it| it.replies.len() > UNSPLIT_BYTES_MAX) {
             self.transfers.keep(large, self.table.random.u32(..), self.table.now());
         }
-        std::mem::take(&mut self.answers)
+        self.answers.drain(..).collect()
     }
 
     /// Returns whether any [published](Self::published) messages are waiting to be forwarded.

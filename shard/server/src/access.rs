@@ -71,6 +71,14 @@ pub(crate) enum CompletionAction {
     Record(Box<audit::AuditedChange>),
 }
 
+impl CompletionAction {
+    /// Returns the action for key-value commands. The reply to a write is delivered even after a revocation, because it
+    /// may hold the only copy of a popped value.
+    pub(crate) fn after_commands(asked: pyralog_wire::message::AskSpace) -> Self {
+        if asked.may_write { Self::Charge } else { Self::Deliver(asked.log) }
+    }
+}
+
 /// Authorizes a request. Returns the request if the caller should execute it. Otherwise this function sends the
 /// response itself, either immediately or from a spawned task.
 pub(crate) async fn admit(
@@ -132,6 +140,9 @@ async fn authorize_request(
     };
     if let Some(standing) = &standing {
         required_permissions::check(shard, visitor, &standing.rights, request, payload)?;
+        if let Request::AskSpace(asked) = request {
+            visitor.remember_grant(shard, *asked);
+        }
         if let Some(meter) = &standing.meter {
             Box::pin(meter.admit(shard, visitor, request, payload.len())).await?;
         }
@@ -156,11 +167,8 @@ async fn authorize_request(
         (Request::FetchKey(fetch), _) => {
             Ok(AccessDecision::Execute(CompletionAction::Deliver(fetch.log)))
         }
-        (Request::AskSpace(asked), _) if asked.may_write => {
-            Ok(AccessDecision::Execute(CompletionAction::Charge))
-        }
         (Request::AskSpace(asked), _) => {
-            Ok(AccessDecision::Execute(CompletionAction::Deliver(asked.log)))
+            Ok(AccessDecision::Execute(CompletionAction::after_commands(*asked)))
         }
         _ => {
             let change = audit::AuditedChange::of(shard, visitor, request, payload);

@@ -206,7 +206,40 @@ pub(crate) fn handle_space_request(
     spawn(waiting).detach(); // The task owns the request.
 }
 
+/// The response to executed commands, which may not be sent yet.
+pub(crate) struct HeldResponse(Rc<Table>, PartitionResponse);
+
+/// Executes commands that cannot block. Returns `None`, without an effect, if the partition has no loaded table.
+pub(crate) fn try_execute(
+    shard: &Rc<Shard>,
+    owned: &Rc<OwnedPartition>,
+    asked: AskSpace,
+    commands: &[u8],
+) -> Option<Result<PartitionResponse, HeldResponse>> {
+    let table = table(shard, owned).filter(|it| !it.owner.borrow().is_loading())?;
+    let ticket = table.next_ticket.replace(table.next_ticket.get() + 1);
+    let answer = table.step(shard, |owner| {
+        owner.run_at_once(ticket, asked, commands, &|it| table.is_request_cancelled(it))
+    });
+    let is_ready = answer.version <= table.kept.get() && !table.needs_confirmation(&answer);
+    Some(if is_ready { Ok(answer) } else { Err(HeldResponse(table, answer)) })
+}
+
+impl HeldResponse {
+    /// Sends the response to `pending` as soon as that is allowed.
+    pub(crate) fn respond_to(self, pending: PendingRequest) {
+        let Self(table, answer) = self;
+        table.pending.borrow_mut().insert(answer.ticket, pending);
+        table.respond_when_appended(answer);
+    }
+}
+
 impl Table {
+    /// Returns whether a reply that waits for no append may be sent only after the leadership has been confirmed.
+    fn needs_confirmation(&self, answer: &PartitionResponse) -> bool {
+        self.epoch.is_some() && answer.version > 0
+    }
+
     fn is_lasting(&self) -> bool {
         self.kept.get() < u64::MAX
     }
@@ -286,7 +319,7 @@ impl Table {
         if answer.version > self.kept.get() {
             return self.held.borrow_mut().push(answer);
         }
-        if self.epoch.is_none() || answer.version == 0 {
+        if !self.needs_confirmation(&answer) {
             return self.send(answer);
         }
         // This reply needed no append, so nothing has proven that this node is still the leader. Confirm the leadership

@@ -11,6 +11,6 @@ pub mod limits;
 mod session;
 
 pub use session::{
-    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, RedisConnection, RedisNode,
-    ResponseFuture, Topology,
+    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, Execution, RedisConnection,
+    RedisNode, ResponseFuture, Topology,
 };

@@ -29,7 +29,7 @@ use pyralog_kv::commands::{self, Command, CommandResult, CommandRouting, Effect,
 use pyralog_kv::limits::TRANSFER_BYTES_MAX;
 use pyralog_kv::reply::ReplyWriter;
 use pyralog_kv::request::{self, CommandParseError};
-use pyralog_wire::message::SpaceInfo;
+use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, Request, Response};
 
@@ -53,8 +53,19 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 /// A future that resolves to the response to a request and its payload.
 pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
 
+/// The state of commands that were passed to [`Core::execute`].
+pub enum Execution {
+    /// The first commands were executed, with these replies.
+    Done(SpaceAnswered, Vec<u8>),
+    /// The response must be awaited.
+    Pending(ResponseFuture),
+}
+
 /// The core that serves a connection. It executes requests on behalf of the client.
 pub trait Core {
+    /// Executes commands on a partition, at once if possible.
+    fn execute(&self, asked: AskSpace, commands: &Rc<Vec<u8>>) -> Execution;
+
     /// Submits a request when the returned future is first polled.
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture;
 

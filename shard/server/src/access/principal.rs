@@ -8,7 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use pyralog_log::ids::Timestamp;
+use pyralog_log::ids::{LogId, Timestamp};
+use pyralog_wire::message::AskSpace;
 use pyralog_wire::rights::Rights;
 use pyralog_wire::scram::{Random, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
@@ -38,6 +39,8 @@ pub(crate) struct Principal {
     /// The cached rights, with the catalog version at which they were looked up.
     authorization: RefCell<Option<(u64, Rc<AccountAuthorization>)>>,
     permit: RefCell<Option<ConnectionPermit>>,
+    /// The catalog version, the key-value space and the write access of the last authorized commands.
+    grant: Cell<Option<(u64, LogId, bool)>>,
 }
 
 /// The credential with which a principal has authenticated.
@@ -81,6 +84,24 @@ impl Principal {
         self.has_unaudited_certificate.set(false);
         self.authorization.take();
         self.permit.take();
+        self.grant.take();
+    }
+
+    /// Records that the Service has just authorized these commands. A quota or an expiry requires a new decision for
+    /// each request, so nothing is recorded for such an account.
+    pub(super) fn remember_grant(&self, shard: &Shard, asked: AskSpace) {
+        let known = self.authorization.borrow();
+        let lasting = known.as_ref().filter(|(version, it)| {
+            *version == shard.catalog.borrow().version()
+                && it.meter.is_none()
+                && it.expires.is_none()
+        });
+        self.grant.set(lasting.map(|(version, _)| (*version, asked.log, asked.may_write)));
+    }
+
+    /// Returns whether the Service has authorized such commands since the catalog last changed.
+    pub(crate) fn was_granted(&self, shard: &Shard, asked: AskSpace) -> bool {
+        self.grant.get() == Some((shard.catalog.borrow().version(), asked.log, asked.may_write))
     }
 
     /// Returns the authenticated account name, if any.

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use pyralog_runtime::net::{Listener, Peers, Shutdown, Stream};
+use pyralog_runtime::net::{Accepted, Listener, Peers, Shutdown, Stream};
 use pyralog_runtime::{IoErrorKind, spawn, time};
 use pyralog_wire::{Correlation, ErrorCode, ErrorReply, encode_error};
 
@@ -15,6 +15,7 @@ use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE
 use crate::metrics::Counter;
 use crate::protocols::kafka;
 use crate::protocols::redis;
+use crate::shard::message::Message;
 use crate::shard::{Phase, Shard};
 
 /// Accepts connections until the core is quiesced. Dropping the future loses no accepted connection.
@@ -23,20 +24,39 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
         shard.until_caught_up().await;
     }
     let refusing = Rc::new(Cell::new(0_usize));
+    let number = listener.local_addr().map_or(0, |address| address.port());
     loop {
         let changed = shard.phase_changed();
         if shard.phase() >= Phase::Quiesced {
             return;
         }
-        match run_until_interrupted(changed, listener.accept()).await {
+        match run_until_interrupted(changed, listener.accept_unattached()).await {
             None => {}
-            Some(Ok(stream)) => admit(&shard, stream, port, &refusing),
+            Some(Ok(accepted)) => {
+                let is_redis = port == ListenerKind::Redis;
+                if let Some(to) = is_redis.then(|| redis::better_core(&shard, number)).flatten() {
+                    shard.post(to, Message::RedisClient { accepted, may_return: true });
+                } else if let Ok(stream) = accepted.attach() {
+                    admit(&shard, stream, port, &refusing);
+                }
+            }
             Some(Err(error)) if error.kind() == IoErrorKind::ConnectionReset => {}
             Some(Err(error)) => {
                 tracing::warn!(shard = shard.index, %error, "cannot accept connections for now");
                 time::sleep(ACCEPT_RETRY).await;
             }
         }
+    }
+}
+
+/// Admits a Redis client that the core `from` has accepted. If this core is full, it may return the client to that core.
+pub(crate) fn adopt(shard: &Rc<Shard>, from: usize, accepted: Accepted, may_return: bool) {
+    if may_return && shard.spaces.connections.get() >= shard.config.limits.connections_max {
+        shard.post(from, Message::RedisClient { accepted, may_return: false });
+    } else if shard.phase() < Phase::Quiesced
+        && let Ok(stream) = accepted.attach()
+    {
+        admit(shard, stream, ListenerKind::Redis, &Rc::default());
     }
 }
 
@@ -59,7 +79,7 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
         } else if port == ListenerKind::Kafka {
             spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
         } else {
-            spawn(redis::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
+            spawn(redis::serve(shard, stream)).detach(); // The task counts as a connection until it ends.
         }
         return;
     }

@@ -12,24 +12,26 @@ use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_log::durability::Durability;
+use pyralog_log::ids::PartitionId;
 use pyralog_resp::limits::{BACKLOG_BYTES_MAX, STALL_TIME_MAX};
 use pyralog_resp::{
-    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, RedisConnection,
+    ClientQuery, ClientRegistry, ClientReport, ConnectionHandle, Core, Execution, RedisConnection,
     ResponseFuture, Topology,
 };
 use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
-use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
+use pyralog_wire::message::{AskSpace, CreateSpace, SpaceConfig, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::service::GuestAction;
-use pyralog_wire::{ErrorReply, Request};
+use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::access::{self, Principal, audit, quota};
 use crate::config::DataConfig;
 use crate::connection::ListenerKind;
 use crate::metrics::Counter;
-use crate::service::Payload;
-use crate::service::local_requests::{submit_request_as, submit_request_for};
+use crate::ownership;
+use crate::service::local_requests::{submit_request_as, submit_request_for, try_execute_commands};
+use crate::service::{CoreReply, Payload};
 use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 use crate::spaces;
@@ -61,17 +63,30 @@ fn ask(
 ) -> ResponseFuture {
     let shard = Rc::clone(shard);
     Box::pin(async move {
-        let reply = submit_request_as(&shard, visitor, request, &*payload).await.await?;
-        Ok(match reply.payload {
-            Payload::Bytes(mut pieces) if pieces.len() == 1 => {
-                (reply.response, pieces.remove(0).into())
-            }
-            payload => (reply.response, payload.pieces().collect::<Vec<_>>().concat()),
-        })
+        submit_request_as(&shard, visitor, request, &*payload).await.await.map(flatten)
     })
 }
 
+fn flatten(reply: CoreReply) -> (Response, Vec<u8>) {
+    match reply.payload {
+        Payload::Bytes(mut pieces) if pieces.len() == 1 => {
+            (reply.response, pieces.remove(0).into())
+        }
+        payload => (reply.response, payload.pieces().collect::<Vec<_>>().concat()),
+    }
+}
+
 impl Core for RedisCore {
+    fn execute(&self, asked: AskSpace, commands: &Rc<Vec<u8>>) -> Execution {
+        match try_execute_commands(&self.shard, &self.principal, asked, commands) {
+            Some(Either::Left(done)) => Execution::Done(done.answered, done.replies),
+            Some(Either::Right(held)) => {
+                Execution::Pending(Box::pin(async { held.await.map(flatten) }))
+            }
+            None => Execution::Pending(self.ask(asked.into(), Rc::clone(commands))),
+        }
+    }
+
     fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture {
         ask(&self.shard, Some(Rc::clone(&self.principal)), request, payload)
     }
@@ -221,20 +236,39 @@ impl Drop for RedisCore {
     }
 }
 
-/// Serves one connection until it closes.
-pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
-    let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
+/// Returns the core that should serve a client who has connected to `port`, if that is another core.
+///
+/// A node with a single key-value partition executes every command on one core, so serving the connection there saves
+/// two messages per request. TLS stays on the accepting core, because it costs more than those messages.
+pub(crate) fn better_core(shard: &Shard, port: u16) -> Option<usize> {
+    let catalog = shard.catalog.borrow();
+    let mut spaces = catalog.spaces();
+    let only = spaces.next().filter(|it| it.partitions == 1 && spaces.next().is_none())?;
+    let is_fixed = shard.certificates.current().is_some()
+        || shard.listening.borrow().for_redis.contains(&port);
+    let owner = ownership::owner(only.log, PartitionId::ZERO, shard.shards);
+    (!is_fixed && owner != shard.index).then_some(owner)
+}
+
+/// Returns the task that serves one connection until it closes. The connection counts as open from this call on.
+pub(crate) fn serve(shard: &Rc<Shard>, stream: Stream) -> impl Future<Output = ()> + use<> {
+    let unknown = SocketAddr::from(([0; 4], 0)); // The client has disconnected, which the first read reports.
     let visitor = Principal::new("redis", stream.peer_addr().ok());
     visitor.is_paced.set(true);
     shard.spaces.connections.update(|open| open + 1);
     shard.metrics.add(Counter::Connections, 1);
     let here = RedisCore {
-        shard: Rc::clone(&shard),
-        principal: Rc::clone(&visitor),
-        peer: stream.peer_addr().unwrap_or(SocketAddr::from(([0; 4], 0))),
-        reached,
+        shard: Rc::clone(shard),
+        principal: visitor,
+        peer: stream.peer_addr().unwrap_or(unknown),
+        reached: stream.local_addr().unwrap_or(unknown),
         known: RefCell::default(),
     };
+    serve_session(here, stream)
+}
+
+async fn serve_session(here: RedisCore, stream: Stream) {
+    let (shard, visitor) = (Rc::clone(&here.shard), Rc::clone(&here.principal));
     let mut session = RedisConnection::new(Rc::new(here), rng::entropy_u64());
     let Some(stream) = crate::connection::tls::accept(&shard, stream, ListenerKind::Redis).await
     else {

@@ -6,17 +6,21 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use futures_util::future::Either;
+use pyralog_kv::PartitionResponse;
+use pyralog_kv::limits::COMMAND_BYTES_MAX;
 use pyralog_runtime::channel::{Event, Listener, OnceReceiver, OnceSender, oneshot};
-use pyralog_wire::message::Append;
+use pyralog_runtime::time;
+use pyralog_wire::message::{Append, AskSpace};
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, Kind, Request};
 
-use super::{Caller, Outcome, PendingRequest};
+use super::{Caller, Outcome, PendingRequest, RequestRoute};
 use crate::access::audit::AuditedChange;
 use crate::access::{CompletionAction, Principal};
 use crate::partitions::OwnedPartition;
-use crate::request;
 use crate::shard::{Phase, Shard};
+use crate::{request, spaces};
 
 #[derive(Debug)]
 struct LocalCaller {
@@ -75,11 +79,7 @@ async fn submit(
     // A stopping node must still be able to cancel its blocking commands on other nodes.
     let may_cancel =
         principal.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
-    let (sender, receiver) = oneshot();
-    let sender = RefCell::new(Some(sender));
-    let asking = Rc::new(LocalCaller { sender, cancelled: Event::new(), principal });
-    let caller = Rc::<LocalCaller>::clone(&asking);
-    let mut pending = PendingRequest::new(shard, caller, 0, request.kind());
+    let (mut pending, response) = new_request(shard, principal, request.kind());
     pending.on_completion = on_completion;
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
@@ -89,7 +89,51 @@ async fn submit(
         }
         Ok(()) => super::handle_request(pending, request, payload.as_ref()).await,
     }
-    ResponseFuture { receiver, caller: asking }
+    response
+}
+
+fn new_request(
+    shard: &Rc<Shard>,
+    principal: Option<Rc<Principal>>,
+    kind: Kind,
+) -> (PendingRequest, ResponseFuture) {
+    let (sender, receiver) = oneshot();
+    let sender = RefCell::new(Some(sender));
+    let caller = Rc::new(LocalCaller { sender, cancelled: Event::new(), principal });
+    let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&caller), 0, kind);
+    (pending, ResponseFuture { receiver, caller })
+}
+
+/// Executes key-value commands directly on a table of this core, if the Service has already authorized such a request
+/// and need not count it. Returns the response, or a future if the replies must wait. Returns `None`, without an effect,
+/// if the commands must be submitted as a request.
+pub(crate) fn try_execute_commands(
+    shard: &Rc<Shard>,
+    principal: &Rc<Principal>,
+    asked: AskSpace,
+    commands: &[u8],
+) -> Option<Either<PartitionResponse, ResponseFuture>> {
+    let is_plain = asked.client == 0 && commands.len() <= COMMAND_BYTES_MAX;
+    if !(is_plain && shard.phase() == Phase::Serving && principal.was_granted(shard, asked)) {
+        return None;
+    }
+    let RequestRoute::Partition(owned) = shard.leader(asked.log, asked.partition) else {
+        return None;
+    };
+    let started = time::now();
+    Some(match spaces::try_execute(shard, &owned, asked, commands)? {
+        Ok(response) => {
+            shard.metrics.record_request(Kind::AskSpace, time::now().since(started));
+            Either::Left(response)
+        }
+        Err(held) => {
+            let (mut pending, response) =
+                new_request(shard, Some(Rc::clone(principal)), Kind::AskSpace);
+            pending.on_completion = CompletionAction::after_commands(asked);
+            held.respond_to(pending);
+            Either::Right(response)
+        }
+    })
 }
 
 /// Appends to a partition of this core, and never forwards to another leader. Returns `None` if there is no buffer
@@ -100,15 +144,9 @@ pub(crate) fn append_here(
     append: Append,
     batches: &[u8],
 ) -> Option<ResponseFuture> {
-    let (sender, receiver) = oneshot();
-    let caller = Rc::new(LocalCaller {
-        sender: RefCell::new(Some(sender)),
-        cancelled: Event::new(),
-        principal: None,
-    });
-    let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&caller), 0, Kind::Append);
+    let (pending, response) = new_request(shard, None, Kind::Append);
     match request::append::submit_to_partition(pending, owned, append, None, batches) {
-        Ok(()) => Some(ResponseFuture { receiver, caller }),
+        Ok(()) => Some(response),
         Err(refused) => {
             refused.pending.refuse(super::busy(refused.reason));
             None

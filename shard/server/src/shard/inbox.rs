@@ -61,8 +61,14 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         (Message::QuotaUsage(used), Origin::Shard(from)) => {
             shard.access.meters.apply_usage_report(from, used);
         }
+        (Message::RedisClient { accepted, may_return }, Origin::Shard(from)) => {
+            crate::connection::accept::adopt(shard, from, accepted, may_return);
+        }
         (
-            Message::Forward(_) | Message::Request { .. } | Message::QuotaUsage(_),
+            Message::Forward(_)
+            | Message::Request { .. }
+            | Message::QuotaUsage(_)
+            | Message::RedisClient { .. },
             Origin::External,
         ) => {
             debug_assert!(false, "only cores send this message; threads use `Message::Thread`");

@@ -19,6 +19,7 @@ use pyralog_replication::counters::{Command as CounterChange, CounterReservation
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 use pyralog_replication::raft::LeaderLease;
+use pyralog_runtime::net::Accepted;
 use pyralog_wire::message::{
     CounterInfo, ListCounters, NodeEndpoints, PartitionEpoch, PartitionInfo, PartitionUsage,
     ReplicaDescription, ReplicaStatus, SealedReplica, ShardAddress, ShardStats,
@@ -62,6 +63,13 @@ pub(crate) enum Message {
     Cancel(u64),
     /// The quota usage on the sender's core, for each user that has a quota.
     QuotaUsage(Vec<(String, Usage)>),
+    /// A Redis connection for the receiver to serve.
+    RedisClient {
+        /// The connection.
+        accepted: Accepted,
+        /// Whether the receiver may send it back, if it has no room.
+        may_return: bool,
+    },
 }
 
 /// The channel that returns a snapshot to a thread, which waits for it with a timeout.

@@ -12,7 +12,7 @@ use pyralog_wire::message::{AskSpace, SpaceAnswered};
 use pyralog_wire::resp::{Reply, write_command};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
-use super::{Core, RETRY_BACKOFF};
+use super::{Core, Execution, RETRY_BACKOFF};
 
 /// The outcome of sending commands to a partition: how many were executed, and their encoded replies.
 pub(super) type Replies = Result<(SpaceAnswered, Vec<u8>), CommandError>;
@@ -93,7 +93,10 @@ impl Target {
             // therefore starts a new series of retries with a new deadline.
             let accepted = deadline.as_ref().map(|_| core.sleep(PATIENCE));
             let outcome = match authority {
-                Authority::Client => core.ask(asked.into(), Rc::clone(&commands)),
+                Authority::Client => match core.execute(asked, &commands) {
+                    Execution::Done(answered, replies) => return Ok((answered, replies)),
+                    Execution::Pending(outcome) => outcome,
+                },
                 Authority::Server => core.ask_as_server(asked.into(), Rc::clone(&commands)),
             };
             let outcome = outcome.await;
