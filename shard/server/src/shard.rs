@@ -338,6 +338,11 @@ impl Shard {
         }
     }
 
+    /// Returns whether messages are waiting for room in a lane.
+    pub(crate) fn has_full_lane(&self) -> bool {
+        !self.overflow.borrow().is_empty()
+    }
+
     /// Sends the messages that [`Shard::post`] has queued. Runs until the core ends.
     pub(crate) async fn flush_queued_messages(&self) {
         loop {

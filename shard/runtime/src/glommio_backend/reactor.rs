@@ -168,8 +168,7 @@ impl Reactor {
         world.bell.unregister();
     }
 
-    /// Executes an operation that has one completion. Dropping the future cancels a poll or a read. A write continues,
-    /// because the kernel would interrupt it midway.
+    /// Executes an operation that has one completion. Dropping the future cancels it, unless it is a write.
     pub(super) async fn execute<D: AsFd + 'static>(
         &self,
         descriptor: D,
@@ -177,7 +176,7 @@ impl Reactor {
     ) -> Completion {
         let (sender, receiver) = oneshot();
         let awaited = Rc::new(Awaited { descriptor, sender: Cell::new(Some(sender)) });
-        let may_cancel = !matches!(operation, Operation::Write { .. });
+        let may_cancel = operation.may_be_cancelled();
         let key = self.ring.start(operation, Rc::<Awaited<D>>::clone(&awaited));
         let _guard = may_cancel.then(|| CancelOnDrop(&self.ring, key, awaited));
         receiver

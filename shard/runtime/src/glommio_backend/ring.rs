@@ -26,6 +26,10 @@ use std::time::Duration;
 
 /// Linux's `MSG_NOSIGNAL`: sending to a disconnected peer returns an error instead of raising a signal.
 pub(super) const MSG_NOSIGNAL: i32 = 0x4000;
+/// Linux's `MSG_DONTWAIT`. Without it, a send to a full socket can occupy a kernel thread.
+const MSG_DONTWAIT: i32 = 0x40;
+/// The duration of [`Operation::Pause`].
+static PAUSE: Timespec = Timespec::new().nsec(2_000_000);
 /// The id of the only group of provided buffers.
 const BUFFER_GROUP: u16 = 0;
 /// The user data of a cancellation, whose own completion is ignored. No key is this large.
@@ -33,9 +37,13 @@ const CANCELLATION: u64 = u64::MAX;
 
 /// An operation on a descriptor.
 pub(super) enum Operation {
+    /// Waits for events. It also ends if the peer has shut down its sending direction, whatever the events are.
     Poll(PollFlags),
+    /// Waits for 2 ms, and then fails with `ETIME`.
+    Pause,
     /// Receives into provided buffers, with one completion per buffer, until it fails or is cancelled.
     Receive,
+    /// Sends what the socket accepts without waiting.
     Send(Vec<u8>),
     Read {
         position: u64,
@@ -92,6 +100,13 @@ pub(super) struct Received {
     unread: Range<usize>,
 }
 
+impl Operation {
+    /// Returns whether the operation may be cancelled. The kernel could interrupt a write midway.
+    pub(super) fn may_be_cancelled(&self) -> bool {
+        !matches!(self, Self::Write { .. })
+    }
+}
+
 impl Ring {
     /// Creates a ring that only the current thread may use.
     pub(super) fn new(features: RingFeatures) -> io::Result<Self> {
@@ -126,10 +141,11 @@ impl Ring {
         let key = operations.insert((operation, owner));
         let entry = match &mut operations[key].0 {
             Operation::Poll(events) => opcode::PollAdd::new(fd, events.bits().into()).build(),
+            Operation::Pause => opcode::Timeout::new(&raw const PAUSE).build(),
             Operation::Receive => opcode::RecvMulti::new(fd, BUFFER_GROUP).build(),
-            Operation::Send(bytes) => {
-                opcode::Send::new(fd, bytes.as_ptr(), len(bytes)).flags(MSG_NOSIGNAL).build()
-            }
+            Operation::Send(bytes) => opcode::Send::new(fd, bytes.as_ptr(), len(bytes))
+                .flags(MSG_NOSIGNAL | MSG_DONTWAIT)
+                .build(),
             Operation::Read { position, memory } => {
                 let (len, start) = (len(memory.bytes()), memory.bytes_mut().as_mut_ptr());
                 opcode::Read::new(fd, start, len).offset(*position).build()
@@ -161,9 +177,10 @@ impl Ring {
     }
 
     /// Submits the queued operations, waits up to `wait` for a completion, and passes all completions to their owners.
-    pub(super) fn enter(&self, wait: Duration) {
+    pub(super) fn enter(&self, mut wait: Duration) {
         loop {
-            let is_complete = self.submit(wait);
+            // Only the first call may wait, because its completions can wake tasks.
+            let is_complete = self.submit(std::mem::take(&mut wait));
             while let Some(entry) = self.next_completion() {
                 self.dispatch(&entry);
             }
@@ -225,7 +242,11 @@ impl Ring {
     /// Submits the queued operations, cancels those that would wait, and returns when all have ended.
     pub(super) fn drain(&self) {
         while !self.operations.borrow().is_empty() {
-            self.operations.borrow().iter().for_each(|(key, _)| self.cancel(OperationKey(key)));
+            for (key, (operation, _)) in self.operations.borrow().iter() {
+                if operation.may_be_cancelled() {
+                    self.cancel(OperationKey(key));
+                }
+            }
             self.enter(Duration::ZERO);
             if !self.operations.borrow().is_empty() && !self.has_work() {
                 self.enter(Duration::from_millis(10)); // A transfer that has reached the disk cannot be cancelled.

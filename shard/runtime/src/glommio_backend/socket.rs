@@ -60,14 +60,15 @@ struct Input {
     reader: Option<Waker>,
 }
 
-/// Invariant: the socket is written directly only while no send is in progress.
+/// Invariant: bytes are queued only while an operation is pending, and the socket is written directly only if none is.
 #[derive(Default)]
 struct Output {
-    is_sending: bool,
+    /// The send in progress, or the wait for room in the socket.
+    pending: Option<OperationKey>,
+    /// The number of bytes that the send in progress holds.
+    sending_bytes: usize,
     /// The bytes that follow those of the send in progress.
     queued: Vec<u8>,
-    /// The poll that waits for room in the socket.
-    pending: Option<OperationKey>,
     error: Option<io::Error>,
     /// Whether the write direction is shut down, or will be once the queued bytes are sent.
     is_shut_down: bool,
@@ -210,13 +211,12 @@ impl Stream {
             connection.send_queued(&mut output);
             return Poll::Ready(Ok(len));
         }
-        if !output.is_sending && output.pending.is_none() {
+        if output.pending.is_none() {
             match SockRef::from(&connection.socket).send_vectored_with_flags(parts, MSG_NOSIGNAL) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 sent => return Poll::Ready(sent),
             }
-            let owner = Rc::<Connection>::clone(connection);
-            output.pending = Some(ring.start(Operation::Poll(PollFlags::OUT), owner));
+            connection.start_output(&mut output, Operation::Poll(PollFlags::OUT));
         }
         park(&mut output.writer, context)
     }
@@ -226,8 +226,8 @@ impl Stream {
         let (socket, mut output) = (&self.open.0.socket, self.open.0.output.borrow_mut());
         output.is_shut_down |= how != Shutdown::Read;
         match how {
-            Shutdown::Write if output.is_sending => Ok(()),
-            Shutdown::Both if output.is_sending => {
+            Shutdown::Write if output.has_unsent_bytes() => Ok(()),
+            Shutdown::Both if output.has_unsent_bytes() => {
                 output.writer.take().into_iter().for_each(Waker::wake);
                 socket.shutdown(Shutdown::Read)
             }
@@ -248,11 +248,12 @@ impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let Connection { socket, reactor, input, output } = &*self.0;
         let (input, mut output) = (input.take(), output.borrow_mut());
-        for key in input.pending.into_iter().chain(output.pending) {
+        let idle_wait = output.pending.filter(|_| !output.has_unsent_bytes());
+        for key in input.pending.into_iter().chain(idle_wait) {
             reactor.ring.cancel(key);
         }
         output.writer = None;
-        if output.is_sending {
+        if output.has_unsent_bytes() {
             // The send keeps the socket open, so a peer that reads nothing must not make it last forever. An error means
             // that the connection is already closed.
             SockRef::from(socket).set_tcp_user_timeout(Some(CLOSING_TIME_MAX)).ok();
@@ -282,34 +283,55 @@ impl Input {
     }
 }
 
+impl Output {
+    fn has_unsent_bytes(&self) -> bool {
+        self.sending_bytes + self.queued.len() > 0
+    }
+}
+
 impl Connection {
+    fn start_output(self: &Rc<Self>, output: &mut Output, operation: Operation) {
+        output.pending = Some(self.reactor.ring.start(operation, Rc::<Self>::clone(self)));
+    }
+
     fn send_queued(self: &Rc<Self>, output: &mut Output) {
-        if !output.is_sending && !output.queued.is_empty() {
+        if output.pending.is_none() && !output.queued.is_empty() {
             let bytes = std::mem::take(&mut output.queued);
-            self.reactor.ring.start(Operation::Send(bytes), Rc::<Self>::clone(self));
-            output.is_sending = true;
+            output.sending_bytes = bytes.len();
+            self.start_output(output, Operation::Send(bytes));
         }
     }
 
-    fn complete_send(self: &Rc<Self>, mut bytes: Vec<u8>, result: io::Result<usize>) {
+    fn complete_output(self: &Rc<Self>, operation: Operation, result: io::Result<usize>) {
         let mut output = self.output.borrow_mut();
-        output.is_sending = false;
-        match result {
-            Ok(sent) => {
-                bytes.drain(..sent);
+        let had_unsent_bytes = output.has_unsent_bytes();
+        (output.pending, output.sending_bytes) = (None, 0);
+        let room = usize::from((PollFlags::OUT | PollFlags::ERR | PollFlags::HUP).bits());
+        match operation {
+            Operation::Send(mut bytes) => {
+                bytes.drain(..*result.as_ref().unwrap_or(&0));
                 bytes.append(&mut output.queued);
                 output.queued = bytes;
-                self.send_queued(&mut output);
-                if output.is_shut_down && !output.is_sending {
-                    self.socket.shutdown(Shutdown::Write).ok(); // An error means that the peer has disconnected.
-                }
+            }
+            // The peer has shut down its sending direction, so every poll would end at once.
+            Operation::Poll(_) if result.as_ref().is_ok_and(|events| events & room == 0) => {
+                return self.start_output(&mut output, Operation::Pause);
+            }
+            _ => {}
+        }
+        match result.map_err(|error| (Errno::from_io_error(&error), error)) {
+            Ok(_) | Err((Some(Errno::TIME), _)) => self.send_queued(&mut output),
+            Err((Some(Errno::AGAIN), _)) => {
+                self.start_output(&mut output, Operation::Poll(PollFlags::OUT));
             }
             // No later bytes may follow the lost ones.
-            Err(error) => {
+            Err((_, error)) => {
                 (output.error, output.is_shut_down) = (Some(error), true);
                 output.queued.clear();
-                self.socket.shutdown(Shutdown::Write).ok(); // An error means that the peer has disconnected.
             }
+        }
+        if output.is_shut_down && had_unsent_bytes && !output.has_unsent_bytes() {
+            self.socket.shutdown(Shutdown::Write).ok(); // An error means that the peer has disconnected.
         }
         output.writer.take().into_iter().for_each(Waker::wake);
     }
@@ -347,12 +369,11 @@ impl AsFd for Connection {
 impl Owner for Connection {
     fn complete(self: Rc<Self>, completion: Completion) {
         match completion.ended {
-            Some(Operation::Send(bytes)) => self.complete_send(bytes, completion.result),
-            Some(Operation::Poll(PollFlags::OUT)) => {
-                let mut output = self.output.borrow_mut();
-                output.pending = None;
-                output.writer.take().into_iter().for_each(Waker::wake);
-            }
+            Some(
+                operation @ (Operation::Send(_)
+                | Operation::Poll(PollFlags::OUT)
+                | Operation::Pause),
+            ) => self.complete_output(operation, completion.result),
             // The result of a poll is a set of events, and the next read reports any error.
             Some(Operation::Poll(_)) => {
                 self.complete_read(Completion { result: Ok(0), ..completion })

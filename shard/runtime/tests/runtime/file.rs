@@ -48,7 +48,7 @@ fn first_file_of_a_core_may_be_empty() {
         empty.close().await.unwrap();
         file.close().await.unwrap();
         let names: Vec<_> = file::list_dir(&dir).await.unwrap();
-        assert_eq!(names.len(), 2, "the probe file is gone: {names:?}");
+        assert_eq!(names.len(), 2, "{names:?}");
     });
 }
 

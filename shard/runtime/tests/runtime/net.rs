@@ -398,3 +398,43 @@ fn bytes_that_are_queued_when_the_core_ends_are_sent() {
         assert_eq!(std::io::read_to_string(stream.unwrap()).unwrap(), "last words");
     }
 }
+
+#[test]
+fn a_full_socket_of_a_half_closed_peer_loses_no_bytes_and_is_not_polled_in_every_turn() {
+    for part_bytes in [1000, 100_000] {
+        run(move |_| async move {
+            let (mut client, server) = pair().await;
+            client.shutdown(Shutdown::Write).unwrap();
+            let (mut writer, mut sent) = (server.split().1, 0);
+            let bytes = pattern(part_bytes, 0);
+            let part = [std::io::IoSlice::new(&bytes)];
+            let (mut expected, mut idle_turns) = (Vec::new(), 0);
+            while idle_turns < 10 {
+                let count = writer.write_some(&part).now_or_never().map_or(0, Result::unwrap);
+                expected.extend_from_slice(&bytes[..count]);
+                (sent, idle_turns) = (sent + count, if count == 0 { idle_turns + 1 } else { 0 });
+                yield_now().await;
+            }
+            // A waiting write is retried at most once per pause of 2 ms, however many turns the core makes.
+            let (started, mut polls) = (time::now(), 0);
+            let mut waiting = Box::pin(writer.write_some(&part));
+            let counting = std::future::poll_fn(|context| {
+                polls += 1;
+                waiting.as_mut().poll(context)
+            });
+            if let Ok(count) = time::timeout(Duration::from_millis(10), counting).await {
+                expected.extend_from_slice(&bytes[..count.unwrap()]);
+            }
+            assert!(
+                polls <= 3 + time::now().since(started).as_millis(),
+                "{polls} polls after {sent} bytes"
+            );
+            drop(waiting);
+            drop(writer);
+            let mut received = vec![0; expected.len()];
+            client.read_exact(&mut received).await.unwrap();
+            assert!(received == expected);
+            assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        });
+    }
+}

@@ -247,7 +247,8 @@ pub(crate) fn better_core(shard: &Shard, port: u16) -> Option<usize> {
     let is_fixed = shard.certificates.current().is_some()
         || shard.listening.borrow().for_redis.contains(&port);
     let owner = ownership::owner(only.log, PartitionId::ZERO, shard.shards);
-    (!is_fixed && owner != shard.index).then_some(owner)
+    // A connection that waits for room in a lane counts against no limit.
+    (!is_fixed && owner != shard.index && !shard.has_full_lane()).then_some(owner)
 }
 
 /// Returns the task that serves one connection until it closes. The connection counts as open from this call on.
