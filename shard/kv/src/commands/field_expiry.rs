@@ -1,13 +1,12 @@
 //! The hash commands that take `FIELDS count field…`, most of which concern the expiry of single fields.
 
-use super::keys::{Unit, deadline};
-use super::strings::expiry;
+use super::keys::{Unit, deadline, invalid_time};
 use super::{Command, CommandResult, FIRST, grows, reads, writes};
 use crate::arguments::{
     Args, CommandError, NOT_UPGRADED, Options, SYNTAX, at_least, check_names, integer, refuse,
 };
 use crate::owner::CommandContext;
-use crate::table::{ElementJournal, Expiry, FIELD_EXPIRY_MAX, Fields, Hashes};
+use crate::table::{ElementJournal, FIELD_EXPIRY_MAX, Fields, Hashes};
 
 pub(super) const COMMANDS: &[Command] = &[
     writes("hexpire", -6, FIRST, |call, words| expire(call, words, Unit::Seconds)),
@@ -39,15 +38,22 @@ fn fields(mut options: Options<'_>, width: usize) -> Result<Args<'_>, CommandErr
     Ok(options.0)
 }
 
-/// Checks that a field can have the expiry time `time`.
-fn check_time(call: &CommandContext<'_>, time: u64) -> Result<u64, CommandError> {
-    if !call.table.journal.is_upgraded {
-        return Err(NOT_UPGRADED);
+/// Parses the expiry time of a field. Unlike for a key, a time of zero is valid, and deletes the field.
+fn field_deadline(
+    call: &CommandContext<'_>,
+    word: &[u8],
+    unit: Unit,
+    command: &[u8],
+) -> Result<u64, CommandError> {
+    let time = integer(word)?;
+    if time < 0 {
+        return refuse("invalid expire time, must be >= 0");
     }
+    let time = deadline(call, time, unit, command)?.unsigned_abs();
     if time > FIELD_EXPIRY_MAX {
-        return refuse(format_args!("invalid expire time, must be >= 0 and <= {FIELD_EXPIRY_MAX}"));
+        return Err(invalid_time(command));
     }
-    Ok(time)
+    if call.table.journal.is_upgraded { Ok(time) } else { Err(NOT_UPGRADED) }
 }
 
 fn set_expiry(hash: &mut Fields, log: &mut ElementJournal<'_>, name: &[u8], expiry: u64) {
@@ -86,11 +92,8 @@ fn expire_where(
 
 fn expire(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> CommandResult {
     call.table.view::<Hashes>(words[1])?;
-    let (time, mut options) = (integer(words[2])?, Options(&words[3..]));
-    if time < 0 {
-        return refuse("invalid expire time, must be >= 0");
-    }
-    let new = check_time(call, deadline(call, time, unit, words[0])?.unsigned_abs())?;
+    let (new, mut options) =
+        (field_deadline(call, words[2], unit, words[0])?, Options(&words[3..]));
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| options.take(name));
     let applies = |old: u64| match condition {
         Some("nx") => old == 0,
@@ -155,10 +158,10 @@ fn time_option(
 ) -> Result<Option<u64>, CommandError> {
     match options.0 {
         [name, ..] if name.eq_ignore_ascii_case(b"fields") => Ok(None),
-        _ => match expiry(call, &options.name().ok_or(SYNTAX)?, options, command)? {
-            Expiry::At(time) => check_time(call, time).map(Some),
-            _ => Err(SYNTAX),
-        },
+        _ => {
+            let unit = Unit::of_option(&options.name().ok_or(SYNTAX)?)?;
+            field_deadline(call, options.value()?, unit, command).map(Some)
+        }
     }
 }
 

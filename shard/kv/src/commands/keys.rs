@@ -57,6 +57,17 @@ pub(super) enum Unit {
 }
 
 impl Unit {
+    /// Returns the unit of the option `EX`, `PX`, `EXAT` or `PXAT`.
+    pub(super) fn of_option(name: &[u8]) -> Result<Self, CommandError> {
+        match name {
+            b"ex" => Ok(Self::Seconds),
+            b"px" => Ok(Self::Milliseconds),
+            b"exat" => Ok(Self::Second),
+            b"pxat" => Ok(Self::Millisecond),
+            _ => Err(SYNTAX),
+        }
+    }
+
     /// Returns the unit's length in milliseconds, and its origin in milliseconds since 1970.
     pub(super) fn scale(self, call: &CommandContext<'_>) -> (i64, i64) {
         let is_relative = matches!(self, Self::Seconds | Self::Milliseconds);
@@ -74,12 +85,14 @@ pub(super) fn deadline(
 ) -> Result<i64, CommandError> {
     let (ms, from) = unit.scale(call);
     let deadline = time.checked_mul(ms).and_then(|time| time.checked_add(from));
-    deadline.ok_or_else(|| {
-        CommandError::with_err_code(format_args!(
-            "invalid expire time in '{}' command",
-            printable_argument(&lower(command))
-        ))
-    })
+    deadline.ok_or_else(|| invalid_time(command))
+}
+
+pub(super) fn invalid_time(command: &[u8]) -> CommandError {
+    CommandError::with_err_code(format_args!(
+        "invalid expire time in '{}' command",
+        printable_argument(&lower(command))
+    ))
 }
 
 impl CommandContext<'_> {
@@ -244,7 +257,10 @@ fn persist(call: &mut CommandContext<'_>, words: Args<'_>) -> CommandResult {
 
 fn time_left(call: &mut CommandContext<'_>, words: Args<'_>, unit: Unit) -> CommandResult {
     let (ms, from) = unit.scale(call);
-    let left = |expiry: u64| (expiry.cast_signed() - from + ms / 2) / ms;
+    let left = |expiry: u64| {
+        let left = expiry.cast_signed() - from;
+        left / ms + (left % ms + ms / 2) / ms
+    };
     call.out.integer(
         call.table.key_metadata(words[1]).map_or(-2, |about| about.expiry.map_or(-1, left)),
     );

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::keys::{Unit, deadline};
+use super::keys::{Unit, deadline, invalid_time};
 use super::{
     ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
 };
@@ -61,23 +61,16 @@ fn store(call: &mut CommandContext<'_>, key: &[u8], value: &[u8], expiry: Expiry
 }
 
 /// Parses the time after the option `name`, which must be `EX`, `PX`, `EXAT` or `PXAT`.
-pub(super) fn expiry(
+fn expiry(
     call: &CommandContext<'_>,
     name: &[u8],
     options: &mut Options<'_>,
     command: &[u8],
 ) -> Result<Expiry, CommandError> {
-    let unit = match name {
-        b"ex" => Unit::Seconds,
-        b"px" => Unit::Milliseconds,
-        b"exat" => Unit::Second,
-        b"pxat" => Unit::Millisecond,
-        _ => return Err(SYNTAX),
-    };
-    let word = options.value()?;
-    // A time of zero or less is rejected with the same error as a time that overflows.
-    let time = Some(integer(word)?).filter(|time| *time > 0).unwrap_or(i64::MAX);
-    let unit = if time == i64::MAX { Unit::Seconds } else { unit };
+    let (unit, time) = (Unit::of_option(name)?, integer(options.value()?)?);
+    if time <= 0 {
+        return Err(invalid_time(command));
+    }
     Ok(Expiry::At(deadline(call, time, unit, command)?.unsigned_abs()))
 }
 
