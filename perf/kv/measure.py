@@ -130,6 +130,40 @@ def memory() -> None:
     compare("a million keys", ["resident B each"], measure, rounds=1)
 
 
+def budget() -> None:
+    """Peak growth of resident memory relative to a limit of 32 MiB, while values of one kind replace another kind."""
+    limit, small = 32 << 20, {f"field-{number}": number for number in range(4)}
+    # Each kind has its approximate size in memory, and a function that writes one key.
+    kinds: dict[str, tuple[int, Callable[[Any, str], object]]] = {
+        "200 B": (250, lambda many, key: many.set(key, "v" * 200)),
+        "3 KB": (3000, lambda many, key: many.set(key, "v" * 3000)),
+        "10 KB": (10_000, lambda many, key: many.set(key, "v" * 10_000)),
+        "50 KB": (50_000, lambda many, key: many.set(key, "v" * 50_000)),
+        "hashes": (600, lambda many, key: many.hset(key, mapping=small)),
+        "sorted sets": (700, lambda many, key: many.zadd(key, small)),
+        "lists": (500, lambda many, key: many.rpush(key, *small)),
+    }
+    changes = [("200 B", "3 KB"), ("3 KB", "200 B"), ("3 KB", "hashes"), ("3 KB", "50 KB"), ("200 B", "50 KB")]
+    for old, new in [*changes, ("hashes", "10 KB"), ("sorted sets", "10 KB"), ("lists", "10 KB")]:
+
+        def measure(is_ours: bool, names: tuple[str, str] = (old, new)) -> list[float]:
+            with start(is_ours, memory=limit) as server:
+                server.fill(500)
+                before, peak = server.resident(), 0
+                for name in names:
+                    size, write = kinds[name]
+                    step = 100_000 // size
+                    for first in range(0, 2 * limit // size, step):
+                        with server.client.pipeline(transaction=False) as many:
+                            for key in range(first, first + step):
+                                write(many, f"{name}:{key:010}")
+                            many.execute()
+                        peak = max(peak, server.resident())
+                return [(peak - before) / limit]
+
+        compare(f"{new} after {old}", ["of the limit"], measure, rounds=1)
+
+
 def hits() -> None:
     """A trace on a million keys, with a cache of 16 MiB that is filled where it misses. Its second half counts."""
     chance, keys = random.Random(1), 1_000_000
@@ -178,6 +212,6 @@ def steps() -> None:
 
 
 print(f"{'':<49} {'pyralog':>11} {Path(PEER).name[:11]:>11}  ratio")
-for part in (rates, durable, latency, memory, hits, steps):
+for part in (rates, durable, latency, memory, budget, hits, steps):
     if part.__name__ in sys.argv[2:] or (not sys.argv[2:] and part != latency):
         part()

@@ -10,6 +10,7 @@
 mod access_clock;
 mod cells;
 mod defragment;
+mod element_map;
 mod eviction;
 mod expiring;
 mod fields;

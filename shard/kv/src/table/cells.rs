@@ -7,9 +7,10 @@
 //! 0 version u56 | 7 expiry in ms, u48, or 0 | 13 last use u24 | 16 uses u8 | 17 lengths of key and value, u12 each | 20 key | value
 //! ```
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::defragment::batch_bytes;
+use super::defragment::{Window, batch_bytes};
 use crate::limits::KEYS_MAX;
 
 /// The maximum size of a page. Pages are small, so that they fit into the gaps that evicted strings leave in the heap.
@@ -20,8 +21,10 @@ pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
 /// A special key length that marks a cell as referring to an object. The cell's value is then the object's number, and
 /// the object holds the key.
 const IS_OBJECT: usize = 0xFFF;
-/// The latest expiry time that a cell can store, which is in the year 10889.
+/// The largest expiry field of a cell, which is in the year 10889. It means that [`Cells::far_expiries`] has the time.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
+/// The memory use of an entry in [`Cells::far_expiries`], whose nodes are at least half full.
+const FAR_EXPIRY_BYTES: usize = 32;
 /// The overhead of the allocator and the page list for one page.
 const PAGE_OVERHEAD_BYTES: usize = 48;
 /// The precision of [`SizeClass::inverse`]. It is exact for 26-bit cell numbers and up to 256 cells per page.
@@ -65,6 +68,8 @@ pub(super) struct Cells {
     classes: Vec<SizeClass>,
     /// Unused pages. They are freed together, so that they leave one large gap in the heap.
     retired: Vec<Box<[u8]>>,
+    /// The expiry times that do not fit into their cells, by cell address.
+    far_expiries: BTreeMap<u32, u64>,
     len: usize,
     bytes: usize,
 }
@@ -127,7 +132,8 @@ impl Default for Cells {
             let inverse = (1_usize << INVERSE_BITS).div_ceil(per_page);
             SizeClass { size, per_page, inverse, len: 0, pages: Vec::new() }
         };
-        Self { classes: sizes.map(class).collect(), retired: Vec::new(), len: 0, bytes: 0 }
+        let (retired, far_expiries) = Default::default();
+        Self { classes: sizes.map(class).collect(), retired, far_expiries, len: 0, bytes: 0 }
     }
 }
 
@@ -138,7 +144,7 @@ impl Cells {
 
     /// Returns an upper bound on the memory that the cells use.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.far_expiries.len() * FAR_EXPIRY_BYTES
     }
 
     /// Returns the cell at index `number` across all size classes. `number` must be less than the number of cells.
@@ -183,13 +189,21 @@ impl Cells {
         };
         CellHeader {
             version: word(0) & u64::MAX >> 8,
-            expiry: word(7) & EXPIRY_MAX,
+            expiry: match word(7) & EXPIRY_MAX {
+                EXPIRY_MAX => self.far_expiries[&place.0],
+                expiry => expiry,
+            },
             last_use: u32::from_le_bytes([cell[13], cell[14], cell[15], 0]),
             uses: cell[16],
         }
     }
 
     pub(super) fn set_head(&mut self, place: CellAddress, head: CellHeader) {
+        if head.expiry >= EXPIRY_MAX {
+            self.far_expiries.insert(place.0, head.expiry);
+        } else if !self.far_expiries.is_empty() {
+            self.far_expiries.remove(&place.0);
+        }
         let cell = self.cell_mut(place);
         cell[..7].copy_from_slice(&head.version.to_le_bytes()[..7]);
         cell[7..13].copy_from_slice(&head.expiry.min(EXPIRY_MAX).to_le_bytes()[..6]);
@@ -248,6 +262,10 @@ impl Cells {
     pub(super) fn remove(&mut self, place: CellAddress) -> Option<CellAddress> {
         let index = place.parts().0;
         let last = CellAddress::new(index, self.classes[index].len - 1);
+        self.far_expiries.remove(&place.0);
+        if let Some(expiry) = self.far_expiries.remove(&last.0) {
+            self.far_expiries.insert(place.0, expiry);
+        }
         if last != place {
             let (mut copy, size) = ([0; HEAD_BYTES + CONTENT_BYTES_MAX], self.size(place));
             copy[..size].copy_from_slice(self.cell(last));
@@ -264,6 +282,25 @@ impl Cells {
             }
         }
         (last != place).then_some(last)
+    }
+
+    pub(super) fn free_retired(&mut self) {
+        self.retired.clear();
+    }
+
+    pub(super) fn page_count(&self) -> usize {
+        self.classes.iter().map(|class| class.pages.len()).sum()
+    }
+
+    /// Relocates the page with this number across all size classes, if there is one.
+    pub(super) fn relocate_page(&mut self, mut number: usize, window: &mut Window) {
+        for class in &mut self.classes {
+            if let Some(page) = class.pages.get_mut(number) {
+                window.relocate(page);
+                return;
+            }
+            number -= class.pages.len();
+        }
     }
 
     /// Frees up to `most` pages of a discarded set of cells. Returns `false` if no pages were left.

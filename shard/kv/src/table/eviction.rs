@@ -3,7 +3,7 @@
 use pyralog_wire::message::Eviction;
 
 use super::access_clock::USES_PER_TICK;
-use super::cells::{CellAddress, CellHeader, Content};
+use super::cells::{CellAddress, CellHeader};
 use super::defragment::Defragmenter;
 use super::journal::JournalMode;
 use super::store::{Object, Store};
@@ -198,17 +198,17 @@ impl Table {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
         while self.bytes() > enough || self.store.cells.len() + wanted / 8 >= KEYS_MAX {
-            if wanted > self.budget || !(self.free_discarded() || self.evict_one(wanted)) {
+            if wanted > self.budget || !(self.free_discarded() || self.evict_one()) {
                 return false;
             }
         }
         self.evict != Eviction::Refuse || self.bytes() + wanted <= self.budget
     }
 
-    /// Evicts one key to make room for `wanted` bytes. Returns `false` if no key may be evicted. Nothing is evicted during
+    /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during
     /// loading, because the key may have a newer record that has not been replayed yet, and the eviction's tombstone
     /// would supersede that record.
-    fn evict_one(&mut self, wanted: usize) -> bool {
+    fn evict_one(&mut self) -> bool {
         let len = self.store.cells.len();
         let candidates = if self.evicts_only_expiring { self.store.expiring.len() } else { len };
         if candidates == 0 || self.evict == Eviction::Refuse || self.is_loading() {
@@ -229,10 +229,7 @@ impl Table {
         };
         let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
         let (place, head) = worst.expect("the sample is not empty");
-        let freed = match cells.content(place) {
-            Content::Object(number) => Some(self.store.object(number).bytes()),
-            Content::Text { .. } => None,
-        };
+        let before = self.store.bytes();
         self.expire_or_evict(
             place,
             if self.is_expired(head) {
@@ -241,10 +238,8 @@ impl Table {
                 ImplicitKeyEvent::Evicted
             },
         );
-        // A transaction keeps the evicted value until it ends, so there is no gap yet.
-        if let Some(freed) = freed.filter(|_| !self.is_in_transaction()) {
-            self.reclamation.defragmenter.fill_gap(&mut self.store, freed, wanted);
-        }
+        let freed = before.saturating_sub(self.store.bytes());
+        self.reclamation.defragmenter.step(&mut self.store, freed);
         true
     }
 
@@ -256,7 +251,7 @@ impl Table {
         let has_expired = self.sweep() | self.sweep_fields();
         self.free_discarded()
             || has_expired
-            || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one(0))
+            || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one())
     }
 
     /// Removes some expired keys. Returns whether more keys may have expired.

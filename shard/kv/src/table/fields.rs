@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use indexmap::IndexMap;
-
+use super::defragment::Window;
+use super::element_map::ElementMap;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
@@ -20,7 +20,7 @@ type Deadlines = BTreeSet<(u64, Box<[u8]>)>;
 /// The fields of a hash or set. A field never moves to a higher index, so a scan from last to first misses no field.
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
-    map: IndexMap<Box<[u8]>, Field>,
+    map: ElementMap<Box<[u8]>, Field>,
     /// The fields that expire, with their expiry times. The set is boxed, because few hashes have one.
     deadlines: Option<Box<Deadlines>>,
     /// The memory allocated for the field names and values, and for `deadlines`.
@@ -63,7 +63,7 @@ impl Fields {
     }
 
     pub(crate) fn has(&self, field: &[u8]) -> bool {
-        self.map.contains_key(field)
+        self.map.index_of(field).is_some()
     }
 
     /// Returns the expiry time of a field, which is 0 for never. Returns `None` if the field does not exist.
@@ -78,7 +78,7 @@ impl Fields {
 
     /// Returns the field at index `number`, and its value.
     pub(crate) fn nth(&self, number: usize) -> (&[u8], &[u8]) {
-        let (name, field) = self.map.get_index(number).expect("the index is in range");
+        let (name, field) = &self.map[number];
         (name, &field.value)
     }
 
@@ -106,7 +106,7 @@ impl Fields {
         let old = self.map.get(name).map(Field::order);
         let is_ordered = self.len() + usize::from(old.is_none()) <= ORDERED_MAX;
         if is_ordered && old.is_none() && self.next_order() == u16::MAX {
-            for (order, (name, field)) in (0..).zip(self.map.clone()) {
+            for (order, (name, field)) in (0..).zip(self.map.to_vec()) {
                 log.field(&name, &field.value, Some(order), field.expiry());
                 self.replace(log, &name, Field::new(&field.value, field.expiry(), order));
             }
@@ -137,9 +137,11 @@ impl Fields {
     fn insert(&mut self, name: &[u8], field: Field) -> Option<Field> {
         let expiry = field.expiry();
         self.bytes += field.bytes(name);
-        let old = match self.map.get_mut(name) {
-            Some(old) => Some(std::mem::replace(old, field)),
-            None => self.map.insert(name.into(), field),
+        let old = if let Some((_, old)) = self.map.entry_mut(name) {
+            Some(std::mem::replace(old, field))
+        } else {
+            self.map.push(name.into(), field);
+            None
         };
         if let Some(old) = &old {
             self.release(name, old);
@@ -163,22 +165,17 @@ impl Fields {
     pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, name: &[u8]) -> bool {
         let map = &mut self.map;
         let (len, is_ordered) = (map.len(), map.len() <= ORDERED_MAX);
-        let removed =
-            if is_ordered { map.shift_remove_full(name) } else { map.swap_remove_full(name) };
-        let Some((index, name, field)) = removed else { return false };
-        if map.len() * 8 + 16 < map.capacity() {
-            map.shrink_to(map.len() * 2);
-        }
+        let Some(index) = map.index_of(name) else { return false };
+        let reorder = if is_ordered { ElementMap::shift } else { ElementMap::swap };
+        reorder(map, index, len - 1);
+        let (name, field) = map.pop().expect("the field was found");
+        map.shrink();
         self.release(&name, &field);
         log.set(&[&name], None);
         if let Some(inverses) = log.inverses() {
             inverses.push(move |fields: &mut Self, _| {
                 fields.insert(&name, field);
-                if is_ordered {
-                    fields.map.move_index(len - 1, index);
-                } else {
-                    fields.map.swap_indices(len - 1, index);
-                }
+                reorder(&mut fields.map, len - 1, index);
             });
         }
         true
@@ -196,22 +193,30 @@ impl Fields {
     }
 
     pub(super) fn write_all(&self, log: &mut ElementJournal<'_>) {
-        for (name, field) in &self.map {
+        for (name, field) in self.map.iter() {
             let order = (self.len() <= ORDERED_MAX).then(|| field.order());
             log.field(name, &field.value, order, field.expiry());
         }
     }
 
     /// Returns the names and values in the order of the names.
-    pub(super) fn into_sorted(mut self) -> impl Iterator<Item = (Box<[u8]>, Box<[u8]>)> {
-        self.map.sort_unstable_keys();
-        self.map.into_iter().map(|(name, field)| (name, field.value))
+    pub(super) fn into_sorted(self) -> impl Iterator<Item = (Box<[u8]>, Box<[u8]>)> {
+        let mut entries = self.map.into_entries();
+        entries.sort_unstable_by(|first, second| first.0.cmp(&second.0));
+        entries.into_iter().map(|(name, field)| (name, field.value))
+    }
+
+    pub(super) fn relocate(&mut self, window: &mut Window) {
+        for (name, field) in self.map.relocate(window) {
+            window.relocate(name);
+            window.relocate(&mut field.value);
+        }
     }
 }
 
 impl Collection for Fields {
     fn bytes(&self) -> usize {
-        self.bytes + self.map.capacity() * 60 + if self.deadlines.is_some() { 320 } else { 0 }
+        self.bytes + self.map.bytes() + if self.deadlines.is_some() { 320 } else { 0 }
     }
 
     fn is_gone(&self) -> bool {
@@ -239,8 +244,8 @@ impl Collection for Fields {
         let new = order.or(old).unwrap_or_else(|| self.next_order());
         self.insert(name, Field::new(value, expiry, new));
         if order.is_some() && order != old && self.len() <= ORDERED_MAX {
-            let earlier = self.map.values().filter(|it| it.order() <= new).count() - 1;
-            self.map.move_index(self.map.get_index_of(name)?, earlier);
+            let earlier = self.map.iter().filter(|(_, it)| it.order() <= new).count() - 1;
+            self.map.shift(self.map.index_of(name)?, earlier);
         }
         Some(())
     }

@@ -7,11 +7,13 @@
 use hashbrown::HashTable;
 
 use super::cells::CellAddress;
+use super::defragment::{CACHED_BYTES_MAX, Window};
 
 /// The number of bits in a hash. A scan cursor is a hash value.
 pub const HASH_BITS: u32 = pyralog_wire::resp::CURSOR_BITS;
 /// The number of high bits of a hash that select the table.
 const TABLE_BITS: u32 = HASH_BITS - 32;
+pub(super) const TABLES: usize = 1 << TABLE_BITS;
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
@@ -27,7 +29,7 @@ pub(super) struct Index {
 
 impl Default for Index {
     fn default() -> Self {
-        let tables: Vec<_> = (0..1 << TABLE_BITS).map(|_| HashTable::new()).collect();
+        let tables: Vec<_> = (0..TABLES).map(|_| HashTable::new()).collect();
         Self { bytes: size_of_val(&*tables), tables }
     }
 }
@@ -106,6 +108,16 @@ impl Index {
             cursor += width;
         }
         (found, (cursor < 1 << HASH_BITS).then_some(cursor))
+    }
+
+    /// Relocates the table with this number, if there is one.
+    pub(super) fn relocate_table(&mut self, number: usize, window: &mut Window) {
+        if let Some(table) = self.tables.get_mut(number)
+            && window.relocate(table)
+            && table.allocation_size() <= CACHED_BYTES_MAX
+        {
+            window.add_cache_fillers(table);
+        }
     }
 
     /// Frees one table of a discarded index. Returns `false` if no table was left.

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use super::defragment::Window;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
@@ -39,6 +40,13 @@ impl List {
 
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
         self.range(0..self.len())
+    }
+
+    pub(super) fn relocate(&mut self, window: &mut Window) {
+        window.relocate(&mut self.elements);
+        for (_, value) in &mut self.elements {
+            window.relocate(value);
+        }
     }
 
     /// Inserts an element before index `at`, or at the end if `at` is the length.

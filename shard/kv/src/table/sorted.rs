@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use indexmap::IndexMap;
-
+use super::defragment::Window;
+use super::element_map::ElementMap;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElement, StoredElements, allocated};
 
@@ -18,7 +18,7 @@ type ScoredMember = (f64, Rc<[u8]>);
 #[derive(Clone, Default)]
 pub(crate) struct Sorted {
     /// The score of each member. As in [`Fields`](super::Fields), a member never moves to a higher index.
-    scores: IndexMap<Rc<[u8]>, f64>,
+    scores: ElementMap<Rc<[u8]>, f64>,
     blocks: Vec<Vec<ScoredMember>>,
     /// The memory used by the members and their block slots, assuming that blocks are half full.
     bytes: usize,
@@ -39,7 +39,7 @@ impl Sorted {
 
     /// Returns the member at index `number` of `scores`, with its score. The index is not the member's rank.
     pub(crate) fn nth(&self, number: usize) -> (&[u8], f64) {
-        let (member, score) = self.scores.get_index(number).expect("the index is in range");
+        let (member, score) = &self.scores[number];
         (member, *score)
     }
 
@@ -93,12 +93,12 @@ impl Sorted {
     }
 
     fn insert(&mut self, member: &[u8], score: f64) {
-        let shared = if let Some(old) = self.scores.get_mut(member) {
+        let shared = if let Some((_, old)) = self.scores.entry_mut(member) {
             let old = std::mem::replace(old, score);
             self.unrank(member, old)
         } else {
             let shared = Rc::<[u8]>::from(member);
-            self.scores.insert(Rc::clone(&shared), score);
+            self.scores.push(Rc::clone(&shared), score);
             self.bytes += cost(member);
             shared
         };
@@ -127,26 +127,40 @@ impl Sorted {
 
     /// Removes a member. Returns whether it existed.
     pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, member: &[u8]) -> bool {
-        let Some((index, name, score)) = self.scores.swap_remove_full(member) else { return false };
-        if self.len() * 8 + 16 < self.scores.capacity() {
-            self.scores.shrink_to(self.len() * 2);
-        }
+        let Some(index) = self.scores.index_of(member) else { return false };
+        self.scores.swap(index, self.len() - 1);
+        let (name, score) = self.scores.pop().expect("the member was found");
+        self.scores.shrink();
         self.unrank(member, score);
         self.bytes -= cost(member);
         log.set(&[member], None);
         if let Some(inverses) = log.inverses() {
             inverses.push(move |set: &mut Self, _| {
                 set.insert(&name, score);
-                set.scores.swap_indices(set.len() - 1, index);
+                set.scores.swap(set.len() - 1, index);
             });
         }
         true
+    }
+
+    pub(super) fn relocate(&mut self, window: &mut Window) {
+        self.scores.relocate(window);
+        window.relocate(&mut self.blocks);
+        for block in &mut self.blocks {
+            window.relocate(block);
+            for (_, member) in block {
+                if window.relocate(member) {
+                    let (name, _) = self.scores.entry_mut(member).expect("each member has a score");
+                    *name = Rc::clone(member);
+                }
+            }
+        }
     }
 }
 
 impl Collection for Sorted {
     fn bytes(&self) -> usize {
-        self.bytes + self.scores.capacity() * 44
+        self.bytes + self.scores.bytes()
     }
 
     fn is_gone(&self) -> bool {

@@ -54,7 +54,13 @@ impl Store {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.cells.bytes() + self.index.bytes() + self.expiring.bytes() + self.object_bytes
+        // An unused object number keeps its slots in `objects` and `free`.
+        let objects = self.object_bytes + 16 * self.free.len();
+        self.cells.bytes() + self.index.bytes() + self.expiring.bytes() + objects
+    }
+
+    pub(super) fn object_count(&self) -> usize {
+        self.objects.len() - self.free.len()
     }
 
     fn hash(&self, key: &[u8]) -> u64 {

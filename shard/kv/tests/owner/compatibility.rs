@@ -1,4 +1,4 @@
-//! Tests commands against replies and `DUMP` payloads that were recorded from Redis 7.0.
+//! Tests commands against replies and `DUMP` payloads that were recorded from Redis 7.0, or 8.8 for newer commands.
 
 use fastrand::Rng;
 use pyralog_kv::commands;

@@ -222,3 +222,78 @@ fn values_that_move_into_the_gaps_of_evicted_ones_stay_unchanged() {
     while cache.tidy() {}
     assert_eq!(cache.owner.stats().keys, 20);
 }
+
+#[test]
+fn collections_that_are_relocated_during_eviction_stay_unchanged() {
+    let mut cache = cache(Eviction::Lru);
+    let types =
+        [("hset", "hgetall"), ("sadd", "smembers"), ("rpush", "lrange"), ("zadd", "zrange")];
+    let read = |cache: &mut Partition, key: usize| {
+        let range = if key % 4 < 2 { "" } else { " 0 -1" };
+        cache.line(&format!("{} {key}{range}", types[key % 4].1))
+    };
+    let mut expected = Vec::new();
+    for key in 0..2000 {
+        for element in 0..=key % 13 {
+            cache.line(&format!("{} {key} {element} {key}-{element}", types[key % 4].0));
+        }
+        expected.push(read(&mut cache, key));
+    }
+    for key in 0..25 {
+        cache.run(&["set", &format!("large{key}"), &"v".repeat(20_000)]);
+    }
+    let intact = (0..2000).filter(|key| read(&mut cache, *key) == expected[*key]).count() as u64;
+    assert!(intact > 100 && intact == cache.owner.stats().keys - 25, "{intact}");
+}
+
+/// Returns the resident memory of this process in bytes, without mapped files.
+#[expect(clippy::disallowed_methods, reason = "the test does not run on a core")]
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10
+}
+
+/// Fills a cache twice over with each kind of value in turn. A kind is a command with the size of its last argument.
+fn assert_resident_memory_holds(kinds: &str) {
+    let budget = 16 << 20;
+    let config =
+        SpaceConfig { memory_bytes: budget, evict: Eviction::Lru, ..SpaceConfig::default() };
+    let (mut cache, before) = (Partition::new(config, false, NOW_MS), resident_bytes());
+    let (mut keys, mut peak) = (0, 0);
+    for (command, size) in kinds.split(',').map(|kind| kind.rsplit_once(' ').unwrap()) {
+        let (value, mut end) = ("v".repeat(size.parse().unwrap()), u64::MAX);
+        let evicted = cache.owner.stats().evicted_keys;
+        for written in 0.. {
+            keys += 1;
+            cache.line(&format!("{} {value}", command.replace('K', &format!("{keys:016}"))));
+            cache.log.clear();
+            if written % 16 == 0 {
+                let stats = cache.owner.stats();
+                if stats.evicted_keys > evicted && written > stats.keys * 9 / 10 {
+                    end = end.min(2 * written);
+                }
+                peak = peak.max(resident_bytes() - before);
+            }
+            if written >= end {
+                break;
+            }
+        }
+    }
+    println!("RATIO {kinds} {}", peak * 100 / budget);
+    assert!(peak * 100 <= budget * 115, "{kinds}: {} %", peak * 100 / budget);
+}
+
+#[test]
+fn resident_memory_stays_within_15_percent_while_the_kind_of_value_changes() {
+    if let Ok(kinds) = std::env::var("PYRALOG_KINDS") {
+        return assert_resident_memory_holds(&kinds);
+    }
+    // Each measurement needs a process in which no other test allocates.
+    for kinds in ["set K 3000,set K 50000", "hset K a 1 b 2 c 3 d 20,set K 10000"] {
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let output =
+            child.arg("resident_memory_stays").env("PYRALOG_KINDS", kinds).output().unwrap();
+        assert!(output.status.success(), "{}", output.stdout.escape_ascii());
+    }
+}
