@@ -63,6 +63,20 @@ pub(crate) struct CompactionPlan {
     pub(crate) expires: Timestamp,
 }
 
+impl CompactionPlan {
+    /// Returns the segments and the number of their batches that producer sessions retain, if the result of a pass
+    /// depends on nothing else: no record is dirty, and no further tombstone can expire.
+    pub(crate) fn fixed_inputs<'a>(
+        &self,
+        session_batches: impl IntoIterator<Item = &'a Offset>,
+    ) -> Option<(Vec<ClosedSegment>, usize)> {
+        let is_timeless = self.expires == Timestamp::MIN
+            || self.segments.iter().all(|closed| closed.append_max < self.expires);
+        let retained = session_batches.into_iter().filter(|base| **base < self.dirty.end);
+        (self.dirty.is_empty() && is_timeless).then(|| (self.segments.clone(), retained.count()))
+    }
+}
+
 /// The amount of pending compaction work, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CompactionBacklog {

@@ -107,6 +107,8 @@ pub(super) struct CompactionState {
     stats: CompactionStats,
     /// The number of stop requests that compaction has received.
     stop_requests: u64,
+    /// The inputs of the last pass, if that pass depended on nothing else. Repeating it would remove nothing.
+    last_inputs: Option<(Vec<ClosedSegment>, usize)>,
 }
 
 impl CompactionState {
@@ -233,7 +235,12 @@ impl CompactionRun<'_> {
         let mut is_first = true;
         while let Some(plan) = self.plan(progress, is_first) {
             is_first = false;
+            let inputs = plan.fixed_inputs(&self.shell.machine.borrow().sessions().batches());
+            if inputs.is_some() && inputs == self.shell.compaction.borrow().last_inputs {
+                return Ok(());
+            }
             let Some(done) = self.pass(&plan, progress).await? else { return Ok(()) };
+            self.shell.compaction.borrow_mut().last_inputs = inputs;
             let is_over = done.clean >= plan.dirty.end;
             progress = done;
             self.shell.write_progress(self.files, &progress).await?;

@@ -391,6 +391,28 @@ fn nothing_is_read_when_nothing_is_new() {
 }
 
 #[test]
+fn a_tombstone_that_must_stay_causes_no_further_runs() {
+    assert!(Host::new(1).run_process(|bench, _| async move {
+        let (bench, mut model) = (place(&bench), Model::default());
+        let (partition, _) = bench.open().await;
+        for key in 0..60 {
+            // The last record of each segment is a tombstone, and is always kept.
+            let records = vec![(Some(key), Some(key)), (Some(key + 100), None)];
+            let sent = BatchSpec { records, codec: Codec::None, in_session: false };
+            model.append(&bench, &partition, &sent).await;
+        }
+        let mut passes = Vec::new();
+        for _ in 0..8 {
+            time::sleep(Duration::from_secs(1)).await;
+            partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await.unwrap();
+            passes.push(partition.compaction_stats().passes);
+        }
+        assert!(passes[0] > 0 && passes[4] == passes[7], "{passes:?}");
+        partition.close().await;
+    }));
+}
+
+#[test]
 fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
     let host = Host::new(5);
     assert!(host.run_process(|bench, _| async move {
