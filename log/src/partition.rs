@@ -446,6 +446,11 @@ impl PartitionStateMachine {
         self.recent_group_bytes
     }
 
+    /// Records that the checkpoint no longer shows a clean close, so that closing writes a new clean mark.
+    pub(crate) const fn end_dormancy(&mut self) {
+        self.clean = false;
+    }
+
     /// Returns whether the log on disk ends with a clean mark or is empty.
     pub(crate) const fn is_clean(&self) -> bool {
         self.clean

@@ -35,17 +35,17 @@ use crate::durability::{Acks, Durability};
 use crate::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
 use crate::limits::MERKLE_KEPT_BYTES;
 use crate::manifest::MANIFEST_NAME;
-use crate::mark::StampKey;
+use crate::mark::{Incarnation, StampKey};
 use crate::merkle::TREE_STATE_NAME;
 use crate::partition::{
     AppendError, AppendOutcome, ClockReadings, Completions, ImmediateAppendResult, NoIds,
     OpenError, PartitionAppendRequest, PartitionConfig, PartitionConfigChanges, PartitionPhase,
-    PartitionSettings, PartitionStateMachine, PartitionStats, RecordIds, Storage, Ticket,
-    Watermarks,
+    PartitionSettings, PartitionStateMachine, PartitionStats, RecordIds, RecoveredPartitionState,
+    Storage, Ticket, Watermarks,
 };
 use crate::recovery::RecoveryReport;
 use crate::recovery::scan::IncarnationStart;
-use crate::recovery_file;
+use crate::recovery_file::{self, RecoveredPartition};
 use crate::segment::{SegmentHeader, parse_segment_name};
 use crate::segment_file::{self, NEXT_NAME, SegmentFile};
 use crate::tier::Tier;
@@ -82,6 +82,8 @@ struct PartitionFiles {
     prepared: RefCell<Option<SegmentFile>>,
     /// The position at which the partition's current incarnation started.
     opening: Cell<IncarnationStart>,
+    /// The incarnation that closed the partition cleanly, until the current one writes to a segment.
+    dormant: Cell<Option<Incarnation>>,
     readers: Readers,
     manifest: ManifestStore,
     /// The object store, if the server has one.
@@ -96,6 +98,34 @@ struct PartitionFiles {
     /// The segments that were previously active. Each is tracked for as long as a task still holds its file open for
     /// writing.
     rolled: RefCell<Vec<(Offset, Weak<SegmentFile>)>>,
+}
+
+impl PartitionFiles {
+    /// Takes the files of a recovered partition, and returns them with the rest of it.
+    fn new(
+        dir: &Path,
+        recycle: &Path,
+        opened: RecoveredPartition,
+        tier: Option<Tier>,
+    ) -> (Self, RecoveredPartitionState, RecoveryReport) {
+        let files = Self {
+            dir: dir.to_owned(),
+            recycle: recycle.to_owned(),
+            head: RefCell::new(Rc::new(opened.head)),
+            prepared: RefCell::new(None),
+            opening: Cell::new(opened.opening),
+            dormant: Cell::new(opened.dormant),
+            readers: Readers::default(),
+            manifest: ManifestStore::new(dir, opened.manifest),
+            tier,
+            tiering: TieringState::default(),
+            removing: FairLock::default(),
+            compacting: FairLock::default(),
+            role_change: FairLock::default(),
+            rolled: RefCell::default(),
+        };
+        (files, opened.recovered, opened.report)
+    }
 }
 
 struct PartitionShell {
@@ -183,6 +213,7 @@ impl Partition {
     ) -> Result<(Self, RecoveryReport), OpenError> {
         config.check()?;
         let settings = settings_of(&config);
+        let mut has_compaction_progress = false;
         let (mut machine, files, report) = match &config.storage {
             Storage::Memory { .. } => {
                 let key = StampKey::new(rng::entropy_u64(), config.log, config.partition);
@@ -192,28 +223,15 @@ impl Partition {
             Storage::Durable { dir, recycle } => {
                 let mut opened = Box::pin(recovery_file::open(&config, dir, recycle)).await?;
                 replica::init_replica_state(&config, &mut opened);
-                let files = PartitionFiles {
-                    dir: dir.clone(),
-                    recycle: recycle.clone(),
-                    head: RefCell::new(Rc::new(opened.head)),
-                    prepared: RefCell::new(None),
-                    opening: Cell::new(opened.opening),
-                    readers: Readers::default(),
-                    manifest: ManifestStore::new(dir, opened.manifest),
-                    tier,
-                    tiering: TieringState::default(),
-                    removing: FairLock::default(),
-                    compacting: FairLock::default(),
-                    role_change: FairLock::default(),
-                    rolled: RefCell::default(),
-                };
-                let mut machine = PartitionStateMachine::new(settings, opened.recovered);
+                has_compaction_progress = opened.has_compaction_progress;
+                let (files, recovered, report) = PartitionFiles::new(dir, recycle, opened, tier);
+                let mut machine = PartitionStateMachine::new(settings, recovered);
                 if let Some(replica) = &files.manifest.get().replica {
                     machine.restore_replica_state(replica.sealed, replica.committed);
                 } else {
                     machine.settle_transactions();
                 }
-                (machine, Some(files), opened.report)
+                (machine, Some(files), report)
             }
         };
         machine.use_unwritten_budget(&sink.unwritten());
@@ -244,7 +262,9 @@ impl Partition {
             keys: RefCell::new(None),
             compaction: RefCell::default(),
         });
-        shell.load_compaction_progress().await;
+        if has_compaction_progress {
+            shell.load_compaction_progress().await;
+        }
         // The task runs until the partition is closed. If the core stops first, that counts as a crash.
         spawn_durable("partition writer", writer::run(Rc::clone(&shell))).detach();
         let partition = Self { shell };

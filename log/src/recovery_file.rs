@@ -5,8 +5,14 @@
 //! anything overwrites them. Scanned data that is not known to be durable is rewritten synchronously. Only then is the
 //! commit mark that opens the new incarnation written. The recovery checkpoint for the new incarnation is written last,
 //! and only then is the partition served. Every step is idempotent.
+//!
+//! A partition that was closed cleanly, and needs no repair, opens *dormant*: recovery writes nothing, and the files keep
+//! their clean state. The writer task writes the checkpoint of the new incarnation before its first write, and the first
+//! write group has the opening mark, as in a new segment. A replica is never dormant, because after a crash it must know
+//! that it may have lost records that it acknowledged from memory.
 
 mod advisory;
+mod clean;
 mod opening;
 mod quarantine;
 mod resync;
@@ -17,19 +23,20 @@ mod truncation;
 use std::collections::VecDeque;
 use std::path::Path;
 
-use pyralog_runtime::file::{self, DirectFile, Sync};
+use pyralog_runtime::file::{self, DirectFile, Entry, Sync};
 use pyralog_runtime::time;
 
 use crate::batch::{ALIGNMENT, BatchHeader, HEADER_BYTES, MARK_BYTES, verify_header};
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{CORRUPT_RANGES_NAME, Checkpoint};
+use crate::compaction::PROGRESS_NAME;
 use crate::ids::{Offset, Timestamp};
 use crate::index::Index;
 use crate::limits::{DAMAGES_MAX, READ_BYTES_MAX, RECORDS_PER_BATCH_MAX};
-use crate::manifest::Manifest;
+use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::manifest_file;
-use crate::mark::{Incarnation, Mark, MarkFlags};
+use crate::mark::Incarnation;
 use crate::partition::{ClosedSegment, OpenError, PartitionConfig, RecoveredPartitionState};
-use crate::recovery::scan::{DurablePoint, IncarnationStart, Scan, ScanEnd, ScanEvent, ScanInput};
+use crate::recovery::scan::{IncarnationStart, Scan, ScanEnd, ScanEvent, ScanInput};
 use crate::recovery::{
     CorruptRange, RecoveryExtent, RecoveryReport, SegmentFileAction, SegmentHeaderState,
     TailTruncation, decide_file,
@@ -53,6 +60,9 @@ pub(crate) struct RecoveredPartition {
     pub(crate) opening: IncarnationStart,
     pub(crate) report: RecoveryReport,
     pub(crate) manifest: Manifest,
+    /// The incarnation that closed the partition, if the partition is dormant.
+    pub(crate) dormant: Option<Incarnation>,
+    pub(crate) has_compaction_progress: bool,
 }
 
 /// A segment file that recovery has yet to process.
@@ -93,9 +103,12 @@ struct Recovery<'a> {
     scanned_bytes: u64,
     rewritten_bytes: u64,
     truncation: Option<TailTruncation>,
+    /// The header and the next block of the segment that was opened last, as they were then.
+    front: Vec<u8>,
+    has_compaction_progress: bool,
 }
 
-/// Opens the partition in `dir`, creating the directory if it is missing.
+/// Opens the partition in `dir`, which has these `entries`. Creates the directory if `entries` is `None`.
 ///
 /// # Errors
 /// Fails if the file system fails or the directory belongs to another partition.
@@ -103,11 +116,14 @@ async fn try_open(
     config: &PartitionConfig,
     dir: &Path,
     recycle: &Path,
+    entries: Option<Vec<Entry>>,
 ) -> Result<RecoveredPartition, OpenError> {
-    let was_there = file::exists(dir).await?;
-    file::create_dir_all(dir).await?;
-    file::create_dir_all(recycle).await?;
-    let mut recovery = Recovery::begin(config, dir, recycle).await?;
+    let was_there = entries.is_some();
+    if !was_there {
+        file::create_dir_all(dir).await?;
+        file::create_dir_all(recycle).await?;
+    }
+    let mut recovery = Recovery::begin(config, dir, recycle, entries.unwrap_or_default()).await?;
     if was_there && recovery.checkpoint.is_none() {
         // An earlier run of the process created the directory, but may have ended or failed before the directory entry
         // was durable. A checkpoint would prove that the entry was synced, but there is none, so sync it now.
@@ -121,16 +137,21 @@ async fn try_open(
 }
 
 impl<'a> Recovery<'a> {
-    /// Lists the directory and reads the advisory files.
+    /// Reads the manifest and the advisory files.
     async fn begin(
         config: &'a PartitionConfig,
         dir: &'a Path,
         recycle: &'a Path,
+        entries: Vec<Entry>,
     ) -> Result<Self, OpenError> {
-        let manifest = manifest_file::read(dir, config).await?;
-        let entries = file::list_dir(dir).await?;
-        remove_temporary(dir, &entries).await;
         let names: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
+        let has = |name: &str| names.iter().any(|it| it == name);
+        let manifest = if has(MANIFEST_NAME) {
+            manifest_file::read(dir, config).await?
+        } else {
+            Manifest::new(config.log, config.partition)
+        };
+        remove_temporary(dir, &entries).await;
         let mut segments = Vec::new();
         for entry in entries {
             if let Some(base) = parse_segment_name(&entry.name) {
@@ -148,7 +169,8 @@ impl<'a> Recovery<'a> {
         if checkpoint.as_ref().is_some_and(|found| (found.log, found.partition) != identity) {
             return Err(OpenError::WrongPartition { dir: dir.to_owned() });
         }
-        let corrupt_ranges = read_damages(dir).await?;
+        let corrupt_ranges =
+            if has(CORRUPT_RANGES_NAME) { read_damages(dir).await? } else { Vec::new() };
         let known = checkpoint.as_ref();
         let mut recovery = Self {
             config,
@@ -174,6 +196,8 @@ impl<'a> Recovery<'a> {
             scanned_bytes: 0,
             rewritten_bytes: 0,
             truncation: None,
+            front: Vec::new(),
+            has_compaction_progress: has(PROGRESS_NAME),
         };
         recovery.reconcile_with_manifest(&names).await?;
         recovery.known_corrupt_ranges = recovery.corrupt_ranges.len();
@@ -303,8 +327,9 @@ impl<'a> Recovery<'a> {
     ) -> Result<Option<(DirectFile, SegmentHeader)>, OpenError> {
         let path = self.dir.join(segment_name(found.base));
         let file = DirectFile::open(&path).await?;
-        let block = file.read(0, SEGMENT_HEADER_BYTES).await?;
-        let header = SegmentHeader::decode(&block);
+        self.front = file.read(0, 2 * SEGMENT_HEADER_BYTES).await?.to_vec();
+        let header =
+            SegmentHeader::decode(&self.front[..self.front.len().min(SEGMENT_HEADER_BYTES)]);
         let state = self.classify_header(header.as_ref(), found.base);
         let generation = self.checkpoint.as_ref().and_then(|known| known.generation_of(found.base));
         let row = decide_file(state, generation.is_some());
@@ -482,7 +507,10 @@ impl<'a> Recovery<'a> {
         let clean = self.clean_end(&file, &header, &subject).await?;
         let is_clean = clean.is_some();
         let scanned = match clean {
-            Some(scanned) => scanned,
+            Some((scanned, block)) if self.may_stay_dormant() => {
+                return self.open_dormant(file, header, scanned, block);
+            }
+            Some((scanned, _)) => scanned,
             None => self.scan(&file, &header, subject).await?,
         };
         if scanned.end.lost {
@@ -538,37 +566,6 @@ impl<'a> Recovery<'a> {
             }
             _ => whole,
         }
-    }
-
-    /// Returns the end of the log without a scan, if the checkpoint shows a clean close. This requires that the clean
-    /// mark and the index exist, and that nothing was written after the mark.
-    async fn clean_end(
-        &mut self,
-        file: &DirectFile,
-        header: &SegmentHeader,
-        subject: &ScanInput,
-    ) -> Result<Option<ScannedSegment>, OpenError> {
-        let said = self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.clean);
-        if !said || !subject.last || subject.start == FilePosition::STREAM_START {
-            return Ok(None);
-        }
-        let before = FilePosition::new(subject.start.get() - MARK_BYTES as u64);
-        let bytes = file.read(before.get(), 2 * MARK_BYTES).await?;
-        let next = bytes.get(MARK_BYTES..).unwrap_or_default();
-        let sealed = Mark::decode(&bytes, before, header.key()).is_ok_and(|mark| {
-            mark.flags.contains(MarkFlags::CLEAN)
-                && mark.incarnation == subject.incarnation
-                && mark.base_offset == subject.start_offset
-        });
-        if !sealed || Mark::decode(next, subject.start, header.key()).is_ok() {
-            return Ok(None);
-        }
-        let Some(index) = self.index_until(header, subject).await else { return Ok(None) };
-        let ScanInput { start: position, start_offset: offset, incarnation, .. } = *subject;
-        self.end = offset;
-        let durable = DurablePoint { position, offset, incarnation };
-        let end = ScanEnd { position, offset, incarnation, durable, lost: false, shortened: None };
-        Ok(Some(ScannedSegment { end, index, append_max: self.append_time }))
     }
 }
 

@@ -151,7 +151,7 @@ impl PartitionShell {
     /// Writes the last recovery checkpoint of a cleanly closed partition.
     pub(super) async fn last_checkpoint(self: &Rc<Self>) {
         let clean = self.machine.borrow().is_clean();
-        if clean && self.files.is_some() {
+        if clean && self.files.as_ref().is_some_and(|files| files.dormant.get().is_none()) {
             while self.checkpointing.get() {
                 self.changed.listen().await;
             }
@@ -219,7 +219,10 @@ pub(super) fn encode_index_and_checkpoint(
     let machine = shell.machine.borrow();
     // `finish_segment` may write another checkpoint after the final checkpoint of a closed partition. Derive `clean`
     // from the current state, so that both checkpoints have the same flag.
-    let clean = machine.phase() == PartitionPhase::Closed && machine.is_clean();
+    // The active segment of a dormant partition still ends with the clean mark of the previous incarnation.
+    let dormant = files.dormant.get();
+    let clean =
+        dormant.is_some() || machine.phase() == PartitionPhase::Closed && machine.is_clean();
     let (position, offset) = machine.synced_end();
     let head = machine.head();
     let index = (head.index.end_offset() > head.segment)
@@ -227,7 +230,7 @@ pub(super) fn encode_index_and_checkpoint(
     let checkpoint = Checkpoint {
         log: shell.log,
         partition: shell.partition,
-        incarnation: machine.incarnation(),
+        incarnation: dormant.unwrap_or_else(|| machine.incarnation()),
         opening: files.opening.get(),
         clean,
         append_time: machine.append_time(),

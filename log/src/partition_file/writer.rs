@@ -5,6 +5,7 @@ use std::rc::Rc;
 use pyralog_runtime::file::{self, Sync};
 use pyralog_runtime::{IoError, spawn_durable, time};
 
+use super::background::checkpoint_now;
 use super::{PartitionFiles, PartitionShell, now};
 use crate::ids::Offset;
 use crate::limits::IDLE_MARK_AFTER;
@@ -23,6 +24,8 @@ pub(super) fn run(shell: Rc<PartitionShell>) -> crate::Boxed<'static, ()> {
             let work = shell.machine.borrow_mut().poll(now());
             shell.deliver();
             match (work, &shell.files) {
+                (Some(_), Some(files))
+                    if files.dormant.get().is_some() && !end_dormancy(&shell, files).await => {}
                 (Some(WriterOperation::Write(write)), Some(files)) => {
                     write_group(&shell, files, write).await;
                 }
@@ -54,6 +57,33 @@ pub(super) fn run(shell: Rc<PartitionShell>) -> crate::Boxed<'static, ()> {
         shell.last_checkpoint().await;
         shell.ended.set(true);
         shell.changed.notify_all();
+    })
+}
+
+/// Makes the new incarnation of a dormant partition durable, and returns whether the pending operation may proceed.
+/// Without this checkpoint, the incarnation could be reused after a crash, and its stale write groups would look valid.
+fn end_dormancy<'a>(
+    shell: &'a PartitionShell,
+    files: &'a PartitionFiles,
+) -> crate::Boxed<'a, bool> {
+    Box::pin(async move {
+        let dormant = files.dormant.take();
+        let mut written = checkpoint_now(shell, files).await;
+        if written.as_ref().is_err_and(lacks_space)
+            && segment_file::delete_recycled_files(&files.recycle).await
+        {
+            written = checkpoint_now(shell, files).await;
+        }
+        match &written {
+            _ if shell.is_closed_or_poisoned() => return false,
+            Ok(()) => shell.machine.borrow_mut().end_dormancy(),
+            // No segment was touched, so the operation can be retried after any error.
+            Err(error) => {
+                files.dormant.set(dormant);
+                fail(shell, error, true);
+            }
+        }
+        written.is_ok()
     })
 }
 

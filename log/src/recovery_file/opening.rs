@@ -10,22 +10,23 @@ use crate::checkpoint::{
     CHECKPOINT_NAME, CORRUPT_RANGES_NAME, Checkpoint, RecoveryScanStart, encode_damages,
 };
 use crate::ids::{Offset, Timestamp};
+use crate::index::Index;
 use crate::mark::{Mark, MarkFlags};
 use crate::partition::{AppendTimes, OpenError, RecoveredPartitionState, SegmentWriteHead};
 use crate::recovery::RecoveryReport;
 use crate::recovery::scan::IncarnationStart;
-use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, index_name};
+use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name};
 use crate::segment_file::{self, SegmentFile, lacks_space, remove_if_exists};
 
 /// The initial state of the new incarnation.
-struct NewIncarnationState {
-    head: SegmentFile,
-    write_head: SegmentWriteHead,
+pub(super) struct NewIncarnationState {
+    pub(super) head: SegmentFile,
+    pub(super) write_head: SegmentWriteHead,
     /// The bytes of the current block that precede the write position.
-    partial_block: Vec<u8>,
-    opening: IncarnationStart,
+    pub(super) partial_block: Vec<u8>,
+    pub(super) opening: IncarnationStart,
     /// Whether the previous incarnation was closed cleanly.
-    clean: bool,
+    pub(super) clean: bool,
 }
 
 impl Recovery<'_> {
@@ -63,14 +64,9 @@ impl Recovery<'_> {
             position: end.position,
             incarnation: self.incarnation,
         };
-        let mut times = None;
-        if index.end_offset() > opening.segment {
-            let first = first_appended(&head, opening.segment).await?;
-            // If the first append time is unknown, estimate it, so that the segment still ages and gets rolled. Use the
-            // earlier of the file's creation time and the last append time.
-            let first = first.unwrap_or_else(|| header.created.min(append_max));
-            times = Some(AppendTimes { first, last: append_max });
-        }
+        let first =
+            head.file().read(FilePosition::STREAM_START.get(), SEGMENT_HEADER_BYTES).await?;
+        let times = append_times(&header, &first, &index, append_max);
         let write_head =
             SegmentWriteHead { segment: opening.segment, position, index, opens: false, times };
         self.finish(NewIncarnationState { head, write_head, partial_block, opening, clean }).await
@@ -136,11 +132,8 @@ impl Recovery<'_> {
     }
 
     /// Writes the checkpoint of the new incarnation and returns the recovered partition.
-    async fn finish(
-        mut self,
-        NewIncarnationState { head, write_head, partial_block, opening, clean }: NewIncarnationState,
-    ) -> Result<RecoveredPartition, OpenError> {
-        let generation = head.header().generation;
+    async fn finish(mut self, state: NewIncarnationState) -> Result<RecoveredPartition, OpenError> {
+        let (generation, write_head) = (state.head.header().generation, &state.write_head);
         let start = RecoveryScanStart {
             segment: write_head.segment,
             position: write_head.position,
@@ -149,6 +142,26 @@ impl Recovery<'_> {
         if write_head.position > FilePosition::STREAM_START {
             self.write_index(write_head.segment, write_head.index.encode(generation)).await?;
         }
+        let checkpoint = Checkpoint {
+            log: self.config.log,
+            partition: self.config.partition,
+            incarnation: self.incarnation,
+            opening: state.opening,
+            clean: false,
+            append_time: self.append_time,
+            generation,
+            start,
+            closed: Checkpoint::closed_of(&self.manifest, &self.closed),
+            sessions: self.sessions.clone(),
+            transactions: self.transactions.clone(),
+        };
+        file::write_small_atomic(self.dir.join(CHECKPOINT_NAME), checkpoint.encode()).await?;
+        self.clear_completed_operations().await?;
+        Ok(self.into_partition(state))
+    }
+
+    pub(super) fn into_partition(mut self, state: NewIncarnationState) -> RecoveredPartition {
+        let NewIncarnationState { head, write_head, partial_block, opening, clean } = state;
         let low = self.low(write_head.segment);
         let report = RecoveryReport {
             clean,
@@ -162,24 +175,9 @@ impl Recovery<'_> {
             end: self.end,
             incarnation: self.incarnation,
         };
-        let checkpoint = Checkpoint {
-            log: self.config.log,
-            partition: self.config.partition,
-            incarnation: self.incarnation,
-            opening,
-            clean: false,
-            append_time: self.append_time,
-            generation,
-            start,
-            closed: Checkpoint::closed_of(&self.manifest, &self.closed),
-            sessions: self.sessions.clone(),
-            transactions: self.transactions.clone(),
-        };
-        file::write_small_atomic(self.dir.join(CHECKPOINT_NAME), checkpoint.encode()).await?;
-        self.clear_completed_operations().await?;
         let recovered = RecoveredPartitionState {
             head: write_head,
-            generation,
+            generation: head.header().generation,
             key: head.header().key(),
             end: self.end,
             partial_block,
@@ -192,7 +190,16 @@ impl Recovery<'_> {
             clean: false,
             low,
         };
-        Ok(RecoveredPartition { recovered, head, opening, report, manifest: self.manifest })
+        let Self { manifest, has_compaction_progress, .. } = self;
+        RecoveredPartition {
+            recovered,
+            head,
+            opening,
+            report,
+            manifest,
+            dormant: None,
+            has_compaction_progress,
+        }
     }
 
     /// Returns the low watermark. Records that are corrupt or in the object store count as present.
@@ -204,19 +211,21 @@ impl Recovery<'_> {
     }
 }
 
-/// Returns the append time of the segment's first batch, if that batch is at the expected position. The segment's
-/// creation time is not a reliable substitute: the file may have been prepared much earlier, and the clock may have
-/// been changed since.
-async fn first_appended(
-    head: &SegmentFile,
-    segment: Offset,
-) -> Result<Option<Timestamp>, OpenError> {
-    let start = FilePosition::STREAM_START;
-    let block = head.file().read(start.get(), SEGMENT_HEADER_BYTES).await?;
+/// Returns the first and the last append time of a segment, unless it is empty. `block` follows the segment's header.
+pub(super) fn append_times(
+    header: &SegmentHeader,
+    block: &[u8],
+    index: &Index,
+    last: Timestamp,
+) -> Option<AppendTimes> {
+    let segment = header.base_offset.unwrap_or_default();
     // The first batch follows one commit mark, or several marks if earlier incarnations ended without writing a batch.
     // Marks and batches both start at multiples of the mark length, so try each such position.
     let places = (0..block.len()).step_by(MARK_BYTES);
-    let mut headers = places.filter_map(|at| BatchHeader::parse(&block[at..]).ok());
-    let first = headers.find(|header| header.covered_from() == segment);
-    Ok(first.map(|header| header.owner.append_time))
+    let mut batches = places.filter_map(|at| BatchHeader::parse(&block[at..]).ok());
+    let first = batches.find(|batch| batch.covered_from() == segment);
+    // If the first append time is unknown, estimate it, so that the segment still ages and gets rolled. The creation
+    // time is only an estimate: the file may have been prepared much earlier, and the clock may have been changed since.
+    let first = first.map_or(header.created.min(last), |batch| batch.owner.append_time);
+    (index.end_offset() > segment).then_some(AppendTimes { first, last })
 }

@@ -181,6 +181,7 @@ impl Recovery<'_> {
         if self.manifest.swap.take().is_some() || cut.is_some() {
             // Sync both directories first. Otherwise a moved file could reappear after the manifest no longer explains
             // why it was removed.
+            file::create_dir_all(self.recycle).await?;
             file::sync_dir(self.recycle).await?;
             file::sync_dir(self.dir).await?;
             let path = self.dir.join(MANIFEST_NAME);

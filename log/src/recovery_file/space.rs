@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use pyralog_runtime::file;
+use pyralog_runtime::IoErrorKind;
+use pyralog_runtime::file::{self, Entry};
 
 use super::{RecoveredPartition, try_open};
 use crate::checkpoint::CHECKPOINT_NAME;
@@ -27,10 +28,11 @@ pub(crate) fn open<'a>(
 ) -> crate::Boxed<'a, Result<RecoveredPartition, OpenError>> {
     Box::pin(async move {
         // A partition is new if it has no checkpoint, because the first opening writes one.
-        let is_new = !file::exists(dir.join(CHECKPOINT_NAME)).await?;
-        let was_there = is_new && file::exists(dir).await?;
+        let mut entries = list(dir).await?;
+        let is_new = !entries.iter().flatten().any(|entry| entry.name == CHECKPOINT_NAME);
+        let was_there = entries.is_some();
         for tries in 0..RETRIES_MAX {
-            match Box::pin(try_open(config, dir, recycle)).await {
+            match Box::pin(try_open(config, dir, recycle, entries.take())).await {
                 Err(OpenError::Io(error)) if lacks_space(&error) && is_new => {
                     tracing::warn!(dir = %dir.display(), %error, "no disk space for a new partition");
                     if !segment_file::delete_recycled_files(recycle).await {
@@ -43,8 +45,9 @@ pub(crate) fn open<'a>(
                 }
                 opened => return opened,
             }
+            entries = list(dir).await?;
         }
-        let opened = Box::pin(try_open(config, dir, recycle)).await;
+        let opened = Box::pin(try_open(config, dir, recycle, list(dir).await?)).await;
         if let Err(OpenError::Io(error)) = &opened
             && lacks_space(error)
             && is_new
@@ -55,4 +58,12 @@ pub(crate) fn open<'a>(
         }
         opened
     })
+}
+
+/// Returns the entries of a directory, or `None` if it does not exist.
+async fn list(dir: &Path) -> Result<Option<Vec<Entry>>, OpenError> {
+    match file::list_dir(dir).await {
+        Err(error) if error.kind() == IoErrorKind::NotFound => Ok(None),
+        listed => Ok(Some(listed?)),
+    }
 }

@@ -231,7 +231,7 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
             }
         }));
         if survived {
-            assert!(calls > 15, "a truncation changes more than that");
+            assert!(calls > 5, "a truncation changes more than that");
             return;
         }
     }

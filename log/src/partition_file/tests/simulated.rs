@@ -349,6 +349,32 @@ fn closing_ends_when_the_last_sync_fails_and_says_nothing_on_disk() {
 }
 
 #[test]
+fn a_cleanly_closed_partition_writes_nothing_until_its_first_append() {
+    for (seed, level) in (0..4).flat_map(|seed| Durability::ALL.map(|level| (seed, level))) {
+        let (host, place) = (Host::new(seed), at_level(level));
+        // Each step is the end of the log before and after it, and whether the partition is then closed.
+        let steps = [(0, 2, true), (2, 2, true), (2, 2, false), (2, 4, false), (4, 5, true)];
+        for (before, after, closes) in steps {
+            assert!(host.run_process(|bench, _| async move {
+                let bench = place(bench);
+                let path = bench.dir().join(CHECKPOINT_NAME);
+                let checkpoint = async || file::read_small(&path, 1 << 20).await.ok();
+                let saved = checkpoint().await;
+                let (partition, report) = bench.open().await;
+                check(&bench, &partition, &report).await;
+                assert_eq!((report.end.get(), report.clean), (before, before != 4));
+                append_until(&bench, &partition, Durability::Synced, after).await;
+                if closes {
+                    partition.close().await;
+                }
+                assert_eq!(checkpoint().await == saved, before == after);
+            }));
+            host.lose_power();
+        }
+    }
+}
+
+#[test]
 fn a_sync_that_fails_under_blocks_initialised_ahead_poisons() {
     let host = Host::new(1);
     assert!(host.run_process(|bench, broken| {
