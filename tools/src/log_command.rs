@@ -268,7 +268,8 @@ fn print(
         .map(|(partition, usage)| {
             vec![
                 partition.partition.to_string(),
-                partition.shard.to_string(),
+                // In a cluster, the shard number also contains the node's index.
+                (usize::from(partition.shard) % pyralog_wire::limits::NODE_SHARDS_MAX).to_string(),
                 count_human(partition.low.get()),
                 count_human(partition.high.get()),
                 usage.records_cell(),

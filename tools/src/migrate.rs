@@ -205,7 +205,9 @@ fn report(
                 output.note(&format!("group {}: not copied: {problem}", plain(&group.name)));
             }
         }
-        if groups.is_empty() {
+        if topics.is_empty() {
+            output.note("Kafka lists no topics: it has none, or this user may not describe them");
+        } else if groups.is_empty() {
             output.note("no consumer group has read these topics");
         }
         let copied = groups.iter().filter(|group| group.problem.is_none());

@@ -70,6 +70,9 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
              --key-separator",
         ));
     }
+    if args.format == InputFormat::Lines && args.key_field.is_some() {
+        return Err(Failure::usage("--key-field requires --format ndjson"));
+    }
     let sources = InputSource::all(&args.files)?;
     let mut layout = LineFormat::of(args);
     for source in sources.iter().filter(|source| source.is_file()) {

@@ -46,6 +46,7 @@ fn a_post_appends_its_whole_body_or_nothing() {
     assert_eq!(append(2, "3\n{\n").status, 400);
     assert_eq!(append(2, &"3\n".repeat(20_000)).status, 413);
     assert_eq!(post(&served, "/logs/x/records?if_end=2", b"3\n").status, 400);
+    assert_eq!(post(&served, "/logs/x/records?partition=1&if_end=0&if_end=2", b"3\n").status, 400);
     assert_eq!(values(&served), "1\n2\n");
     // If the append were not conditional, this body would be split into several appends.
     let large = format!("\"{}\"\n", "a".repeat(700_000)).repeat(3);

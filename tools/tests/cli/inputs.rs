@@ -204,6 +204,7 @@ fn numbers_and_names_of_fields_are_taken_as_they_are_written() {
         b"{\"service.name\":\"api\"}\n",
         "api>{\"service.name\":\"api\"};",
     );
+    assert!(bench.produce(&["--key-field", "id"], input).failed(2).contains("--format ndjson"));
     let done = bench.produce(&["-f", "ndjson", "--key-field", "usr"], input);
     assert!(done.stderr.contains("note: no record has the field usr"), "{}", done.stderr);
 }

@@ -83,6 +83,7 @@ def restarted_with_tls(directory: Path) -> Iterator[None]:
     settings = f"""
         listener.security.protocol.map=PLAINTEXT:SSL,SASL_PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT
         inter.broker.listener.name=PLAINTEXT
+        super.users=User:ANONYMOUS;User:{USER};User:CN=kafka
         listener.name.plaintext.ssl.client.auth=required
         listener.name.sasl_plaintext.ssl.enabled.protocols=TLSv1.2
         ssl.keystore.type=PEM

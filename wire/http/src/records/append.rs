@@ -101,6 +101,10 @@ impl AppendOptions {
     pub(super) fn of(request: &Parts) -> Result<Self, ApiError> {
         let mut options = Self { digest: RequestDigest::of(&request.headers)?, ..Self::default() };
         for (name, value) in parameters(&request.uri) {
+            // Three parameters are known, so this loop ends after at most four rounds.
+            if parameters(&request.uri).filter(|(other, _)| *other == name).count() > 1 {
+                return Err(ApiError::invalid(format!("the parameter {name:?} is repeated")));
+            }
             match &*name {
                 "key" => {
                     let path = value
