@@ -88,6 +88,7 @@ Examples:
   pyralog bench run --arrivals constant:50k --record-size uniform:100..2000 --measure 60s
   pyralog bench run --arrivals search:10k,1.5,5ms --per-arrival 100 --producers 8
   pyralog bench run single-synced --address 10.0.0.7:7400 --repetitions 3
+  pyralog bench run redis-get --per-arrival 16 --address 127.0.0.1:6379 --server-pid 4242
 
 Without a name, the flags apply to the default scenario.
 docs/operate/benchmarks.md explains every key.")]
@@ -95,12 +96,16 @@ pub struct RunArgs {
     /// A scenario name from `bench list`, or a TOML file
     #[arg(value_name = "NAME|FILE")]
     pub scenario: Option<String>,
-    /// Measure this running server instead of starting one
+    /// Measure this running server instead of starting one; separate the nodes of a cluster with commas
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["data_dir", "server_cpus"])]
     pub address: Option<String>,
-    /// Process id of that server, if it runs on this machine, to report its resource usage
-    #[arg(long, value_name = "PID", requires = "address")]
-    pub server_pid: Option<u32>,
+    /// Process id of that server, if it runs on this machine, to report its resource usage; the usage of several
+    /// processes, separated by commas, is added up
+    #[arg(long, value_name = "PID", requires = "address", value_delimiter = ',')]
+    pub server_pid: Vec<u32>,
+    /// Log in to that server as this user, with the password in the environment variable `PYRALOG_PASSWORD`
+    #[arg(long, value_name = "NAME", requires = "address")]
+    pub user: Option<String>,
     /// Connect to that server with TLS, and trust the CA certificate in this file
     #[arg(long, value_name = "FILE", requires = "address")]
     pub ca: Option<PathBuf>,
@@ -194,7 +199,7 @@ pub struct KeyArgs {
     /// Random seed for arrivals, sizes, keys and payloads
     #[arg(long, value_name = "N")]
     pub seed: Option<i64>,
-    /// Load driver: client (the client library) or frames (prebuilt batches)
+    /// Load driver: client (the client library), frames (prebuilt batches), kafka or redis
     #[arg(long, value_name = "DRIVER", value_enum, hide_possible_values = true)]
     pub driver: Option<Driver>,
     /// append, tail, catch-up, mixed, idle or lookup
@@ -231,6 +236,9 @@ pub struct KeyArgs {
     /// Number of partitions in the log
     #[arg(long, short = 'p', value_name = "N")]
     pub partitions: Option<u32>,
+    /// Number of replicas of each partition, in a cluster
+    #[arg(long, value_name = "N", requires = "address")]
+    pub replicas: Option<u32>,
     /// Partitioner for records without a key: sticky, fixed or spread
     #[arg(long, value_name = "WAY", value_enum, hide_possible_values = true)]
     pub partitioner: Option<Partitioner>,

@@ -16,7 +16,7 @@ use crate::environment;
 use crate::limits::SCENARIO_BYTES_MAX;
 use crate::live::ProgressDisplay;
 use crate::result::{Ceiling, FORMAT, ResultFile, Run};
-use crate::run::{self, RunTarget};
+use crate::run::{self, Login, RunTarget};
 use crate::scenario::{BuiltIn, Driver, Scenario, built_in, built_ins};
 use crate::server::{self, Server, ServerPlacement, cpus};
 use crate::{lifecycle, memory, sequencers, suite, summary};
@@ -148,9 +148,11 @@ impl BenchHost {
     /// Returns the settings for runs against a server that the benchmark started.
     pub(crate) fn setting(&self, server: &Server) -> RunTarget {
         RunTarget {
-            address: server.address().to_owned(),
+            address: server.driver_address().to_owned(),
+            native_address: Some(server.address().to_owned()),
+            login: None,
             security: Security::default(),
-            server_pid: Some(server.pid()),
+            server_pids: vec![server.pid()],
             load_cpus: self.load_cpus.clone(),
             interrupted: Arc::clone(&self.interrupted),
         }
@@ -188,10 +190,13 @@ fn run_scenario_command(args: &RunArgs, form: OutputFormat) -> Result<(), Failur
         if args.ceilings { suite::ceilings(&grounds, suite::CEILINGS)? } else { Vec::new() };
     let runs = match &args.address {
         Some(address) => {
+            let login = args.user.as_ref().map(|user| login(user)).transpose()?;
             let setting = RunTarget {
                 address: address.clone(),
-                security: security(args, &scenario)?,
-                server_pid: args.server_pid,
+                native_address: scenario.driver.is_native().then(|| address.clone()),
+                security: security(args, &scenario, login.as_ref())?,
+                login,
+                server_pids: args.server_pid.clone(),
                 load_cpus: grounds.load_cpus.clone(),
                 interrupted: Arc::clone(&grounds.interrupted),
             };
@@ -204,16 +209,35 @@ fn run_scenario_command(args: &RunArgs, form: OutputFormat) -> Result<(), Failur
     summary::write(&file, &args.place, form)
 }
 
-/// Returns the connection security, which uses TLS if `--ca` was given.
-fn security(args: &RunArgs, scenario: &Scenario) -> Result<Security, Failure> {
-    let Some(ca) = &args.ca else { return Ok(Security::default()) };
-    if scenario.driver == Driver::Frames || scenario.idle_connections > 0 {
+fn login(user: &str) -> Result<Login, Failure> {
+    let password = std::env::var("PYRALOG_PASSWORD")
+        .map_err(|_| Failure::usage("--user requires the environment variable PYRALOG_PASSWORD"))?;
+    Ok(Login { user: user.to_owned(), password })
+}
+
+/// Returns the security settings of the client library.
+fn security(
+    args: &RunArgs,
+    scenario: &Scenario,
+    login: Option<&Login>,
+) -> Result<Security, Failure> {
+    let mut security = Security::default();
+    if let Some(login) = login {
+        if scenario.driver == Driver::Frames || scenario.idle_connections > 0 {
+            return Err(Failure::usage(
+                "--user: the frames driver and idle connections cannot log in",
+            ));
+        }
+        security = security.with_password(&login.user, &login.password);
+    }
+    let Some(ca) = &args.ca else { return Ok(security) };
+    if scenario.driver != Driver::Client || scenario.idle_connections > 0 {
         return Err(Failure::usage(
-            "--ca: the frames driver and idle connections do not support TLS",
+            "--ca: only the client driver supports TLS, and not for idle connections",
         ));
     }
     let tls = Tls::trusting(ca).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(Security::default().with_tls(tls))
+    Ok(security.with_tls(tls))
 }
 
 /// Starts a dedicated server for a scenario and runs all its repetitions.
@@ -236,7 +260,8 @@ pub(crate) fn on_own_server(
     }
     server.stop()?;
     let budget = memory::budget(scenario, &server::settings(scenario));
-    for run in runs.iter_mut().flatten() {
+    // The budget does not cover the keys of a key-value space.
+    for run in runs.iter_mut().flatten().filter(|_| scenario.driver != Driver::Redis) {
         run.memory.clone_from(&budget);
     }
     runs

@@ -1,5 +1,5 @@
-//! Load drivers, which send records to the server and wait for its responses. They use either the client library or raw
-//! frames.
+//! Load drivers, which send records to the server and wait for its responses. They use the client library, raw
+//! frames, or the protocol of Kafka or Redis.
 //!
 //! [`producer`] is the send loop that workloads and tests share. In an open loop, it passes each arrival to a
 //! [`Target`] when the arrival is due. In a closed loop, it does so when an earlier arrival has completed. [`acks`]
@@ -10,8 +10,11 @@ pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod consumer;
 pub(crate) mod frames;
+pub(crate) mod kafka;
 pub(crate) mod lookup;
+pub(crate) mod pipeline;
 pub(crate) mod producer;
+pub(crate) mod redis;
 
 use std::cell::RefCell;
 use std::pin::Pin;

@@ -59,6 +59,12 @@ pub const RAMP_STEPS: u32 = 10;
 /// user to wait.
 pub const DRAIN_MAX: Duration = Duration::from_secs(30);
 
+/// The maximum size of a Kafka or Redis response, in bytes. It leaves room for the largest record.
+pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// The maximum number of times that the suite halves the rate of a scenario, because the load generator was late.
+pub const RATE_HALVINGS_MAX: u32 = 4;
+
 /// The drain time for one step of a search. A step with a larger backlog has already failed.
 pub const STEP_DRAIN_MAX: Duration = Duration::from_secs(5);
 

@@ -22,38 +22,61 @@ use pyralog_text::exit::Failure;
 
 use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
+use crate::driver::{kafka, redis};
 use crate::limits::{MEASURE_MAX, STEP_DRAIN_MAX, STEPS_MAX};
 use crate::live::ProgressDisplay;
 use crate::result::{Run, Step};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 
+pub(crate) use description::CPU_PER_RECORD;
 use drive::{Job, drive};
 use outcome::Outcome;
+pub(crate) use validity::blames_generator;
 
 /// The name of the benchmark's log.
 const LOG: &str = "pyralog-bench";
 
 /// The server and the CPUs that a scenario runs with.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct RunTarget {
-    /// The server's address.
+    /// The server's address for the scenario's driver. The addresses of a cluster are separated by commas.
     pub(crate) address: String,
+    /// The server's address for the native protocol, if it is known.
+    pub(crate) native_address: Option<String>,
+    pub(crate) login: Option<Login>,
     /// The security settings for client connections.
     pub(crate) security: Security,
-    /// The server's process id, if it runs on this machine.
-    pub(crate) server_pid: Option<u32>,
+    /// The process ids of the server's nodes that run on this machine.
+    pub(crate) server_pids: Vec<u32>,
     /// The load generator's CPUs.
     pub(crate) load_cpus: Vec<u32>,
     /// A flag that the signal handler sets.
     pub(crate) interrupted: Arc<AtomicBool>,
 }
 
+/// The credentials of the user that runs the benchmark.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
 impl RunTarget {
     async fn connect(&self) -> Result<Client, Failure> {
-        connect_with(&self.address, self.security.clone()).await
+        let address = self.native_address.as_ref().unwrap_or(&self.address);
+        connect_with(address, self.security.clone()).await
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn first_address(&self) -> &str {
+        self.address.split(',').next().unwrap_or_default()
+    }
+
+    /// Returns the name of the benchmark's log or topic, or the prefix of its keys. Each user has a separate one.
+    pub(crate) fn log(&self) -> String {
+        self.login.as_ref().map_or_else(|| LOG.to_owned(), |login| format!("{LOG}-{}", login.user))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::interrupted()) } else { Ok(()) }
     }
 }
@@ -85,15 +108,17 @@ pub(crate) fn scenario_then<T>(
     after: impl FnOnce(&str) -> Result<T, Failure>,
 ) -> Result<(Run, T), Failure> {
     setting.check()?;
-    block_on_calls(async {
-        let client = setting.connect().await?;
-        recreate(&client, LOG, scenario).await
-    })?;
-    if scenario.workload == Workload::Lookup {
+    let log = &setting.log();
+    match scenario.driver {
+        Driver::Redis => redis::prepare(setting, scenario)?,
+        _ if setting.native_address.is_none() => kafka::prepare(setting, scenario)?,
+        _ => block_on_calls(async { recreate(&setting.connect().await?, log, scenario).await })?,
+    }
+    if scenario.workload == Workload::Lookup && scenario.driver.is_native() {
         live.note(&format!("writing {} keys", many(to_f64(scenario.keys.count()))));
         block_on_calls(async {
             let client = setting.connect().await?;
-            write_keys(&client, LOG, scenario, &setting.interrupted).await
+            write_keys(&client, log, scenario, &setting.interrupted).await
         })?;
     }
     if scenario.readers() > 0 {
@@ -106,17 +131,27 @@ pub(crate) fn scenario_then<T>(
     };
     setting.check()?;
     outcome.decide_validity(scenario);
-    let seen = after(LOG)?;
+    let seen = after(log)?;
     // Ignore errors: a server that has exited has no log to delete, and the result already reports the exit.
-    block_on_calls(async { remove(&setting.connect().await?, LOG).await }).ok();
-    Ok((outcome.into_run(scenario, repetition), seen))
+    match scenario.driver {
+        Driver::Redis => redis::remove(setting, scenario),
+        _ if setting.native_address.is_none() => kafka::remove(setting),
+        _ => block_on_calls(async { remove(&setting.connect().await?, log).await }),
+    }
+    .ok();
+    let mut run = outcome.into_run(scenario, repetition);
+    if setting.native_address.is_none() {
+        // The scenario's storage and server settings were not applied.
+        run.facts.retain(|(name, _)| name != "log" && name != "server");
+    }
+    Ok((run, seen))
 }
 
 fn job(scenario: &Scenario, setting: &RunTarget) -> Job {
     Job {
         scenario: scenario.clone(),
         setting: setting.clone(),
-        log: LOG.to_owned(),
+        log: setting.log(),
         drain: crate::limits::DRAIN_MAX,
     }
 }

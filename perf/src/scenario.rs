@@ -59,6 +59,9 @@ pub struct Scenario {
     pub idle_connections: u32,
     /// The number of partitions in the log.
     pub partitions: u32,
+    /// The number of replicas of each partition in a cluster, or 0 for the server's default.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub replicas: u32,
     /// The partitioner for records without a key.
     pub partitioner: Partitioner,
     /// The durability required to acknowledge an append.
@@ -117,6 +120,12 @@ pub struct Scenario {
     pub settings: Vec<String>,
 }
 
+/// Omits an unused key, so that the scenario equals that of a release without the key.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 impl Default for Scenario {
     fn default() -> Self {
         Self {
@@ -135,6 +144,7 @@ impl Default for Scenario {
             connections: 0,
             idle_connections: 0,
             partitions: 1,
+            replicas: 0,
             partitioner: Partitioner::Sticky,
             durability: DurabilityLevel::Synced,
             storage: Storage::Durable,

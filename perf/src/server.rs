@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context as _, anyhow, bail};
+use pyralog_client::Durability;
 use pyralog_formats::quantity::{duration_exact, size_exact};
 use pyralog_text::exit::Failure;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::clock::{Clock, pause};
 use crate::limits::SERVER_STOP_MAX;
-use crate::scenario::{Scenario, Storage};
+use crate::scenario::{Driver, Scenario, Storage};
 
 /// `TMPFS_MAGIC` and `RAMFS_MAGIC` of `linux/magic.h`.
 const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
@@ -34,6 +35,8 @@ pub(crate) struct ServerPlacement {
 #[derive(Deserialize)]
 struct Ready {
     listen: String,
+    kafka: Option<String>,
+    redis: Option<String>,
 }
 
 /// The last line that `serve --json` prints when it cannot start.
@@ -52,6 +55,8 @@ struct StartupError {
 pub(crate) struct Server {
     child: Child,
     address: String,
+    /// The address for the scenario's driver.
+    driver_address: String,
     /// The server's data directory, which is removed on drop.
     _directory: TempDir,
 }
@@ -110,8 +115,13 @@ impl Server {
             .tempdir_in(&place.parent)
             .with_context(|| format!("cannot create a directory in {}", place.parent.display()))?;
         let program = std::env::current_exe().context("cannot find the current executable")?;
-        let mut command = Command::new(program);
+        let mut command = Command::new(&program);
         command.args(["serve", "--json", "--listen", "127.0.0.1:0", "--http", "off"]);
+        match scenario.driver {
+            Driver::Kafka => _ = command.args(["--kafka", "127.0.0.1:0"]),
+            Driver::Redis => _ = command.args(["--redis", "127.0.0.1:0"]),
+            Driver::Client | Driver::Frames => {}
+        }
         command.args(["--log-level", "warn", "--name", "bench"]);
         command.args(["--shards", &scenario.shards.to_string()]);
         command.arg("--data-dir").arg(directory.path().join("data"));
@@ -127,8 +137,8 @@ impl Server {
         let mut child = on_cpus(&place.cpus, || command.spawn())
             .flatten()
             .context("cannot start the server")?;
-        let address = match ready(&mut child, &log) {
-            Ok(address) => address,
+        let Ready { listen: address, kafka, redis } = match ready(&mut child, &log) {
+            Ok(ready) => ready,
             Err(error) => {
                 // The server is unusable. Ignore errors, because it may already have exited.
                 child.kill().ok();
@@ -136,7 +146,35 @@ impl Server {
                 return Err(error);
             }
         };
-        Ok(Self { child, address, _directory: directory })
+        let driver_address = match scenario.driver {
+            Driver::Kafka => kafka,
+            Driver::Redis => redis,
+            Driver::Client | Driver::Frames => None,
+        };
+        let driver_address = driver_address.unwrap_or_else(|| address.clone());
+        let server = Self { child, address, driver_address, _directory: directory };
+        if scenario.driver == Driver::Redis {
+            server.create_space(&program, scenario)?;
+        }
+        Ok(server)
+    }
+
+    /// Creates the key-value space in which Redis clients start.
+    fn create_space(&self, program: &Path, scenario: &Scenario) -> anyhow::Result<()> {
+        let mut command = Command::new(program);
+        command.args(["kv", "create", "bench", "--database", "0", "--server", &self.address]);
+        command.args(["--durability", &Durability::from(scenario.durability).to_string()]);
+        command.args(["--partitions", &scenario.partitions.to_string()]);
+        let output =
+            command.args(["--memory", &size_exact(scenario.memory_bytes)]).env_clear().output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "cannot create the space: {}", message.trim());
+        Ok(())
+    }
+
+    /// Returns the address for the scenario's driver.
+    pub(crate) fn driver_address(&self) -> &str {
+        &self.driver_address
     }
 
     /// Returns the server's listen address.
@@ -182,7 +220,7 @@ impl Drop for Server {
 }
 
 /// Reads the line that a server prints when it is ready.
-fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
+fn ready(child: &mut Child, log: &Path) -> Result<Ready, Failure> {
     let stdout = child.stdout.take().context("the server's standard output is not available")?;
     let mut output = BufReader::new(stdout);
     let mut line = String::new();
@@ -195,7 +233,7 @@ fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
         .with_context(|| format!("unexpected output from the server: {line:?}"))?;
     // No more output is expected, but drain the pipe so that it can never fill up.
     std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
-    Ok(ready.listen)
+    Ok(ready)
 }
 
 /// Builds the error for a server that exited before it was ready, from the last line of its log.

@@ -1,7 +1,7 @@
 //! `pyralog bench` without a command: a suite that gives an overview in about two minutes.
 //!
 //! The suite measures the ceilings, and then runs a short form of each scenario on its own server and directory. The
-//! open-loop scenario runs at half the rate that the first scenario reached.
+//! open-loop scenario runs at half the rate that the first scenario reached, or lower if the load generator is late.
 
 use std::time::Duration;
 
@@ -12,9 +12,10 @@ use crate::args::{CeilingArgs, PlacementArgs};
 use crate::bench::{BenchHost, OutputFormat, file, on_own_server};
 use crate::ceiling::{self, CeilingOptions};
 use crate::clock::unix_us;
-use crate::limits::RATE_MIN;
+use crate::limits::{RATE_HALVINGS_MAX, RATE_MIN};
 use crate::live::ProgressDisplay;
 use crate::result::{Ceiling, Run};
+use crate::run::blames_generator;
 use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::server::pin;
 use crate::summary;
@@ -28,6 +29,8 @@ struct ShortScenario {
     warm_up: u64,
     measure: u64,
 }
+
+pub(crate) const LOWERED_RATE: &str = "lowered rate";
 
 const HALF_RATE: &str = "half-rate-synced";
 
@@ -61,10 +64,34 @@ pub(crate) fn run(place: &PlacementArgs, form: OutputFormat) -> Result<(), Failu
     let mut runs: Vec<Run> = Vec::new();
     for short in &SUITE_SCENARIOS {
         let scenario = short.scenario(runs.first())?;
-        runs.extend(on_own_server(&scenario, &grounds, &mut live)?);
+        runs.extend(at_feasible_rate(scenario, |scenario| {
+            on_own_server(scenario, &grounds, &mut live)
+        })?);
     }
     let file = file(began_us, ceilings, runs, &grounds, &grounds.server_cpus(1));
     summary::write(&file, place, form)
+}
+
+/// Runs a scenario, and repeats it at half the rate for as long as the load generator is late.
+fn at_feasible_rate(
+    mut scenario: Scenario,
+    mut run: impl FnMut(&Scenario) -> Result<Vec<Run>, Failure>,
+) -> Result<Vec<Run>, Failure> {
+    let (planned, mut runs) = (scenario.arrivals, run(&scenario)?);
+    for _ in 0..RATE_HALVINGS_MAX {
+        let is_late = runs.iter().any(|run| run.invalid.as_deref().is_some_and(blames_generator));
+        let (true, Arrivals::Poisson { rate }) = (is_late, &mut scenario.arrivals) else { break };
+        *rate = (*rate / 2.0).round().max(RATE_MIN);
+        runs = run(&scenario)?;
+        let text = format!(
+            "{} instead of {planned}, at which the load generator was late",
+            scenario.arrivals
+        );
+        for run in &mut runs {
+            run.facts.push((LOWERED_RATE.to_owned(), text.clone()));
+        }
+    }
+    Ok(runs)
 }
 
 impl ShortScenario {

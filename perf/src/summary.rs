@@ -11,6 +11,8 @@ use crate::args::{CompareArgs, PlacementArgs, ReportArgs};
 use crate::bench::OutputFormat;
 use crate::compare::Measure;
 use crate::result::{ResourceUsage, ResultFile, Run, Share, Unit};
+use crate::run::CPU_PER_RECORD;
+use crate::suite::LOWERED_RATE;
 use crate::table::Table;
 use crate::{bottleneck, ceiling, compare, display, page, result_file, store};
 
@@ -189,6 +191,9 @@ pub(crate) fn remarks(runs: &[Run]) -> Vec<String> {
         let runs: Vec<&Run> = runs.iter().filter(|run| run.scenario == name).collect();
         remarks.extend(bottleneck::sentence(&runs).map(|sentence| format!("{name}: {sentence}")));
         remarks.extend(runs.iter().flat_map(|run| run_problems(run)));
+        let facts = runs.iter().flat_map(|run| &run.facts);
+        let notable = facts.filter(|(fact, _)| fact == CPU_PER_RECORD || fact == LOWERED_RATE);
+        remarks.extend(notable.map(|(fact, text)| format!("{name}: {fact}: {text}")));
         let retries: u64 = runs.iter().map(|run| run.totals.retries).sum();
         let waits: u64 = runs.iter().map(|run| run.totals.waits).sum();
         if retries > 0 || waits > 0 {

@@ -144,10 +144,12 @@ pub(crate) async fn connect(address: &str) -> Result<Client, Failure> {
     connect_with(address, Security::default()).await
 }
 
-/// Connects to the server at `address` with the given security settings.
+/// Connects to one of the comma-separated addresses with the given security settings.
 pub(crate) async fn connect_with(address: &str, security: Security) -> Result<Client, Failure> {
     let config = ClientConfig { name: "pyralog-bench".to_owned(), ..ClientConfig::default() };
-    Client::connect_with([address], config, security).await.map_err(|error| to_failure(&error))
+    Client::connect_with(address.split(','), config, security)
+        .await
+        .map_err(|error| to_failure(&error))
 }
 
 /// Deletes and recreates a scenario's log, so that every repetition starts with an empty log.
@@ -158,6 +160,9 @@ pub(crate) async fn recreate(
 ) -> Result<(), Failure> {
     remove(client, log).await?;
     client.create_log(log, log_config(scenario)).await.map_err(|error| to_failure(&error))?;
+    if scenario.replicas > 0 {
+        client.set_replicas(log, scenario.replicas, 0).await.map_err(|error| to_failure(&error))?;
+    }
     Ok(())
 }
 

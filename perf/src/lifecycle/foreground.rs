@@ -121,7 +121,7 @@ fn run_with_second_log(
         block_on_calls(enable_compaction(&setting.address))?;
         pause(SETTLE);
     }
-    let read_bytes = || setting.server_pid.map_or(0, disk_read_bytes);
+    let read_bytes = || setting.server_pids.first().copied().map_or(0, disk_read_bytes);
     let before = read_bytes();
     let run = run::scenario(scenario, 0, setting, &mut bench.live)?;
     // The load itself causes no disk reads, so these come from the compaction.

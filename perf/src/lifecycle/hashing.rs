@@ -134,7 +134,7 @@ fn run_load_and_measure_lag(
     scenario: &Scenario,
     round: u32,
 ) -> Result<(Run, u64, Option<Lag>), Failure> {
-    let read_bytes = || setting.server_pid.map_or(0, disk_read_bytes);
+    let read_bytes = || setting.server_pids.first().copied().map_or(0, disk_read_bytes);
     let before = read_bytes();
     let look = |log: &str| {
         let read = read_bytes() - before;

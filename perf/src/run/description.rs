@@ -6,6 +6,8 @@ use super::outcome::Outcome;
 use crate::driver::client::client_facts;
 use crate::scenario::{Driver, DurabilityLevel, Proofs, Scenario, Storage, Workload};
 
+pub(crate) const CPU_PER_RECORD: &str = "server CPU time per record";
+
 /// Returns the descriptions as pairs of a name and a text.
 pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, String)> {
     let mut facts = Vec::new();
@@ -19,6 +21,8 @@ pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, Stri
             "prebuilt frames without a session, to measure the server without client overhead"
                 .to_owned()
         }
+        Driver::Kafka => "the Kafka protocol: one batch per arrival, acks=all".to_owned(),
+        Driver::Redis => "the Redis protocol: one pipeline of SET or GET per arrival".to_owned(),
     };
     fact("driver", driver);
     if scenario.sends() {
@@ -29,7 +33,7 @@ pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, Stri
         format!("{}, {}, keys {}", scenario.record_size, scenario.payload, scenario.keys),
     );
     fact("log", log(scenario));
-    if scenario.workload == Workload::Lookup {
+    if scenario.workload == Workload::Lookup && scenario.driver.is_native() {
         let lookups = scenario.lookups_in_flight();
         fact("client", format!("{lookups} lookups at a time for each producer"));
     } else if scenario.driver == Driver::Client && scenario.sends() {
@@ -43,6 +47,9 @@ pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, Stri
             duration_exact(scenario.spin)
         ),
     );
+    if let (Some(server), records @ 1..) = (&outcome.server, outcome.recorded.totals.records) {
+        fact(CPU_PER_RECORD, format!("{:.3} µs", server.cpu_seconds * 1e6 / to_f64(records)));
+    }
     if scenario.workload == Workload::Mixed {
         let rate = to_f64(outcome.recorded.read.1) / outcome.measured_seconds;
         fact("read from the beginning", format!("{}/s", bytes(rate)));

@@ -32,7 +32,7 @@ const START_DELAY: Duration = Duration::from_millis(20);
 const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The parameters of one pass of a scenario.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Job {
     pub(super) scenario: Scenario,
     pub(super) setting: RunTarget,
@@ -110,9 +110,9 @@ pub(super) fn drive(job: &Job, live: &mut ProgressDisplay) -> Result<Outcome, Fa
     // Keep the monitoring thread, and the threads that it spawns, off the server's CPUs.
     pin(&job.setting.load_cpus)?;
     let idle = IdleConnections::open(
-        &job.setting.address,
+        job.setting.first_address(),
         job.scenario.idle_connections,
-        job.setting.server_pid,
+        job.setting.server_pids.first().copied(),
     )?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (events, received) = unbounded_channel();
@@ -122,7 +122,7 @@ pub(super) fn drive(job: &Job, live: &mut ProgressDisplay) -> Result<Outcome, Fa
     let load =
         Load { job: Arc::new(job.clone()), events, started, progress: Arc::clone(&progress) };
     let threads = match job.scenario.driver {
-        Driver::Client => worker::spawn(&load)?,
+        Driver::Client | Driver::Kafka | Driver::Redis => worker::spawn(&load)?,
         Driver::Frames => frames_load::spawn(&load)?,
     };
     drop(load);
@@ -151,7 +151,7 @@ struct RunObservations {
     recorded: Recording,
     seconds: BTreeMap<usize, (Second, Latency)>,
     generator: UsageSamples,
-    server: UsageSamples,
+    servers: BTreeMap<u32, UsageSamples>,
     machine: WindowSamples<Ticks>,
     /// True if the server's process exited.
     server_ended: bool,
@@ -296,8 +296,8 @@ impl RunMonitor<'_> {
             self.progress.stop();
         }
         self.sample(clock, false);
-        let gone = |pid| Snapshot::of(pid).is_none();
-        if self.job.setting.server_pid.is_some_and(gone) {
+        let gone = |pid: &u32| Snapshot::of(*pid).is_none();
+        if self.job.setting.server_pids.iter().any(gone) {
             self.seen.server_ended = true;
             self.progress.stop();
         }
@@ -314,8 +314,8 @@ impl RunMonitor<'_> {
             _ => Phase::Finished,
         };
         self.seen.generator.sample(std::process::id(), now_ns, phase);
-        if let Some(pid) = self.job.setting.server_pid {
-            self.seen.server.sample(pid, now_ns, phase);
+        for pid in &self.job.setting.server_pids {
+            self.seen.servers.entry(*pid).or_default().sample(*pid, now_ns, phase);
         }
         if let Some(ticks) = Ticks::now() {
             self.seen.machine.record_sample(ticks, phase);
@@ -345,7 +345,11 @@ impl RunObservations {
             measured_seconds,
             series: series(&mut self.seconds, &self.recorded.offered, measured_seconds),
             generator: self.generator.total().unwrap_or_default(),
-            server: self.server.total(),
+            server: self
+                .servers
+                .values()
+                .filter_map(UsageSamples::total)
+                .reduce(|a, b| sum(&a, &b)),
             steal: self.machine.both().map(|(before, after)| before.steal_until(*after)),
             server_ended: self.server_ended,
             recorded: self.recorded,
@@ -353,6 +357,16 @@ impl RunObservations {
             idle: None,
             invalid: None,
         }
+    }
+}
+
+/// Returns the combined usage of two processes.
+fn sum(first: &ResourceUsage, second: &ResourceUsage) -> ResourceUsage {
+    ResourceUsage {
+        cpu_seconds: first.cpu_seconds + second.cpu_seconds,
+        busiest_thread: first.busiest_thread.max(second.busiest_thread),
+        rss_bytes_max: first.rss_bytes_max + second.rss_bytes_max,
+        context_switches: first.context_switches + second.context_switches,
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
 
 fn work(load: &Load, index: u32) -> Result<Recording, Failure> {
     let scenario = &load.job.scenario;
-    let frames = Frames::open(&load.job.setting.address, &load.job.log, scenario, index)
+    let frames = Frames::open(load.job.setting.first_address(), &load.job.log, scenario, index)
         .map_err(|error| Failure::new(Status::Unavailable, format!("{error:#}")))?;
     load.send_event(Event::Ready);
     let clock = block_on_calls(load.start())?;

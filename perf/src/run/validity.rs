@@ -41,6 +41,11 @@ pub(super) enum Verdict {
 const GENERATOR_REMEDY: &str = "use more CPUs for the load (--load-cpus), larger arrivals (--per-arrival), a lower rate, or \
      --driver frames";
 
+/// Returns whether a run is invalid because the load generator could not keep its schedule.
+pub(crate) fn blames_generator(reason: &str) -> bool {
+    reason.ends_with(GENERATOR_REMEDY)
+}
+
 /// Checks whether a run is valid. If it is not, returns the first reason that applies.
 pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
     let invalid = |why: String| Verdict::Invalid(why);
@@ -124,6 +129,7 @@ mod tests {
         let totals = totals(1000, 1000);
         let late = ValidityInputs { lateness: latency(2_000_000), ..sound(&totals) };
         assert!(refused(&late).contains("--load-cpus"), "{}", refused(&late));
+        assert!(blames_generator(&refused(&late)));
         let closed = ValidityInputs {
             load_kind: LoadKind::Closed,
             lateness: latency(2_000_000),

@@ -1,4 +1,4 @@
-//! A load thread for the `client` driver, which runs its share of the connections, producers and consumers.
+//! A load thread for all drivers except `frames`. It runs its share of the connections, producers and consumers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,13 +15,15 @@ use super::drive::{Event, Load};
 use crate::clock::Timer;
 use crate::driver::client::ClientTarget;
 use crate::driver::consumer::{at_tail, catch_up, tail};
+use crate::driver::kafka::Batches;
 use crate::driver::lookup::LookupTarget;
 use crate::driver::producer::{Plan, Producer, Route};
+use crate::driver::redis::Commands;
 use crate::driver::{Target, ThreadState, spawn as start};
 use crate::limits::DRAIN_MAX;
 use crate::payload::Records;
 use crate::recorder::{Recorder, Recording};
-use crate::scenario::{Arrivals, Scenario, Workload};
+use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
 
@@ -57,13 +59,15 @@ fn work(load: &Load, part: Part) -> Result<(), Failure> {
 
 /// The producers and consumers that one thread runs.
 struct WorkerTasks {
-    producers: Vec<(u32, ClientTarget, Route)>,
-    callers: Vec<(u32, LookupTarget)>,
+    producers: Vec<ProducerStart>,
     tailers: Vec<Consumer>,
     readers: Vec<Client>,
     /// The connections that the producers use, held to keep them open.
     _clients: Vec<Client>,
 }
+
+/// Starts a producer that is already connected.
+type ProducerStart = Box<dyn FnOnce(&Rc<ThreadState>) -> JoinHandle<()>>;
 
 impl WorkerTasks {
     /// Opens this thread's connections. Connection c belongs to thread c modulo the thread count, and producer i uses
@@ -72,23 +76,48 @@ impl WorkerTasks {
     async fn connect(load: &Load, part: Part) -> Result<Self, Failure> {
         let (scenario, setting) = (&load.job.scenario, &load.job.setting);
         let log = &load.job.log;
-        let (mut clients, mut producers, mut callers) = (Vec::new(), Vec::new(), Vec::new());
-        if scenario.sends() {
+        let (mut clients, mut producers) = (Vec::new(), Vec::new());
+        if scenario.sends() && scenario.driver.is_native() {
             for _ in (part.index..scenario.clients()).step_by(part.total as usize) {
                 clients.push(setting.connect().await?);
             }
         }
         for index in 0..if scenario.sends() { scenario.producers } else { 0 } {
             let connection = index % scenario.clients();
-            if connection % part.total == part.index {
-                let client = &clients[(connection / part.total) as usize];
-                if scenario.workload == Workload::Lookup {
-                    callers.push((index, LookupTarget::new(client, log, scenario).await?));
-                    continue;
-                }
-                let (target, route) = ClientTarget::new(client, log, scenario, index).await?;
-                producers.push((index, target, route));
+            if connection % part.total != part.index {
+                continue;
             }
+            let client = || &clients[(connection / part.total) as usize];
+            producers.push(match (scenario.driver, scenario.workload) {
+                (Driver::Kafka, _) => produce(
+                    Batches::connect(setting, scenario, index)?,
+                    Route::One,
+                    scenario,
+                    index,
+                ),
+                (Driver::Redis, Workload::Lookup) => produce(
+                    Commands::<true>::connect(setting, scenario)?,
+                    Route::One,
+                    scenario,
+                    index,
+                ),
+                (Driver::Redis, _) => produce(
+                    Commands::<false>::connect(setting, scenario)?,
+                    Route::One,
+                    scenario,
+                    index,
+                ),
+                (_, Workload::Lookup) => produce(
+                    LookupTarget::new(client(), log, scenario).await?,
+                    Route::One,
+                    scenario,
+                    index,
+                ),
+                _ => {
+                    let (target, route) = ClientTarget::new(client(), log, scenario, index).await?;
+                    produce(target, route, scenario, index)
+                }
+            }?);
         }
         let ours = |index: &u32| part.total - 1 - index % part.total == part.index;
         let (mut tailers, mut readers) = (Vec::new(), Vec::new());
@@ -98,7 +127,7 @@ impl WorkerTasks {
         for _ in (0..scenario.readers()).filter(ours) {
             readers.push(setting.connect().await?);
         }
-        Ok(Self { producers, callers, tailers, readers, _clients: clients })
+        Ok(Self { producers, tailers, readers, _clients: clients })
     }
 
     /// Waits for the start signal, runs all tasks, and returns the recording.
@@ -108,13 +137,7 @@ impl WorkerTasks {
         let progress = Arc::clone(&load.progress);
         let drain_ns = nanoseconds(load.job.drain.min(DRAIN_MAX));
         let local = ThreadState::new(load.recorder(), clock, progress, drain_ns);
-        let mut tasks = Vec::new();
-        for (index, target, route) in self.producers {
-            tasks.push(produce(target, route, &scenario, index, &local)?);
-        }
-        for (index, target) in self.callers {
-            tasks.push(produce(target, Route::One, &scenario, index, &local)?);
-        }
+        let mut tasks: Vec<_> = self.producers.into_iter().map(|start| start(&local)).collect();
         for consumer in self.tailers {
             tasks.push(start(tail(consumer, Rc::clone(&local))));
         }
@@ -136,23 +159,20 @@ impl WorkerTasks {
     }
 }
 
-/// Starts producer `index`.
+/// Prepares producer `index`. Its records are generated here, so that the work does not delay the first arrivals.
 fn produce<T: Target + 'static>(
     target: T,
     route: Route,
     scenario: &Scenario,
     index: u32,
-    local: &Rc<ThreadState>,
-) -> Result<JoinHandle<()>, Failure> {
-    let producer = Producer {
-        target,
-        pacer: Timer::new()?,
-        records: Records::new(scenario, index),
-        route,
-        bytes_max: scenario.measure_bytes.div_ceil(scenario.producers.into()),
-        local: Rc::clone(local),
-    };
-    Ok(start(producer.run(plan(scenario, index))))
+) -> Result<ProducerStart, Failure> {
+    let (pacer, records, plan) =
+        (Timer::new()?, Records::new(scenario, index), plan(scenario, index));
+    let bytes_max = scenario.measure_bytes.div_ceil(scenario.producers.into());
+    Ok(Box::new(move |local| {
+        let local = Rc::clone(local);
+        start(Producer { target, pacer, records, route, bytes_max, local }.run(plan))
+    }))
 }
 
 /// Returns the send plan of producer `index`.

@@ -45,6 +45,9 @@ scenarios! {
     "idle-connections-10000",
     "ingest-1k-synced-frames",
     "single-synced-frames",
+    "kafka-ingest-1k",
+    "redis-set",
+    "redis-get",
 }
 
 /// Returns all built-in scenarios, in the order of the performance page.

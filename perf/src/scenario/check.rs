@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use pyralog_formats::quantity::{count_exact, duration_exact, size_exact};
 use pyralog_wire::limits as wire;
 
-use super::{Arrivals, Driver, DurabilityLevel, Keys, Payload, Scenario, Storage, Workload};
+use super::{
+    Arrivals, Compression, Driver, DurabilityLevel, Keys, Payload, Scenario, Storage, Workload,
+};
 use crate::limits::{
     ARRIVALS_IN_FLIGHT_MAX, CONNECTIONS_MAX, CONSUMERS_MAX, IDLE_CONNECTIONS_MAX, KEYS_MAX,
     MEASURE_MAX, PER_ARRIVAL_MAX, PRODUCERS_MAX, RATE_MAX, RATE_MIN, RECORD_BYTES_MAX,
@@ -42,6 +44,7 @@ impl Scenario {
         number("connections", self.connections, 0..=CONNECTIONS_MAX)?;
         number("idle_connections", self.idle_connections, 0..=IDLE_CONNECTIONS_MAX)?;
         number("partitions", self.partitions, 1..=wire::PARTITIONS_MAX)?;
+        number("replicas", self.replicas, 0..=255)?;
         number("per_arrival", self.per_arrival, 1..=PER_ARRIVAL_MAX)?;
         number("repetitions", self.repetitions, 1..=REPETITIONS_MAX)?;
         number("shards", self.shards, 1..=256)?;
@@ -172,15 +175,43 @@ impl Scenario {
                 "workload = \"lookup\" needs keys: uniform:COUNT or zipf:COUNT,S".to_owned()
             );
         }
-        if self.workload == Workload::Lookup && self.per_arrival > 1 {
+        if self.workload == Workload::Lookup && self.per_arrival > 1 && self.driver != Driver::Redis
+        {
             return Err(
                 "workload = \"lookup\" requests one key at a time: set per_arrival = 1".to_owned()
             );
         }
-        if self.driver == Driver::Frames {
-            return self.check_frames();
+        match self.driver {
+            Driver::Client => Ok(()),
+            Driver::Frames => self.check_frames(),
+            Driver::Kafka | Driver::Redis => self.check_pipeline(),
         }
-        Ok(())
+    }
+
+    fn check_pipeline(&self) -> Result<(), String> {
+        let is_redis = self.driver == Driver::Redis;
+        let most = pyralog_client::limits::BATCH_BYTES_MAX as u64;
+        let problem = if self.workload != Workload::Append && !is_redis {
+            "driver = \"kafka\" supports only workload = \"append\""
+        } else if !matches!(self.workload, Workload::Append | Workload::Lookup) {
+            "driver = \"redis\" supports only the workloads append (SET) and lookup (GET)"
+        } else if is_redis && self.keys == Keys::None {
+            "driver = \"redis\" needs keys: uniform:COUNT or zipf:COUNT,S"
+        } else if is_redis && self.replicas > 0 {
+            "driver = \"redis\" creates no log: omit replicas"
+        } else if self.clients() != self.producers {
+            "the kafka and redis drivers open one connection per producer: omit connections"
+        } else if self.codec != Compression::None {
+            "the kafka and redis drivers do not compress: omit codec"
+        } else if u64::from(self.per_arrival) * (self.record_size.max() + 32) > most {
+            return Err(format!(
+                "an arrival has at most {}: lower per_arrival or record_size",
+                size_exact(most)
+            ));
+        } else {
+            return Ok(());
+        };
+        Err(problem.to_owned())
     }
 
     fn check_frames(&self) -> Result<(), String> {

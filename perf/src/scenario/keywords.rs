@@ -31,6 +31,18 @@ pub enum Driver {
     Client,
     /// Prebuilt batches in raw frames without a producer session, to measure the server alone.
     Frames,
+    /// Produce requests in the Kafka protocol.
+    Kafka,
+    /// `SET` and `GET` in the Redis protocol.
+    Redis,
+}
+
+impl Driver {
+    /// Returns whether the driver speaks Pyralog's own protocol.
+    #[must_use]
+    pub const fn is_native(self) -> bool {
+        matches!(self, Self::Client | Self::Frames)
+    }
 }
 
 /// The durability required to acknowledge an append.

@@ -103,6 +103,17 @@ fn lookups_find_every_key_on_a_schedule_and_one_after_the_other() {
 }
 
 #[test]
+fn the_kafka_and_redis_drivers_complete_every_request() {
+    for scenario in ["kafka-ingest-1k", "redis-set", "redis-get"] {
+        let flags = [scenario, "--producers", "3", "--per-arrival", "4", "--keys", "uniform:500"];
+        let (done, file) = bench(&flags, &tempfile::tempdir().unwrap());
+        let totals = &file.runs[0].totals;
+        assert!(totals.records > 0 && totals.errors.is_empty(), "{scenario}: {totals:?}");
+        assert!(done.text().contains("server CPU time per record"));
+    }
+}
+
+#[test]
 fn a_running_server_is_measured_and_its_other_logs_are_left_alone() {
     let served = RunningTestServer::fresh();
     served.run(&["log", "create", "mine"]).text();
