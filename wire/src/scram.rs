@@ -9,6 +9,11 @@
 //! ```
 //!
 //! A password is used as its raw UTF-8 bytes, as in Kafka clients. The caller supplies the random numbers.
+//!
+//! A query server *relays* the exchanges of `PostgreSQL` clients. These clients name their account outside the
+//! exchange, so the relay puts `relay=NAME,` before their first message. The relay must then open its own connections
+//! as that account, so the server appends `,k=KEYS` to its final message: `ClientKey`, which it recovers from a valid
+//! proof, and `ServerKey`. These keys are sufficient to log in, so a server must authorize the relay.
 
 use core::fmt;
 use core::num::NonZeroU32;
@@ -63,7 +68,8 @@ pub struct Salted {
     hash: Hash,
     salt: Vec<u8>,
     iterations: u32,
-    key: hmac::Key,
+    client_key: Vec<u8>,
+    server_key: Vec<u8>,
 }
 
 /// The server side of a SCRAM exchange, after the client has sent its name.
@@ -71,6 +77,7 @@ pub struct Salted {
 pub struct ServerExchange {
     hash: Hash,
     name: String,
+    is_relayed: bool,
     /// The channel binding attribute with which the client's final message must start.
     binding: String,
     nonce: String,
@@ -109,20 +116,27 @@ impl Salted {
         let mut salted = vec![0; mac.digest_algorithm().output_len()];
         let rounds = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
         pbkdf2::derive(stretch, rounds, salt, password, &mut salted);
-        Self { hash, salt: salt.to_vec(), iterations, key: hash.key(&salted) }
+        let derive = |label: &[u8]| hmac::sign(&hash.key(&salted), label).as_ref().to_vec();
+        let (client_key, server_key) = (derive(b"Client Key"), derive(b"Server Key"));
+        Self { hash, salt: salt.to_vec(), iterations, client_key, server_key }
     }
 
-    fn client_key(&self) -> hmac::Tag {
-        hmac::sign(&self.key, b"Client Key")
-    }
-
-    fn server_key(&self) -> hmac::Tag {
-        hmac::sign(&self.key, b"Server Key")
+    /// Splits the server's final message of a relayed SHA-256 exchange into the message for the client and the keys.
+    /// Returns `None` if that message or the server's `challenge` is malformed.
+    #[must_use]
+    pub fn from_relay(challenge: &[u8], last: &[u8]) -> Option<(Vec<u8>, Self)> {
+        let (_, salt, iterations) = parse_challenge(str::from_utf8(challenge).ok()?)?;
+        let (message, keys) = str::from_utf8(last).ok()?.split_once(",k=")?;
+        let mut client_key = STANDARD.decode(keys).ok()?;
+        let server_key = client_key.split_off(client_key.len() / 2);
+        Some((
+            message.into(),
+            Self { hash: Hash::Sha256, salt, iterations, client_key, server_key },
+        ))
     }
 
     fn keys<const LEN: usize>(&self) -> [[u8; LEN]; 2] {
-        let (stored, server) = (self.hash.of(self.client_key().as_ref()), self.server_key());
-        [stored.as_ref(), server.as_ref()]
+        [self.hash.of(&self.client_key).as_ref(), &self.server_key]
             .map(|key| key.try_into().expect("the key has the length of the hash"))
     }
 }
@@ -182,6 +196,14 @@ impl ServerExchange {
     #[must_use]
     pub fn begin(hash: Hash, message: &[u8]) -> Option<Self> {
         let message = str::from_utf8(message).ok()?;
+        let Some(relayed) = message.strip_prefix("relay=") else {
+            return Self::parse(hash, message);
+        };
+        let (name, message) = relayed.split_once(',')?;
+        Some(Self { name: name.to_owned(), is_relayed: true, ..Self::parse(hash, message)? })
+    }
+
+    fn parse(hash: Hash, message: &str) -> Option<Self> {
         let (acts_for, bare) =
             message.strip_prefix("n,").or(message.strip_prefix("y,"))?.split_once(',')?;
         let mut fields = bare.split(',');
@@ -191,7 +213,14 @@ impl ServerExchange {
             return None;
         }
         let binding = format!("c={}", STANDARD.encode(&message[..message.len() - bare.len()]));
-        Some(Self { hash, name: name.to_owned(), binding, nonce, transcript: bare.to_owned() })
+        let (name, transcript) = (name.to_owned(), bare.to_owned());
+        Some(Self { hash, name, is_relayed: false, binding, nonce, transcript })
+    }
+
+    /// Returns whether the exchange is relayed, in which case [`ServerExchange::finish`] discloses the account's keys.
+    #[must_use]
+    pub fn is_relayed(&self) -> bool {
+        self.is_relayed
     }
 
     /// Returns the account name that the client claims.
@@ -223,8 +252,14 @@ impl ServerExchange {
         let [stored, server] = verifier.keys(self.hash);
         let proof = STANDARD.decode(proof).ok().filter(|proof| proof.len() == stored.len())?;
         let client_key = xor(&proof, sign(stored).as_ref());
-        let is_proven = are_equal(self.hash.of(&client_key).as_ref(), stored);
-        is_proven.then(|| format!("v={}", STANDARD.encode(sign(server))).into_bytes())
+        if !are_equal(self.hash.of(&client_key).as_ref(), stored) {
+            return None;
+        }
+        let mut last = format!("v={}", STANDARD.encode(sign(server)));
+        if self.is_relayed {
+            last = format!("{last},k={}", STANDARD.encode([&client_key, server].concat()));
+        }
+        Some(last.into_bytes())
     }
 }
 
@@ -242,8 +277,7 @@ impl ClientExchange {
     }
 
     fn with_nonce(name: &str, nonce: String) -> (Self, Vec<u8>) {
-        let name = name.replace('=', "=3D").replace(',', "=2C");
-        let transcript = format!("n={name},r={nonce}");
+        let transcript = format!("n={},r={nonce}", escape(name));
         let first = format!("n,,{transcript}").into_bytes();
         (Self { hash: Hash::Sha256, nonce, transcript }, first)
     }
@@ -259,26 +293,19 @@ impl ClientExchange {
         salted: &mut Option<Salted>,
     ) -> Option<(Vec<u8>, Vec<u8>)> {
         let challenge = str::from_utf8(challenge).ok()?;
-        let mut fields = challenge.split(',');
-        let mut field = |name| fields.next()?.strip_prefix(name);
-        let nonce = field("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
-        let salt = STANDARD.decode(field("s=")?).ok()?;
-        let is_sane = |rounds: &u32| (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(rounds);
-        let iterations = field("i=")?.parse().ok().filter(is_sane)?;
+        let (nonce, salt, iterations) =
+            parse_challenge(challenge).filter(|(nonce, ..)| nonce.starts_with(&self.nonce))?;
         let hash = self.hash;
         salted.take_if(|it| (it.hash, &it.salt, it.iterations) != (hash, &salt, iterations));
         let salted =
             salted.get_or_insert_with(|| Salted::new(hash, password.as_bytes(), &salt, iterations));
         let signed = format!("c=biws,r={nonce}");
         let said = format!("{},{challenge},{signed}", self.transcript);
-        let (stored, server) = (hash.of(salted.client_key().as_ref()), salted.server_key());
+        let (stored, server) = (hash.of(&salted.client_key), &salted.server_key);
         let sign = |key| hmac::sign(&hash.key(key), said.as_bytes());
-        let proof = xor(salted.client_key().as_ref(), sign(stored.as_ref()).as_ref());
+        let proof = xor(&salted.client_key, sign(stored.as_ref()).as_ref());
         let answer = format!("{signed},p={}", STANDARD.encode(proof));
-        Some((
-            answer.into_bytes(),
-            format!("v={}", STANDARD.encode(sign(server.as_ref()))).into_bytes(),
-        ))
+        Some((answer.into_bytes(), format!("v={}", STANDARD.encode(sign(server))).into_bytes()))
     }
 }
 
@@ -292,6 +319,25 @@ impl fmt::Debug for Salted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Salted")
     }
+}
+
+/// Returns the message with which a relay passes on the first message of a client that logs in as `name`.
+#[must_use]
+pub fn relayed(name: &str, first: &[u8]) -> Vec<u8> {
+    [format!("relay={},", escape(name)).as_bytes(), first].concat()
+}
+
+fn escape(name: &str) -> String {
+    name.replace('=', "=3D").replace(',', "=2C")
+}
+
+/// Returns the nonce, the salt and the iteration count of a server's first message.
+fn parse_challenge(challenge: &str) -> Option<(&str, Vec<u8>, u32)> {
+    let mut fields = challenge.split(',');
+    let mut field = |name| fields.next()?.strip_prefix(name);
+    let (nonce, salt) = (field("r=")?, STANDARD.decode(field("s=")?).ok()?);
+    let is_sane = |rounds: &u32| (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(rounds);
+    Some((nonce, salt, field("i=")?.parse().ok().filter(is_sane)?))
 }
 
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
@@ -356,6 +402,22 @@ mod tests {
         other.challenge(&verifier, [4; 16]);
         let (last, _) = client.answer(&challenge, "pencil", &mut None).unwrap();
         assert!(one.finish(&verifier, &last).is_some() && other.finish(&verifier, &last).is_none());
+    }
+
+    #[test]
+    fn a_relay_gets_keys_that_log_in_only_for_a_valid_proof() {
+        let verifier = Verifier::new("pencil", [3; 16]);
+        let (client, first) = ClientExchange::begin("", [1; 16]);
+        let mut server = ServerExchange::begin(Hash::Sha256, &relayed("bob", &first)).unwrap();
+        assert_eq!((server.name(), server.is_relayed()), ("bob", true));
+        let challenge = server.challenge(&verifier, [2; 16]);
+        let (wrong, _) = client.answer(&challenge, "pen", &mut None).unwrap();
+        assert_eq!(server.finish(&verifier, &wrong), None);
+        let (proof, expected) = client.answer(&challenge, "pencil", &mut None).unwrap();
+        let last = server.finish(&verifier, &proof).unwrap();
+        let (message, keys) = Salted::from_relay(&challenge, &last).unwrap();
+        assert_eq!(message, expected);
+        assert_eq!(client.answer(&challenge, "", &mut Some(keys)), Some((proof, expected)));
     }
 
     #[test]

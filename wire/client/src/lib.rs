@@ -104,6 +104,8 @@ pub use partitioner::{Partitioner, partition_of_key};
 pub use producer::Producer;
 pub use read_level::ReadLevel;
 pub use record::Record;
+#[doc(hidden)]
+pub use security::LoginRelay;
 pub use security::Security;
 pub use session_token::SessionToken;
 pub use spaces::{KeyChange, KeyPage, KeyWatcher, Space, Versioned};

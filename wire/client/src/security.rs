@@ -4,10 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use pyralog_wire::message::{Login, LoginStep, Mechanism, Reply, Response};
-use pyralog_wire::scram::{ClientExchange, Random, Salted};
+use pyralog_wire::scram::{ClientExchange, Random, Salted, relayed};
 use pyralog_wire::{ErrorCode, ErrorReply, name};
 use tokio::sync::{Mutex, oneshot};
 
+use crate::client::Client;
+use crate::directory::Target;
 use crate::error::ClientError;
 use crate::host::Host;
 use crate::link::{Link, Outgoing, ReplyTo};
@@ -27,6 +29,15 @@ use crate::tls::Tls;
 pub struct Security {
     credentials: Option<Arc<Credentials>>,
     pub(crate) tls: Option<Tls>,
+}
+
+/// A SCRAM-SHA-256 login that a query server relays for one of its clients. The caller must apply its own timeout.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct LoginRelay {
+    link: Link,
+    name: String,
+    challenge: Vec<u8>,
 }
 
 struct Credentials {
@@ -64,6 +75,43 @@ impl Security {
         let problem = || ClientError::config("token", "expected USER+LABEL~SECRET");
         let (name, password) = name::split_token(token).ok_or_else(problem)?;
         Ok(self.with_password(name, password))
+    }
+}
+
+impl LoginRelay {
+    /// Relays the first message of a client that logs in as `name`. The exchange changes the account of a connection
+    /// of `client`, so `client` must have no clones.
+    ///
+    /// # Errors
+    /// Fails if `client` lacks `admin:query`, or if the message is malformed.
+    pub async fn begin(client: Client, name: &str, first: &[u8]) -> Result<Self, ClientError> {
+        let link = client.hub().link(Target::Any).await?;
+        let challenge = step(&link, relayed(name, first)).await?.message;
+        Ok(Self { link, name: name.to_owned(), challenge })
+    }
+
+    /// Returns the server's first message.
+    #[must_use]
+    pub fn challenge(&self) -> &[u8] {
+        &self.challenge
+    }
+
+    /// Relays the client's proof. Returns the server's final message, and `trust` with credentials for the account.
+    /// They are valid until the password changes.
+    ///
+    /// # Errors
+    /// Returns [`ErrorCode::LoginFailed`] if the proof is invalid.
+    pub async fn finish(
+        self,
+        proof: &[u8],
+        trust: Security,
+    ) -> Result<(Vec<u8>, Security), ClientError> {
+        let last = step(&self.link, proof.to_vec()).await?.message;
+        let (message, keys) = Salted::from_relay(&self.challenge, &last)
+            .ok_or(ClientError::Unexpected { expected: "the keys of a relayed login" })?;
+        let credentials =
+            Credentials { name: self.name, password: String::new(), salted: Some(keys).into() };
+        Ok((message, Security { credentials: Some(Arc::new(credentials)), ..trust }))
     }
 }
 

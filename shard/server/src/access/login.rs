@@ -17,6 +17,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{file, rng, spawn_blocking};
 use pyralog_wire::message::{Login, LoginStep, Mechanism};
 use pyralog_wire::name::{MACHINE_ACCOUNT, MACHINE_FILE};
+use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::scram::{Hash, MachineLogin, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
@@ -95,6 +96,10 @@ pub(super) async fn step(
         (Mechanism::ScramSha512, None) => Hash::Sha512,
     };
     let mut exchange = ServerExchange::begin(hash, &login.message).ok_or_else(malformed)?;
+    if exchange.is_relayed() {
+        // The relay will receive keys that log in as the account, so it must be trusted with all queries.
+        visitor.rights(shard)?.require(Permission::Admin, Scope::Query, "")?;
+    }
     let attempt = LoginAttempt::new(shard, visitor, exchange.name());
     let verifier = match attempt.recovery_login().await {
         Some(login) => login.verifier,
