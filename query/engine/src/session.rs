@@ -254,8 +254,8 @@ impl Session {
 
     /// Returns the `DataFusion` context in which statements are planned, with its registered tables.
     #[must_use]
-    pub fn into_context(self) -> SessionContext {
-        self.context
+    pub fn context(&self) -> &SessionContext {
+        &self.context
     }
 
     /// Replaces the session's `DataFusion` context.

@@ -91,6 +91,9 @@ pub(crate) struct ServerArgs {
     /// With --serve, also accept PostgreSQL clients on this address, such as 127.0.0.1:5433
     #[arg(long, value_name = "HOST:PORT", requires = "serve")]
     postgres: Option<SocketAddr>,
+    /// Authenticate PostgreSQL clients with SCRAM-SHA-256; this program's account needs admin:query
+    #[arg(long, requires = "postgres")]
+    postgres_scram: bool,
     /// PEM file with the certificate for --serve [default: setting tls.certificate, or that of `tls init`]
     #[arg(long, value_name = "FILE", requires_all = ["serve", "tls_key"])]
     tls_certificate: Option<String>,
@@ -210,6 +213,7 @@ impl ServerArgs {
         Ok(ServerSettings {
             listen: self.listen,
             postgres: self.postgres,
+            postgres_scram: self.postgres_scram,
             insecure: self.insecure,
             certificates: self.certificates()?,
             trust: encrypting(trusted()?),

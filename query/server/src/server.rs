@@ -73,6 +73,8 @@ pub struct ServerSettings {
     pub listen: Option<SocketAddr>,
     /// The address of the `PostgreSQL` listener, if it is enabled.
     pub postgres: Option<SocketAddr>,
+    /// Whether `PostgreSQL` clients authenticate with SCRAM-SHA-256 instead of sending their password.
+    pub postgres_scram: bool,
     /// Whether remote clients may connect without TLS, and anonymously while there are no accounts.
     pub insecure: bool,
     /// The certificate of both listeners, if there is one.
@@ -121,6 +123,7 @@ struct Shared {
     access: HttpConfig,
     bytes: Option<u64>,
     certificates: Certificates,
+    postgres_scram: bool,
     logins: Arc<Logins>,
     /// The inferred schemas and other cached metadata.
     cache: QueryCache,
@@ -203,6 +206,7 @@ pub async fn serve(
         access: HttpConfig { address: console, names: server.names, insecure: server.insecure },
         bytes: server.bytes,
         certificates: server.certificates.clone(),
+        postgres_scram: server.postgres_scram,
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
@@ -317,6 +321,7 @@ mod tests {
         let mut server = ServerSettings {
             listen: None,
             postgres: None,
+            postgres_scram: false,
             insecure: false,
             certificates: Certificates::default(),
             trust: Security::default(),

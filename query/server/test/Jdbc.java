@@ -68,9 +68,12 @@ public class Jdbc {
 
     public static void main(String[] arguments) throws SQLException {
         TimeZone.setDefault(TimeZone.getTimeZone("GMT+05:30"));
-        try (Connection connection = DriverManager.getConnection("jdbc:postgresql://127.0.0.1:" + arguments[0] + "/postgres?user=ann")) {
+        try (Connection connection = DriverManager.getConnection("jdbc:postgresql://127.0.0.1:" + arguments[0] + "/postgres", "ann", System.getenv("PGPASSWORD"))) {
             assert connection.isValid(30) && connection.getSchema().equals("public");
             parameters(connection);
+            ResultSet typed = connection.createStatement().executeQuery("SELECT trace::uuid, ARRAY[status, 1]::bigint[] FROM access WHERE ok");
+            assert typed.next() && typed.getObject(1).equals(new UUID(0, 5));
+            assert Arrays.equals((Long[]) typed.getArray(2).getArray(), new Long[] {200L, 1L});
             metadata(connection.getMetaData());
             connection.setAutoCommit(false);
             Statement cursor = connection.createStatement();

@@ -18,6 +18,7 @@ from psycopg.pq import TransactionStatus
 Connection = psycopg.Connection[tuple[Any, ...]]
 
 NOON = datetime(2026, 7, 1, 12, 0, 0, 123456, tzinfo=UTC)
+PASSWORD = "seven-green-pencils"
 PATH = 'it\'s "x", \\'
 # Values with the name of their type.
 VALUES: list[tuple[Any, str]] = [
@@ -43,6 +44,14 @@ VALUES: list[tuple[Any, str]] = [
     (timedelta(days=-1, seconds=10), "interval"),
     (timedelta(days=10), "interval"),
     (timedelta(0), "interval"),
+    (UUID(int=0xAB << 100), "uuid"),
+    ([1, None, -70_000], "int[]"),
+    ([True, False], "bool[]"),
+    ([b"\x00", b""], "bytea[]"),
+    ([Decimal("1.5"), Decimal("-0.25")], "numeric[]"),
+    ([NOON], "timestamptz[]"),
+    ([timedelta(days=1, seconds=5)], "interval[]"),
+    ([UUID(int=5), None], "uuid[]"),
 ]
 
 
@@ -59,7 +68,7 @@ class Server:
         return psycopg.connect(self.url("postgresql"), autocommit=autocommit, options=options)
 
     def url(self, scheme: str) -> str:
-        return f"{scheme}://ann@127.0.0.1:{self.port}/postgres"
+        return f"{scheme}://ann:{PASSWORD}@127.0.0.1:{self.port}/postgres"
 
 
 def one(connection: Connection, sql: str, *parameters: object, binary: bool = False) -> Any:  # noqa: ANN401
@@ -86,7 +95,38 @@ def check_values_keep_their_type_in_text_and_binary(server: Server) -> None:
             results = [(value, one(connection, f"SELECT {placeholder}", value, binary=binary)) for value, _ in VALUES]
             wrong = [(value, got) for value, got in results if got != value or type(got) is not type(value)]
             assert not wrong, (placeholder, wrong)
-            assert str(one(connection, f"SELECT {placeholder}", UUID(int=5))) == str(UUID(int=5))
+
+
+def check_array_and_uuid_results(server: Server) -> None:
+    texts = [PATH, "", "NULL", None, "{a b}"]
+    with server.connect() as connection, server.connect(options="-c pyralog.lists=array") as arrays:
+        for binary in (False, True):
+            assert one(connection, "SELECT %s::text[]", texts, binary=binary) == texts
+            assert one(connection, "SELECT %s::int[]", [], binary=binary) == []
+            assert one(connection, "SELECT NULL::int[]", binary=binary) is None
+            row = connection.execute("SELECT *, trace::uuid AS id FROM access WHERE ok", binary=binary).fetchall()[0]
+            assert row[-1] == UUID(int=5), row
+            sql = "SELECT array_agg(status ORDER BY status)"
+            for cursor in (arrays.execute(f"{sql} FROM access"), connection.execute(f"{sql}::bigint[] FROM access")):
+                assert cursor.description and cursor.description[0].type_display == "int8[]"
+                assert cursor.fetchall() == [([200, 302, 500],)]
+        expect(
+            connection,
+            ("SELECT %s::text::uuid", "{" + "AB" * 16 + "}", UUID("ab" * 16)),
+            (f"SELECT count(*) FROM access WHERE trace::uuid IN ('{5:032}')", 1),
+            ("SELECT count(*) FROM access WHERE trace::uuid = ANY(%s)", [f"{5:032}"], 1),
+            ("SELECT path::uuid FROM access", "22P02"),
+        )
+
+
+def check_scram(server: Server) -> None:
+    with psycopg.connect(server.url("postgresql"), require_auth="scram-sha-256") as connection:
+        assert connection.execute("SELECT current_user").fetchall() == [("ann",)]
+    try:
+        psycopg.connect(server.url("postgresql"), password="guess").close()
+    except psycopg.OperationalError:
+        return
+    raise AssertionError("a wrong password was accepted")
 
 
 def check_parameters(server: Server) -> None:
@@ -258,7 +298,7 @@ def check_asyncpg(server: Server) -> None:
             assert await connection.fetchval(f"SELECT $1::{name}", value) == value, value
         sql = "SELECT count(*) FROM access WHERE status = ANY($1) AND path <> ALL($2) AND ms < $3"
         assert await connection.fetchval(sql, [200, 302], ["/"], 100) == 1
-        assert await connection.fetchval("SELECT count(*) FROM access WHERE trace::uuid = $1::uuid", UUID(int=5)) == 1
+        assert await connection.fetchval("SELECT count(*) FROM access WHERE trace::uuid = $1", UUID(int=5)) == 1
         assert await connection.fetchval("SELECT count(*) FROM generate_series(1, $1::int)", 3) == 3
         assert await connection.fetchval("SELECT $1::timestamptz - $2::interval", NOON, timedelta(0)) == NOON
         assert await connection.fetchval("SELECT 1 UNION SELECT 2.5 ORDER BY 1 DESC") == 2.5

@@ -16,7 +16,7 @@ from typing import Any
 
 import checks
 import psycopg
-from checks import Server
+from checks import PASSWORD, Server
 
 ROWS = [
     {"status": 200, "path": "/", "ms": 2.5, "ok": True, "trace": "00000000-0000-0000-0000-000000000005"},
@@ -63,7 +63,10 @@ def start_pyralog(stack: ExitStack, program: str, directory: Path) -> Server:
         command("log", "create", table, "--partitions", "1")
         command("produce", table, rows=ROWS)
 
-    query = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--postgres", "127.0.0.1:0"]
+    add_user = [program, "user", "add", "ann", "--password-stdin"]
+    subprocess.run(add_user, input=PASSWORD, text=True, env=environment, check=True, capture_output=True)
+    environment |= {"PYRALOG_USER": "ann", "PYRALOG_PASSWORD": PASSWORD}
+    query = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--postgres", "127.0.0.1:0", "--postgres-scram"]
     output = stack.enter_context(running(query, env=environment, stdout=subprocess.PIPE)).stdout
     assert output
     port = next(int(line.rsplit(":", 1)[1]) for line in output if line.startswith("listening postgres"))
@@ -79,7 +82,9 @@ def start_postgres(stack: ExitStack, directory: Path) -> Server:
     if user:
         directory.chmod(0o755)
         shutil.chown(data, user)
-    options = ["-A", "trust", "-U", "ann", "-E", "UTF8", "--locale", "C", "--no-sync"]
+    (directory / "password").write_text(PASSWORD)
+    options = ["-A", "scram-sha-256", "-U", "ann", "--pwfile", str(directory / "password")]
+    options += ["-E", "UTF8", "--locale", "C", "--no-sync"]
     subprocess.run([initdb, *options, data], user=user, cwd=data, check=True, capture_output=True)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
@@ -110,7 +115,7 @@ def other_drivers(server: Server, tools: Path) -> None:
     here = Path(__file__).parent
     java = ["java", "-ea", "-XX:TieredStopAtLevel=1", "-cp", str(tools / "postgresql.jar"), str(here / "Jdbc.java")]
     node = ["node", str(here / "node-postgres.cjs")]
-    environment = {**os.environ, "NODE_PATH": str(tools.resolve() / "node_modules")}
+    environment = {**os.environ, "NODE_PATH": str(tools.resolve() / "node_modules"), "PGPASSWORD": PASSWORD}
     codes = [subprocess.run([*it, str(server.port)], env=environment, check=False).returncode for it in (java, node)]
     assert codes == [0, 0], codes
 

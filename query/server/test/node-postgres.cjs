@@ -19,6 +19,7 @@ async function main(port) {
     ['SELECT $1::bytea AS v', [Buffer.from([0, 255])], Buffer.from([0, 255])],
     ['SELECT $1::float8 AS v', [Infinity], Infinity],
     ['SELECT $1::numeric AS v', ['1.50'], '1.50'],
+    ['SELECT $1::text[] AS v', [['a b', null, '"']], ['a b', null, '"']],
     ['SELECT $1::text AS v', [null], null],
   ];
   await client.query("SET TIME ZONE 'Asia/Kolkata'");

@@ -1,44 +1,24 @@
 //! Encodes a result as messages of the `PostgreSQL` protocol: `RowDescription`, `DataRow` and `CommandComplete`.
 
+pub(crate) mod oid;
+
 use std::fmt::Write as _;
+use std::ops::Range;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, ListArray, RecordBatch};
+use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, FieldRef, Float32Type,
-    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit,
-    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, Float32Type, Float64Type,
+    Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit, Schema, SchemaRef,
+    Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::EncoderOptions;
 use datafusion::arrow::util::display::FormatOptions;
 
 use super::text::Texts;
-
-/// The OIDs that identify types in every `PostgreSQL` server (`pg_type.dat`).
-pub(crate) mod oid {
-    pub(crate) const UNSPECIFIED: u32 = 0;
-    pub(crate) const BOOL: u32 = 16;
-    pub(crate) const BYTEA: u32 = 17;
-    pub(crate) const INT8: u32 = 20;
-    pub(crate) const INT2: u32 = 21;
-    pub(crate) const INT4: u32 = 23;
-    pub(crate) const TEXT: u32 = 25;
-    pub(crate) const OID: u32 = 26;
-    pub(crate) const JSON: u32 = 114;
-    pub(crate) const FLOAT4: u32 = 700;
-    pub(crate) const FLOAT8: u32 = 701;
-    pub(crate) const UNKNOWN: u32 = 705;
-    pub(crate) const DATE: u32 = 1082;
-    pub(crate) const TIME: u32 = 1083;
-    pub(crate) const TIMESTAMP: u32 = 1114;
-    pub(crate) const TIMESTAMPTZ: u32 = 1184;
-    pub(crate) const INTERVAL: u32 = 1186;
-    pub(crate) const NUMERIC: u32 = 1700;
-    pub(crate) const UUID: u32 = 2950;
-    pub(crate) const JSONB: u32 = 3802;
-}
 
 /// The text formats of `DateStyle = ISO`.
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()
@@ -60,11 +40,38 @@ pub(crate) struct Forms {
     pub(crate) codes: Vec<u16>,
     /// The time zone of the session, in which timestamps are shown.
     pub(crate) time_zone: Arc<str>,
+    /// The OIDs that the select list states for the columns before its first `*`.
+    pub(crate) leading_types: Vec<u32>,
+    /// The same for the columns after its last `*`, in reverse order.
+    pub(crate) trailing_types: Vec<u32>,
+    /// Whether a list is an array even if the select list does not state an array type.
+    pub(crate) are_lists_arrays: bool,
 }
 
 impl Forms {
     pub(crate) fn is_binary(&self, index: usize) -> bool {
         self.codes.get(if self.codes.len() == 1 { 0 } else { index }) == Some(&1)
+    }
+
+    /// Returns the OID of a result column, and the length of its values as [`type_of`] does. Only a list of scalars can be an array.
+    fn column_type(&self, schema: &Schema, index: usize) -> (u32, i16) {
+        let trailing = self.trailing_types.get(schema.fields().len() - 1 - index);
+        let stated = self.leading_types.get(index).or(trailing).copied();
+        let stated_element = stated.and_then(oid::element_of);
+        let scalar = |data_type, stated| match type_of(data_type) {
+            (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
+            found => found,
+        };
+        match schema.field(index).data_type() {
+            DataType::List(element)
+                if (self.are_lists_arrays || stated_element.is_some())
+                    && !element.data_type().is_nested() =>
+            {
+                let (element, _) = scalar(element.data_type(), stated_element);
+                (oid::array_of(element).unwrap_or(oid::JSON), -1)
+            }
+            other => scalar(other, stated),
+        }
     }
 }
 
@@ -83,30 +90,44 @@ impl Messages {
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
         let (schema, options) = (rows.schema(), EncoderOptions::default());
-        let arrays = rows.columns().iter().map(|array| normalize(array, &self.forms.time_zone));
+        let oid = |index| self.forms.column_type(&schema, index).0;
+        let arrays = rows.columns().iter().enumerate().map(|(index, array)| {
+            let target = normalized(array.data_type(), oid(index), &self.forms.time_zone);
+            cast_with_options(
+                array,
+                &target,
+                &CastOptions { safe: false, ..CastOptions::default() },
+            )
+        });
         let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
         let mut columns = Vec::with_capacity(arrays.len());
         for (index, (field, array)) in schema.fields().iter().zip(&arrays).enumerate() {
-            let column = Column::new(field, array, &options, self.forms.is_binary(index))?;
-            columns.push((array.logical_nulls(), column));
+            let (oid, lists, field, array) = match (oid::element_of(oid(index)), array.data_type())
+            {
+                (Some(oid), DataType::List(element)) => {
+                    let lists = array.as_list();
+                    (oid, Some(lists), element, lists.values())
+                }
+                _ => (oid(index), None, field, array),
+            };
+            let texts = Texts::formatted(field, array, (&options, &OPTIONS))?;
+            let (is_binary, nulls) = (self.forms.is_binary(index), array.logical_nulls());
+            columns.push(Column {
+                oid,
+                is_binary,
+                lists,
+                array,
+                nulls,
+                texts,
+                buffer: String::new(),
+            });
         }
         let mut written = Ok(());
         for row in 0..rows.num_rows() {
             message(&mut self.text, b'D', |out| {
                 count(out, columns.len());
-                for (nulls, column) in &mut columns {
-                    if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-                        out.extend_from_slice(&(-1_i32).to_be_bytes());
-                        continue;
-                    }
-                    let start = out.len();
-                    out.extend_from_slice(&[0; 4]);
-                    if let Err(error) = column.write(row, out) {
-                        written = Err(error);
-                    }
-                    let length = u32::try_from(out.len() - start - 4);
-                    let length = length.expect("a batch has less than 4 GiB").to_be_bytes();
-                    out[start..start + 4].copy_from_slice(&length);
+                if let Err(error) = columns.iter_mut().try_for_each(|it| it.write_row(row, out)) {
+                    written = Err(error);
                 }
             });
         }
@@ -123,26 +144,68 @@ impl Messages {
 struct Column<'a> {
     oid: u32,
     is_binary: bool,
+    /// The lists, if the column has an array type. The other fields then describe the elements.
+    lists: Option<&'a ListArray>,
     array: &'a ArrayRef,
+    nulls: Option<NullBuffer>,
     texts: Texts<'a>,
     buffer: String,
 }
 
-impl<'a> Column<'a> {
-    fn new(
-        field: &'a FieldRef,
-        array: &'a ArrayRef,
-        options: &'a EncoderOptions,
-        is_binary: bool,
-    ) -> Result<Self, ArrowError> {
-        let texts = Texts::formatted(field, array, (options, &OPTIONS))?;
-        Ok(Self {
-            oid: type_of(array.data_type()).0,
-            is_binary,
-            array,
-            texts,
-            buffer: String::new(),
+impl Column<'_> {
+    /// Appends the length and the value of a row.
+    fn write_row(&mut self, row: usize, out: &mut Vec<u8>) -> Result<(), ArrowError> {
+        let Some(lists) = self.lists else {
+            return nullable(out, self.is_null(row), |out| self.write(row, out));
+        };
+        let bound = |row: usize| lists.value_offsets()[row].cast_unsigned() as usize;
+        let elements = bound(row)..bound(row + 1);
+        nullable(out, lists.is_null(row), |out| {
+            if !self.is_binary {
+                return self.write_array_text(elements, out);
+            }
+            let has_nulls = elements.clone().any(|element| self.is_null(element));
+            // An empty array has no dimension. Any other has one, with its length and its first index.
+            let length = lists.value_length(row).cast_unsigned();
+            let head = [length.min(1), has_nulls.into(), self.oid, length, 1];
+            out.extend(
+                head[..if length == 0 { 3 } else { 5 }].iter().flat_map(|it| it.to_be_bytes()),
+            );
+            elements.into_iter().try_for_each(|element| {
+                nullable(out, self.is_null(element), |out| self.write(element, out))
+            })
         })
+    }
+
+    fn write_array_text(
+        &mut self,
+        elements: Range<usize>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ArrowError> {
+        out.push(b'{');
+        for element in elements {
+            let text = if self.is_null(element) { None } else { Some(self.text(element)?) };
+            let is_special = |it: char| it.is_whitespace() || "{},\"\\".contains(it);
+            match text {
+                Some(text)
+                    if text.is_empty()
+                        || text.eq_ignore_ascii_case("NULL")
+                        || text.contains(is_special) =>
+                {
+                    let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
+                    out.extend(["\"", &escaped, "\""].concat().bytes());
+                }
+                text => out.extend(text.unwrap_or("NULL").bytes()),
+            }
+            out.push(b',');
+        }
+        out.pop_if(|last| *last == b',');
+        out.push(b'}');
+        Ok(())
+    }
+
+    fn is_null(&self, row: usize) -> bool {
+        self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
     }
 
     fn value<T: ArrowPrimitiveType>(&self, row: usize) -> T::Native {
@@ -174,6 +237,12 @@ impl<'a> Column<'a> {
                 out.extend([days, months].into_iter().flat_map(i32::to_be_bytes));
             }
             oid::NUMERIC => numeric(self.text(row)?, out),
+            oid::UUID => {
+                let uuid = u128::from_str_radix(&self.text(row)?.replace('-', ""), 16);
+                out.extend(
+                    uuid.map_err(|it| ArrowError::ParseError(it.to_string()))?.to_be_bytes(),
+                );
+            }
             _ => out.extend_from_slice(self.text(row)?.as_bytes()),
         }
         Ok(())
@@ -219,6 +288,22 @@ pub(crate) fn message(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8
     body(out);
     let length = u32::try_from(out.len() - start).expect("a row of 4 GiB does not fit in a batch");
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+}
+
+/// Appends a value after its length, which is -1 for null.
+fn nullable(
+    out: &mut Vec<u8>,
+    is_null: bool,
+    value: impl FnOnce(&mut Vec<u8>) -> Result<(), ArrowError>,
+) -> Result<(), ArrowError> {
+    let start = out.len();
+    out.extend((-1_i32).to_be_bytes());
+    if !is_null {
+        value(out)?;
+        let length = u32::try_from(out.len() - start - 4).expect("a batch has less than 4 GiB");
+        out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    }
+    Ok(())
 }
 
 /// Appends a null-terminated string. Text after an embedded null byte is dropped.
@@ -275,7 +360,7 @@ pub(crate) fn row_description(schema: &SchemaRef, forms: &Forms) -> Vec<u8> {
     message(&mut out, b'T', |out| {
         count(out, schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
-            let (oid, length) = type_of(field.data_type());
+            let (oid, length) = forms.column_type(schema, index);
             string(out, field.name());
             out.extend_from_slice(&[0; 6]); // No table OID and no column number.
             out.extend_from_slice(&oid.to_be_bytes());
@@ -292,14 +377,16 @@ pub(crate) fn count(out: &mut Vec<u8>, count: usize) {
     out.extend_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_be_bytes());
 }
 
-/// Converts a column to the Arrow type from which its `PostgreSQL` type is encoded.
-fn normalize(array: &ArrayRef, time_zone: &Arc<str>) -> Result<ArrayRef, ArrowError> {
-    let target = match (array.data_type(), type_of(array.data_type()).0) {
-        (_, oid::TEXT | oid::JSON | oid::NUMERIC) => return Ok(Arc::clone(array)),
+/// Returns the Arrow type from which a column with this OID is encoded.
+fn normalized(data_type: &DataType, oid: u32, time_zone: &Arc<str>) -> DataType {
+    match (data_type, oid::element_of(oid)) {
+        (DataType::List(element), Some(oid)) => {
+            DataType::new_list(normalized(element.data_type(), oid, time_zone), true)
+        }
         (DataType::Duration(_), _) => DataType::Duration(TimeUnit::Microsecond),
-        (_, oid) => arrow_type(oid, time_zone),
-    };
-    cast_with_options(array, &target, &CastOptions { safe: false, ..CastOptions::default() })
+        _ if matches!(oid, oid::TEXT | oid::JSON | oid::NUMERIC) => data_type.clone(),
+        _ => arrow_type(oid, time_zone),
+    }
 }
 
 /// Appends an interval in the text format of `IntervalStyle = postgres`.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pyralog_client::{Client, ErrorCode, ErrorReply, Rights, Security};
+use pyralog_client::{Client, ErrorCode, ErrorReply, LoginRelay, Rights, Security};
 use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -126,6 +126,45 @@ impl Logins {
         let turn = self.hash(&[&address.to_string(), &share.to_string()]);
         let security = self.trust.clone().with_password(&name, &password);
         self.enter(self.hash(&[&name, &password]), turn, &security).await
+    }
+
+    /// Starts to relay a SCRAM exchange to the log server, on a new connection of the query server's own account.
+    ///
+    /// # Errors
+    /// Fails if the log server rejects the relay or is unavailable.
+    pub(crate) async fn begin_scram(
+        &self,
+        name: &str,
+        first: &[u8],
+    ) -> Result<LoginRelay, Failure> {
+        let relay = async {
+            let client = bridge::connect(&self.settings, &self.settings.security).await?;
+            LoginRelay::begin(client, name, first).await
+        };
+        relay.await.map_err(|error| match refused(error) {
+            // The caller is not authenticated, so the message does not name the query server's account.
+            failure if failure.is_refusal() => Failure::usage("the log server rejected the SCRAM exchange")
+                .hint("the query server's own account needs admin:query, and the log server must run release 0.3")
+                .with_sqlstate("28000"),
+            failure => failure,
+        })
+    }
+
+    /// Completes a SCRAM exchange for the account `name`. Returns the final message for the caller, and the login.
+    ///
+    /// # Errors
+    /// As [`Logins::of`].
+    pub(crate) async fn finish_scram(
+        self: &Arc<Self>,
+        relay: LoginRelay,
+        name: &str,
+        proof: &[u8],
+    ) -> Result<(Vec<u8>, (Arc<Login>, Rights)), Failure> {
+        // The challenge ends with the salt, which identifies the password once the log server has accepted the proof.
+        let challenge = String::from_utf8_lossy(relay.challenge());
+        let key = self.hash(&["SCRAM", name, challenge.rsplit(",s=").next().unwrap_or_default()]);
+        let (last, security) = relay.finish(proof, self.trust.clone()).await.map_err(refused)?;
+        Ok((last, self.enter(key, key, &security).await?))
     }
 
     /// Logs in as the query server's own account.

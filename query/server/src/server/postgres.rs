@@ -6,6 +6,7 @@ mod parameters;
 mod portal;
 mod startup;
 mod statement;
+pub(super) mod uuid;
 
 use std::collections::BTreeMap;
 use std::io;

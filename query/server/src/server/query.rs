@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
+use super::postgres::uuid;
 use super::queue::{Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
 use super::system::System;
@@ -50,7 +51,7 @@ pub(super) enum Output {
     /// The result in the `PostgreSQL` protocol.
     Rows(Forms),
     /// Only the `RowDescription` message of the result.
-    Columns,
+    Columns(Forms),
     /// The inferred OIDs of this many parameters, as big-endian integers.
     ParameterTypes(usize),
 }
@@ -140,19 +141,20 @@ impl Query {
         if let Some(statement) = &self.statement {
             self.session.apply_to(&mut session, statement).await?;
         }
+        if self.session.is_postgres {
+            session.context().register_udf(uuid::cast_function());
+        }
         session.bind(self.parameters);
         let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());
         let (format, forms) = match (output, &self.statement) {
             (Output::Result(format), _) => (format, Forms::default()),
             (Output::Rows(forms), _) => (Format::Postgres, forms),
-            (Output::Columns, Some(statement)) => {
+            (Output::Columns(forms), Some(statement)) => {
                 // Type coercion changes the columns of the logical plan, so only the physical plan has the final types.
                 let mut probe = SchemaProbe(None);
                 let result = session.run(statement, &mut probe).await;
                 let Some(schema) = probe.0 else { return result };
-                return pipe
-                    .write_all(&row_description(&schema, &Forms::default()))
-                    .map_err(unwritable);
+                return pipe.write_all(&row_description(&schema, &forms)).map_err(unwritable);
             }
             (Output::ParameterTypes(count), Some(statement)) => {
                 let types = session.describe(statement).await?.arguments;
@@ -257,8 +259,10 @@ pub(super) fn check_read_only(statement: &Statement) -> Result<(), Failure> {
     match statement {
         Statement::Explain(explain) => check_read_only(&explain.statement),
         Statement::Statement(sql) if reads(sql) => Ok(()),
-        _ => Err(Failure::usage("this server answers queries: SELECT, EXPLAIN, SHOW and DESCRIBE")
-            .hint("`pyralog sql` runs all statements")
-            .with_sqlstate("25006")),
+        _ => Err(Failure::usage(
+            "the query server is read-only: it accepts SELECT, EXPLAIN, SHOW and DESCRIBE",
+        )
+        .hint("`pyralog sql` runs all statements")
+        .with_sqlstate("25006")),
     }
 }

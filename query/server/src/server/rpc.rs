@@ -79,8 +79,12 @@ impl StreamSender {
             let connection = &connection.again().await?;
             match &*method {
                 "query.stream" => stream_rows(connection, &self, &params).await,
-                "subscribe.events" => records::subscribe(&connection.user, &self, &params).await,
-                _ => records::subscribe_metrics(&connection.user, &self, &params).await,
+                "subscribe.events" => {
+                    records::subscribe(&connection.user, &self, parameters(&params)?).await
+                }
+                _ => {
+                    records::subscribe_metrics(&connection.user, &self, parameters(&params)?).await
+                }
             }
         };
         if let Err(fault) = result.await {

@@ -136,7 +136,7 @@ impl Variables {
 pub(super) struct ConnectionSession {
     pub(super) variables: SharedCell<Variables>,
     views: Arc<Mutex<Views>>,
-    is_postgres: bool,
+    pub(super) is_postgres: bool,
 }
 
 impl ConnectionSession {

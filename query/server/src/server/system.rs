@@ -127,7 +127,7 @@ impl System {
     /// # Errors
     /// Fails if no directory for temporary files is available.
     fn new(settings: Settings) -> Result<Self, Failure> {
-        let context = Session::new(settings)?.into_context();
+        let context = Session::new(settings)?.context().clone();
         let tables = Arc::new(Tables(SharedCell::default()));
         let made = setup_pg_catalog(&context, CATALOG, EmptyContextProvider);
         made.map_err(|error| explain(&error))?;

@@ -44,13 +44,24 @@ impl User {
         peer: &Peer,
         credentials: Option<Credentials>,
     ) -> Result<Self, Failure> {
-        let is_trusted = shared.access.insecure || is_local(peer);
-        if !is_trusted && !peer.is_encrypted {
+        if !shared.access.insecure && !is_local(peer) && !peer.is_encrypted {
             let text = "this server requires TLS for remote clients";
             let failure = Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text));
             return Err(failure.hint("use https:// or sslmode=verify-full with the same port"));
         }
-        let (login, rights) = shared.logins.of(peer.address.ip(), credentials).await?;
+        Self::new(shared, peer, shared.logins.of(peer.address.ip(), credentials).await?)
+    }
+
+    /// Authorizes a peer that has logged in.
+    ///
+    /// # Errors
+    /// Fails if the account lacks `read:query`, or if a remote peer is anonymous.
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        peer: &Peer,
+        (login, rights): (Arc<Login>, Rights),
+    ) -> Result<Self, Failure> {
+        let is_trusted = shared.access.insecure || is_local(peer);
         Self { shared: Arc::clone(shared), rights: Arc::new(rights), login, is_trusted }.checked()
     }
 

@@ -478,6 +478,28 @@ fn changes_of_accounts_hold_on_open_connections() {
 }
 
 #[test]
+fn scram_is_relayed_only_by_a_query_administrator() {
+    let world = World::new();
+    world.grant(&["read:query", "manage:query", "read:log:orders"]);
+    let arguments = ["--postgres", "127.0.0.1:0", "--postgres-scram"];
+    let mut program =
+        Program::start_with(&world.served, &arguments, &variables(world.folder.path(), ANN));
+    let address = program.postgres();
+    let ask = |who, sql| Postgres::connect(&address, who)?.ask(sql);
+    assert_refused(ask(ROOT, ORDERS), "28000", "rejected the SCRAM exchange");
+    world.grant(&["admin:query", "read:log:orders"]);
+    assert_eq!(ask(TOKEN, "SELECT current_user").unwrap(), "ann+ci ");
+    assert_eq!(ask(ROOT, "SELECT hidden FROM secret").unwrap(), "gold ");
+    assert_refused(ask(ANN, "SELECT hidden FROM secret"), "42501", "lacks read:log:secret");
+    // A cached login does not admit a client without a proof.
+    assert_refused(ask(Some(("root", "guess")), ORDERS), "28P01", "wrong name or password");
+    let (open, root) = (Postgres::connect(&address, ROOT).unwrap(), world.client(ROOT));
+    root.change_account(ChangeAccount::Password("root".into(), root.verifier("new"))).unwrap();
+    assert_refused(open.ask(ORDERS), "28P01", "password was changed");
+    assert_eq!(ask(Some(("root", "new")), ORDERS).unwrap(), "tea ");
+}
+
+#[test]
 fn session_views_grant_no_access() {
     let world = World::new();
     world.run(ROOT, "CREATE MATERIALIZED VIEW shared AS SELECT count(*) FROM orders").unwrap();

@@ -151,10 +151,10 @@ fn writes_files_and_cross_origin_requests_are_rejected() {
     let file = tempfile::NamedTempFile::with_suffix(".csv").unwrap();
     for (sql, expected) in [
         (&*format!("SELECT * FROM '{}'", file.path().display()), "does not read files"),
-        ("COPY access TO 'x.csv'", "answers queries"),
-        ("EXPLAIN ANALYZE COPY access TO 'x.csv'", "answers queries"),
-        ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x.csv'", "answers queries"),
-        ("SET datafusion.runtime.memory_limit = '1G'", "answers queries"),
+        ("COPY access TO 'x.csv'", "is read-only"),
+        ("EXPLAIN ANALYZE COPY access TO 'x.csv'", "is read-only"),
+        ("CREATE EXTERNAL TABLE t STORED AS CSV LOCATION 'x.csv'", "is read-only"),
+        ("SET datafusion.runtime.memory_limit = '1G'", "is read-only"),
         ("SELECT 1; SELECT 2", "one statement"),
         ("SELECT b FROM access", "no column `b`"),
     ] {
@@ -269,7 +269,7 @@ fn an_argument_behaves_like_the_literal_with_its_value() {
         ("SELECT 1", json!([1]), "has no $1"),
         ("SELECT $name", json!([]), "$1, $2 and so on"),
         ("SELECT $1", json!([[1]]), "a list or an object"),
-        ("CREATE VIEW v AS SELECT 1", json!([]), "answers queries"),
+        ("CREATE VIEW v AS SELECT 1", json!([]), "is read-only"),
     ] {
         let error = run(sql, &args)["error"].take();
         assert!(error["code"] == "InvalidQuery" && error.to_string().contains(expected), "{error}");

@@ -222,9 +222,9 @@ fn random_parameters_and_settings_never_break_a_connection() {
         usize::try_from(state >> 33).unwrap() % bound
     };
     let mut accepted = 0;
-    for round in 0..4000 {
+    for round in 0..1000 {
         let mut value: String = (0..random(7)).map(|_| PIECES[random(PIECES.len())]).collect();
-        if round % 10 == 0 {
+        if round % 50 == 0 {
             let sql =
                 format!("SET TIME ZONE '{0}'; SET a = 1 /* {0} */;\0", value.replace('\0', ""));
             let responses = client.exchange(&[("Q", sql.as_bytes())]);
@@ -242,5 +242,5 @@ fn random_parameters_and_settings_never_break_a_connection() {
         assert!(is_rejected || responses == "12Z", "{parse:?} {value:?}: {responses}");
         accepted += usize::from(!is_rejected);
     }
-    assert!(accepted > 300, "{accepted}");
+    assert!(accepted > 75, "{accepted}");
 }

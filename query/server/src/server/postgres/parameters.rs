@@ -8,47 +8,10 @@ use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::ScalarValue;
 
 use super::fields::{Fields, utf8};
-use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type, oid};
+use super::uuid;
+use crate::output::postgres::oid::{self, array_of};
+use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
-
-/// The supported types, each with its OID, the OID of its array type, and its names.
-const TYPES: [(u32, u32, &[&str]); 21] = [
-    (oid::BOOL, 1000, &["boolean", "bool"]),
-    (oid::BYTEA, 1001, &["bytea"]),
-    (oid::INT2, 1005, &["smallint", "int2"]),
-    (oid::INT4, 1007, &["integer", "int", "int4"]),
-    (oid::INT8, 1016, &["bigint", "int8"]),
-    (oid::OID, 1028, &["oid"]),
-    (oid::FLOAT4, 1021, &["real", "float4"]),
-    (oid::FLOAT8, 1022, &["double precision", "double", "float", "float8"]),
-    (oid::NUMERIC, 1231, &["numeric", "decimal"]),
-    (oid::TEXT, 1009, &["text"]),
-    (19, 1003, &["name"]),
-    (1042, 1014, &["bpchar"]),
-    (1043, 1015, &["varchar", "character varying"]),
-    (oid::JSON, 199, &["json"]),
-    (oid::JSONB, 3807, &["jsonb"]),
-    (oid::UUID, 2951, &["uuid"]),
-    (oid::DATE, 1182, &["date"]),
-    (oid::TIME, 1183, &["time", "time without time zone"]),
-    (oid::TIMESTAMP, 1115, &["timestamp", "timestamp without time zone"]),
-    (oid::TIMESTAMPTZ, 1185, &["timestamptz", "timestamp with time zone"]),
-    (oid::INTERVAL, 1187, &["interval"]),
-];
-
-/// Returns the OID of the type with this SQL name. A modifier such as `(10, 2)` is ignored.
-pub(super) fn type_named(name: &str) -> Option<u32> {
-    let name = name.to_lowercase();
-    let name = name.trim_start_matches("pg_catalog.");
-    let base = name.split(['(', '[']).next()?;
-    let (oid, array, _) = TYPES.iter().find(|(.., names)| names.contains(&base))?;
-    Some(if name.ends_with(']') { *array } else { *oid })
-}
-
-/// Returns the OID of the array type with these elements.
-pub(super) fn array_of(element: u32) -> Option<u32> {
-    TYPES.iter().find(|(oid, ..)| *oid == element).map(|(_, array, _)| *array)
-}
 
 /// The type and format of a parameter.
 #[derive(Clone, Copy)]
@@ -65,7 +28,7 @@ impl Decoder<'_> {
     /// # Errors
     /// Fails if the value is invalid for its type, or if it is binary and its type is unsupported.
     pub(super) fn decode(self, value: Option<Bytes>) -> Result<ScalarValue, Failure> {
-        let element = TYPES.iter().find(|(_, array, _)| *array == self.oid).map(|(oid, ..)| *oid);
+        let element = oid::element_of(self.oid);
         let data_type = arrow_type(element.unwrap_or(self.oid), self.time_zone);
         let decoded = match (value, element) {
             (None, _) if self.oid == oid::UNSPECIFIED => Some(ScalarValue::Null),
@@ -82,17 +45,9 @@ impl Decoder<'_> {
             }
         };
         decoded.ok_or_else(|| {
-            let text = format!("invalid parameter value for type {}", self.name());
+            let text = format!("invalid parameter value for type {}", oid::name(self.oid));
             Failure::usage(text).with_sqlstate(if self.is_binary { "22P03" } else { "22P02" })
         })
-    }
-
-    fn name(self) -> String {
-        match TYPES.iter().find(|(oid, array, _)| [*oid, *array].contains(&self.oid)) {
-            Some((oid, _, names)) if *oid == self.oid => names[0].to_owned(),
-            Some((.., names)) => format!("{}[]", names[0]),
-            None => self.oid.to_string(),
-        }
     }
 
     fn invalid_text(self, text: &str) -> Failure {
@@ -104,7 +59,8 @@ impl Decoder<'_> {
         };
         let problem = if code == "22003" { "value out of range" } else { "invalid input syntax" };
         let text: String = text.chars().take(100).collect();
-        Failure::usage(format!("{problem} for type {}: {text:?}", self.name())).with_sqlstate(code)
+        Failure::usage(format!("{problem} for type {}: {text:?}", oid::name(self.oid)))
+            .with_sqlstate(code)
     }
 
     fn text(self, text: &str, data_type: &DataType) -> Option<ScalarValue> {
@@ -117,7 +73,7 @@ impl Decoder<'_> {
                 let is_escaped = !text.starts_with("\\x") && text.contains('\\');
                 return bytes.filter(|_| !is_escaped).map(|it| ScalarValue::Binary(Some(it)));
             }
-            oid::UUID => return uuid(&from_hex(&trimmed.replace(['-', '{', '}'], ""))?),
+            oid::UUID => return uuid::normalize(text).map(Into::into),
             oid::INTERVAL => interval(trimmed),
             oid::DATE => trimmed.split([' ', 'T']).next()?.to_owned(),
             oid::TIME => trimmed.split(['+', '-']).next()?.to_owned(),
@@ -146,7 +102,7 @@ impl Decoder<'_> {
             oid::FLOAT8 => f64::from_be_bytes(fields.array()?).into(),
             oid::NUMERIC => return Ok(decimal(&numeric(fields)?)),
             oid::BYTEA => ScalarValue::Binary(Some(fields.take(all)?.into())),
-            oid::UUID => return Ok(uuid(&fields.take(all)?)),
+            oid::UUID => uuid::format(u128::from_be_bytes(fields.array()?)).into(),
             oid::DATE => ScalarValue::Date32(Some(
                 i32::from_be_bytes(fields.array()?).saturating_add(EPOCH_DAYS),
             )),
@@ -298,11 +254,6 @@ fn interval(text: &str) -> String {
         parts.map(|(number, unit)| format!("{sign}{number} {unit}")).collect::<Vec<_>>().join(" ")
     });
     words.collect::<Vec<_>>().join(" ")
-}
-
-fn uuid(bytes: &[u8]) -> Option<ScalarValue> {
-    let hex = format!("{:032x}", u128::from_be_bytes(bytes.try_into().ok()?));
-    Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into())
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {

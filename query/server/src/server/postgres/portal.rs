@@ -9,12 +9,15 @@ use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::sql::parser::Statement;
 
 use super::fields::Fields;
-use super::parameters::{Decoder, array_of};
-use super::statement::{Command, Prepared, TypeHints, column_types, needs_inference, translate};
+use super::parameters::Decoder;
+use super::statement::{
+    Command, Prepared, TypeHints, column_types, needs_inference, stated_types, translate,
+};
 use super::{Connection, Stop, missing_portal, unless_disconnected};
 use crate::arguments::prepare_typed;
 use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
-use crate::output::postgres::{Forms, count, message, oid, string};
+use crate::output::postgres::oid::{self, array_of};
+use crate::output::postgres::{Forms, count, message, string};
 use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
 use crate::server::session::{Variables, view_command};
 use crate::server::system::System;
@@ -69,7 +72,7 @@ impl Connection {
     pub(super) async fn bind(&mut self, mut fields: Fields) -> Result<(), Stop> {
         let (name, statement) = (fields.text()?, self.prepared(&fields.text()?)?);
         let time_zone = self.session.variables.read(Variables::time_zone);
-        let forms = Forms { codes: fields.shorts()?, time_zone };
+        let forms = Forms { codes: fields.shorts()?, time_zone, ..Forms::default() };
         let (supplied, required) = (usize::from(fields.short()?), statement.declared_types.len());
         if supplied != required {
             let text = format!(
@@ -103,7 +106,7 @@ impl Connection {
             Command::Query => {
                 let nulls = self.nulls(&types)?;
                 let (description, _) =
-                    self.run_statement(&statement, nulls, Output::Columns).await?;
+                    self.run_statement(&statement, nulls, Vec::new(), Output::Columns).await?;
                 statement.check_columns(column_types(Fields(description.clone()))?, false)?;
                 Some(description)
             }
@@ -315,15 +318,24 @@ impl Connection {
         &mut self,
         prepared: &Prepared,
         mut values: Vec<ScalarValue>,
-        output: Output,
+        codes: Vec<u16>,
+        output: fn(Forms) -> Output,
     ) -> Result<(Bytes, RunningQuery), Stop> {
         let types = self.parameter_types(prepared).await?;
         for &index in prepared.floats.get().into_iter().flatten() {
             values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
         }
         let (user, system, statement) = self.parse(prepared).await?;
+        let stated = stated_types(&statement, &types);
+        let forms = self.session.variables.read(|variables| Forms {
+            codes,
+            time_zone: variables.time_zone(),
+            leading_types: stated.iter().map_while(|oid| *oid).collect(),
+            trailing_types: stated.iter().rev().map_while(|oid| *oid).collect(),
+            are_lists_arrays: variables.get("pyralog.lists") == Some("array"),
+        });
         let query = self.query(prepared, (system, statement), &types, values);
-        self.first_part(&user, query, output).await
+        self.first_part(&user, query, output(forms)).await
     }
 
     /// Returns the result of a portal, and starts its query if necessary.
@@ -333,10 +345,9 @@ impl Connection {
         is_described: bool,
     ) -> Result<&'p mut PortalResult, Stop> {
         if portal.result.is_none() {
-            let time_zone = self.session.variables.read(Variables::time_zone);
-            let output = Output::Rows(Forms { codes: portal.codes.clone(), time_zone });
-            let values = portal.parameters.clone();
-            let (mut unsent, query) = self.run_statement(&portal.statement, values, output).await?;
+            let (values, codes) = (portal.parameters.clone(), portal.codes.clone());
+            let (mut unsent, query) =
+                self.run_statement(&portal.statement, values, codes, Output::Rows).await?;
             let description = unsent.split_to(message_length(&unsent));
             portal
                 .statement

@@ -1,7 +1,6 @@
 //! The start of a connection: TLS negotiation, the protocol version, and authentication.
 //!
-//! The password is sent in clear text, over TLS or loopback. A SCRAM exchange cannot be relayed to the log server: the exchange
-//! signs a user name that `PostgreSQL` clients leave empty, and it authenticates one connection, whereas a client needs many.
+//! By default the client sends its password, over TLS or loopback. A SCRAM exchange is relayed to the log server instead.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 use super::fields::Fields;
-use super::{body, error_response, send};
+use super::{Stop, body, error_response, send};
 use crate::limits::STARTUP_BYTES_MAX;
 use crate::output::postgres::message;
 use crate::server::Shared;
@@ -30,6 +29,8 @@ const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 /// The code of `AuthenticationCleartextPassword`.
 const CLEARTEXT: u32 = 3;
+/// The codes of `AuthenticationSASL`, `AuthenticationSASLContinue` and `AuthenticationSASLFinal`.
+const SASL: [u32; 3] = [10, 11, 12];
 
 /// Authenticates a client and applies its start-up parameters to `session`. Returns `None` for a rejected client or a cancel request.
 pub(super) async fn greet(
@@ -55,25 +56,43 @@ pub(super) async fn greet(
     }
     let parameters: Vec<_> =
         std::iter::from_fn(|| Some((fields.text().ok()?, fields.text().ok()?))).collect();
-    let admitted = match User::admit(shared, &peer, None).await {
-        Err(failure) if failure.needs_login() && (peer.is_encrypted || is_local(&peer)) => {
-            let password = request_password(&mut stream).await?;
-            let user = parameters.iter().find(|(name, _)| name == "user");
-            let credentials = user.map(|(_, name)| Credentials { name: name.clone(), password });
-            User::admit(shared, &peer, credentials).await
-        }
-        Err(failure) if failure.needs_login() => {
-            let text = "this server accepts passwords from remote clients only over TLS";
-            Err(Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text)))
-        }
-        admitted => admitted,
-    };
-    match admitted.and_then(|user| configure(session, &parameters).map(|()| user)) {
+    let name = parameters.iter().find(|(name, _)| name == "user").map_or("", |(_, name)| name);
+    let admitted = authenticate(&mut stream, shared, &peer, name).await;
+    match admitted.and_then(|user| Ok(configure(session, &parameters).map(|()| user)?)) {
         Ok(user) => Ok(Some((stream, user))),
-        Err(failure) => {
+        Err(Stop::Disconnected(error)) => Err(error),
+        Err(Stop::Failed(failure)) => {
             send(&mut stream, |out| error_response(out, "FATAL", &failure)).await.map(|()| None)
         }
     }
+}
+
+/// Authenticates a client as the account `name`, unless the log server has no accounts.
+async fn authenticate(
+    stream: &mut Box<dyn Stream>,
+    shared: &Arc<Shared>,
+    peer: &Peer,
+    name: &str,
+) -> Result<User, Stop> {
+    match User::admit(shared, peer, None).await {
+        Err(failure) if failure.needs_login() => {}
+        admitted => return Ok(admitted?),
+    }
+    if shared.postgres_scram {
+        let mut first = request(stream, SASL[0], b"SCRAM-SHA-256\0\0").await?;
+        first.text()?; // The name of the only mechanism.
+        let relay = shared.logins.begin_scram(name, &first.value()?.unwrap_or_default()).await?;
+        let proof = request(stream, SASL[1], relay.challenge()).await?.0;
+        let (last, login) = shared.logins.finish_scram(relay, name, &proof).await?;
+        send_authentication(stream, SASL[2], &last).await?;
+        return Ok(User::new(shared, peer, login)?);
+    }
+    if !peer.is_encrypted && !is_local(peer) {
+        let text = "this server accepts passwords from remote clients only over TLS";
+        return Err(Failure::from(ErrorReply::new(ErrorCode::TlsRequired, text)).into());
+    }
+    let password = request(stream, CLEARTEXT, &[]).await?.text()?;
+    Ok(User::admit(shared, peer, Some(Credentials { name: name.to_owned(), password })).await?)
 }
 
 /// Handles requests for encryption, and returns the first other message.
@@ -103,13 +122,18 @@ async fn encrypt(
     Err(io::ErrorKind::InvalidData.into())
 }
 
-async fn request_password(stream: &mut Box<dyn Stream>) -> io::Result<String> {
-    send(stream, |out| message(out, b'R', |out| out.extend(CLEARTEXT.to_be_bytes()))).await?;
+/// Sends an authentication request, and returns the client's response.
+async fn request(stream: &mut Box<dyn Stream>, code: u32, data: &[u8]) -> io::Result<Fields> {
+    send_authentication(stream, code, data).await?;
     if stream.read_u8().await? != b'p' {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let password = Fields(body(stream, STARTUP_BYTES_MAX).await?).text();
-    password.map_err(|_| io::ErrorKind::InvalidData.into())
+    body(stream, STARTUP_BYTES_MAX).await.map(Fields)
+}
+
+async fn send_authentication(stream: &mut impl Stream, code: u32, data: &[u8]) -> io::Result<()> {
+    send(stream, |out| message(out, b'R', |out| out.extend(code.to_be_bytes().iter().chain(data))))
+        .await
 }
 
 /// Sets the variables of the start-up message, including those in `options=-c NAME=VALUE`.

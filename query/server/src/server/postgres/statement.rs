@@ -6,16 +6,17 @@ use std::sync::OnceLock;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    DataType, Expr, FetchDirection, FunctionArg, FunctionArgExpr, Ident, ObjectName,
-    Statement as Sql, TableFactor, Value, VisitorMut,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, FunctionArg,
+    FunctionArgExpr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, TableFactor, Value,
+    VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
 use super::fields::Fields;
-use super::parameters::{array_of, type_named};
+use super::uuid;
 use crate::arguments::{call, index, placeholder_index};
-use crate::output::postgres::oid;
+use crate::output::postgres::oid::{self, array_of, type_named};
 use crate::server::query::parse_one;
 use crate::server::session::{parse_command, view_command};
 use pyralog_engine::bridge::SharedCell;
@@ -207,6 +208,7 @@ impl VisitorMut for TypeHints<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        cast_uuid_operands(expr);
         match expr {
             Expr::Cast { expr, data_type, .. } => {
                 self.hint(expr, type_named(&data_type.to_string()));
@@ -230,6 +232,60 @@ impl VisitorMut for TypeHints<'_> {
     }
 }
 
+/// Casts the literals and parameters that an expression compares with a UUID, because they need not be in the canonical form.
+fn cast_uuid_operands(expr: &mut Expr) {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    let uuids = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Uuid), None));
+    let (operands, data_type): (Vec<&mut Expr>, _) = match expr {
+        Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right } => {
+            (vec![left, right], DataType::Uuid)
+        }
+        Expr::InList { expr, list, .. } => {
+            (list.iter_mut().chain([&mut **expr]).collect(), DataType::Uuid)
+        }
+        Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } => {
+            (vec![left, right], uuids)
+        }
+        _ => return,
+    };
+    if operands.iter().any(|operand| stated_type(operand, &[]) == Some(oid::UUID)) {
+        for operand in operands.into_iter().filter(|operand| matches!(operand, Expr::Value(_))) {
+            let (expr, data_type) = (Box::new(operand.clone()), data_type.clone());
+            *operand =
+                Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
+        }
+    }
+}
+
+/// Returns the type of a cast, or of a parameter with one of these `types`.
+fn stated_type(expr: &Expr, types: &[u32]) -> Option<u32> {
+    match expr {
+        Expr::Nested(inner) => stated_type(inner, types),
+        Expr::Cast { data_type, .. } => type_named(&data_type.to_string()),
+        _ => types.get(placeholder_index(expr)?).copied(),
+    }
+}
+
+/// Returns the type that each item of the select list states, which may be [`oid::UNSPECIFIED`], or `None` for a `*`.
+pub(super) fn stated_types(statement: &Statement, types: &[u32]) -> Vec<Option<u32>> {
+    fn items(body: &SetExpr) -> &[SelectItem] {
+        match body {
+            SetExpr::Select(select) => &select.projection,
+            SetExpr::Query(query) => items(&query.body),
+            _ => &[],
+        }
+    }
+    let Statement::Statement(sql) = statement else { return Vec::new() };
+    let Sql::Query(query) = &**sql else { return Vec::new() };
+    let stated = items(&query.body).iter().map(|item| match item {
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+            Some(stated_type(expr, types).unwrap_or(oid::UNSPECIFIED))
+        }
+        _ => None,
+    });
+    stated.collect()
+}
+
 /// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
 pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
     visit(statement, &mut Translator(types));
@@ -250,6 +306,7 @@ impl VisitorMut for Translator<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        cast_uuid_operands(expr);
         match expr {
             Expr::CompoundIdentifier(names) if names.len() >= 3 && names[0].value == "public" => {
                 names.remove(0);
@@ -274,7 +331,7 @@ impl VisitorMut for Translator<'_> {
                     // The engine's `numeric` and `timestamp` hold fewer values than a parameter can have.
                     *expr = (**operand).clone();
                 } else if target == Some(oid::UUID) {
-                    *data_type = DataType::Text;
+                    *expr = call(uuid::CAST, vec![(**operand).clone()]);
                 } else if target == Some(oid::BYTEA)
                     && let Expr::Value(literal) = &mut **operand
                     && let Value::SingleQuotedString(text) = &literal.value

@@ -319,24 +319,22 @@ pub(super) async fn consume(user: &User, params: &RawValue) -> Result<String, Fa
     Ok(format!("{{\"records\":{},\"next\":{:?}}}", listed(list), reader.next))
 }
 
+/// The parameters of `subscribe.events`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct EventParams {
+    topics: Vec<String>,
+    from: Option<StartPosition>,
+    credit: Option<usize>,
+}
+
 /// `subscribe.events`: sends the records of logs as they arrive.
 pub(super) async fn subscribe(
     user: &User,
     sender: &StreamSender,
-    params: &RawValue,
+    EventParams { topics, from, credit }: EventParams,
 ) -> Result<(), Fault> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Subscribe {
-        topics: Vec<String>,
-        #[serde(default = "latest")]
-        from: StartPosition,
-        credit: Option<usize>,
-    }
-    fn latest() -> StartPosition {
-        StartPosition::Words("latest".to_owned())
-    }
-    let Subscribe { topics, from, credit } = parameters(params)?;
+    let from = from.unwrap_or_else(|| StartPosition::Words("latest".to_owned()));
     let mut consumers = Vec::new();
     for topic in &topics {
         let reader = LogReader::begin(user, topic, None, &from).await?;
@@ -367,24 +365,22 @@ pub(super) async fn subscribe(
     sender.end(fault).await
 }
 
+/// The parameters of `subscribe.metrics`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct MetricsParams {
+    interval: Option<u64>,
+    credit: Option<usize>,
+}
+
 /// `subscribe.metrics`: periodically sends the status of the servers.
 pub(super) async fn subscribe_metrics(
     user: &User,
     sender: &StreamSender,
-    params: &RawValue,
+    MetricsParams { interval, credit }: MetricsParams,
 ) -> Result<(), Fault> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Measure {
-        #[serde(default = "second")]
-        interval: u64,
-        credit: Option<usize>,
-    }
-    fn second() -> u64 {
-        1000
-    }
-    let Measure { interval, credit } = parameters(params)?;
-    let pause = Duration::from_millis(interval).clamp(METRICS_PAUSE_MIN, SILENCE_MAX);
+    let pause =
+        Duration::from_millis(interval.unwrap_or(1000)).clamp(METRICS_PAUSE_MIN, SILENCE_MAX);
     user.rights.require(Permission::Read, Scope::Server, "").map_err(ClientError::Server)?;
     sender.begin(credit, json!({ "subscriptionId": sender.number })).await;
     loop {
