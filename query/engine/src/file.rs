@@ -5,6 +5,8 @@
 mod cells;
 mod dialect;
 mod location;
+mod notation;
+mod options;
 mod rows;
 mod text;
 mod values;
@@ -29,10 +31,12 @@ use crate::bounds::ScanBounds;
 use crate::bridge::blocking;
 use crate::inference::{Progress, infer};
 use crate::records::{Batch, ScanTask};
-use crate::schema::RecordSchema;
+use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::stores::is_url;
 use crate::table::RecordSource;
 use location::{FileLocation, is_pattern};
+pub(crate) use options::Warnings;
+use options::{Needs, ReadOptions};
 use text::TextFile;
 
 /// The files that form one table.
@@ -40,6 +44,7 @@ use text::TextFile;
 pub(crate) struct Files {
     name: String,
     locations: Vec<FileLocation>,
+    options: ReadOptions,
 }
 
 /// The extensions of the formats that `DataFusion` reads.
@@ -73,11 +78,16 @@ pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
 }
 
 impl Files {
-    /// Finds the files that a path, URL, directory or pattern refers to, sorted by name.
+    /// Finds the files that a path, URL, directory or pattern in `statement` refers to, sorted by name.
     ///
     /// # Errors
     /// Fails if there is no such file, or if the directory cannot be listed.
-    pub(crate) async fn find(name: &str, runtime: &RuntimeEnv) -> Result<Self> {
+    pub(crate) async fn find(
+        name: &str,
+        statement: &Statement,
+        runtime: &RuntimeEnv,
+        warnings: Warnings,
+    ) -> Result<Self> {
         let mut locations = location::find(name, runtime).await?;
         let is_table = |file: &FileLocation| {
             let extension = format_extension(&file.to_string());
@@ -87,7 +97,11 @@ impl Files {
         if !is_pattern(name) && locations.iter().any(is_table) {
             locations.retain(is_table);
         }
-        Ok(Self { name: name.to_owned(), locations })
+        Ok(Self {
+            name: name.to_owned(),
+            locations,
+            options: ReadOptions::new(statement, warnings),
+        })
     }
 
     /// Returns the table if the files are in a binary format, which `DataFusion` reads.
@@ -126,18 +140,25 @@ impl Files {
         streams: usize,
         records_max: u64,
     ) -> Result<RecordSchema> {
-        let tasks = self.tasks(&ScanBounds::default(), streams).await?;
+        // The limit counts records, so it requires that no row is skipped.
+        let needs = if records_max == u64::MAX { Needs::Types } else { Needs::Everything };
+        let tasks = self.reading(needs).tasks(&ScanBounds::default(), streams).await?;
         let mut schema = infer(tasks, records_max, Progress::default()).await?;
         // A header without rows yields no record.
         if schema == RecordSchema::default() {
-            let location = self.locations[0].clone();
+            let (location, options) = (self.locations[0].clone(), self.options.clone());
             for name in
-                blocking(move || TextFile::open(&location).map(|it| it.header_names())).await?
+                blocking(move || TextFile::open(&location, &options).map(|it| it.header_names()))
+                    .await?
             {
                 schema.fields.add_null_field(&name);
             }
         }
         Ok(schema)
+    }
+
+    fn reading(&self, needs: Needs) -> Self {
+        Self { options: ReadOptions { needs, ..self.options.clone() }, ..self.clone() }
     }
 }
 
@@ -151,16 +172,26 @@ impl RecordSource for Files {
         false
     }
 
+    fn projected(&self, columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {
+        let names = columns.iter().map(|column| match &column.source {
+            Source::Field(path, _) => path.first().cloned(),
+            _ => None,
+        });
+        Some(Arc::new(self.reading(Needs::Columns(Arc::new(names.collect::<Option<_>>()?)))))
+    }
+
     async fn tasks(&self, _: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
         let share = self.locations.len().div_ceil(streams.max(1)).max(1);
-        let task = |files: &[_]| -> Arc<dyn ScanTask> { Arc::new(FileScanTask(files.to_vec())) };
+        let task = |files: &[_]| -> Arc<dyn ScanTask> {
+            Arc::new(FileScanTask(files.to_vec(), self.options.clone()))
+        };
         Ok(self.locations.chunks(share).map(task).collect())
     }
 }
 
 /// A scan that reads its files in order.
 #[derive(Debug)]
-struct FileScanTask(Vec<FileLocation>);
+struct FileScanTask(Vec<FileLocation>, ReadOptions);
 
 impl fmt::Display for FileScanTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -170,7 +201,11 @@ impl fmt::Display for FileScanTask {
 
 impl ScanTask for FileScanTask {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
-        let open = |location| blocking(move || TextFile::open(&location));
+        let options = self.1.clone();
+        let open = move |location| {
+            let options = options.clone();
+            blocking(move || TextFile::open(&location, &options))
+        };
         let batches = |file| {
             stream::try_unfold(file, |mut file: TextFile| {
                 blocking(move || Ok(file.next()?.map(|lines| (Batch::Lines(lines), file))))

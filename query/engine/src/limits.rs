@@ -78,6 +78,9 @@ pub const SNIFFED_ROWS: usize = 1000;
 /// Maximum number of rows that are searched for the header. Titles and comments take a few dozen lines at most.
 pub const TITLE_ROWS_MAX: usize = 100;
 
+/// Maximum number of warnings per statement. The files of a directory usually all cause the same warning.
+pub const WARNINGS_MAX: usize = 10;
+
 /// Maximum number of cells in a row of delimited text: four times the columns of an Excel sheet.
 pub const ROW_CELLS_MAX: usize = 1 << 16;
 

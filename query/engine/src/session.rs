@@ -103,6 +103,7 @@ pub struct Session {
     progress: Option<ProgressListener>,
     cache: QueryCache,
     views: Views,
+    warnings: crate::file::Warnings,
 }
 
 /// A callback that inspects a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
@@ -183,6 +184,7 @@ impl Session {
             progress: None,
             cache,
             views: Views::default(),
+            warnings: bridge::SharedCell::default(),
         })
     }
 

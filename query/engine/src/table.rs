@@ -25,6 +25,11 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
     /// Returns whether the records have partitions, offsets and times.
     fn is_log(&self) -> bool;
 
+    /// Returns a source that is cheaper to read because it needs to provide only `columns`, if there is one.
+    fn projected(&self, _columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {
+        None
+    }
+
     /// Divides the records within `bounds` among at most `streams` tasks. A single task returns the records in order.
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>>;
 }
@@ -89,10 +94,11 @@ impl TableProvider for RecordTable {
                     .and_then(|condition| Condition::new(condition, (&self.columns, &self.schema))),
             );
         }
-        let tasks = self.origin.tasks(&bounds, state.config().target_partitions()).await?;
         let all = (0..self.columns.len()).collect();
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
+        let origin = self.origin.projected(&columns).unwrap_or_else(|| Arc::clone(&self.origin));
+        let tasks = origin.tasks(&bounds, state.config().target_partitions()).await?;
         let schema = Arc::new(self.schema.project(indexes)?);
         let output = Output { columns, schema };
         let name = self.origin.name().to_owned();

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use pyralog_auth::tls::Certificate;
 use pyralog_engine::limits::STACK_BYTES;
-use pyralog_query::output::{Printer, plain};
+use pyralog_query::output::{Format, Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
 use terminal_size::{Width, terminal_size_of};
 
@@ -133,13 +133,32 @@ fn statements(
     };
     let (bridge, mut session) =
         (bridge(settings)?, Session::new(settings.clone())?.with_progress(progress::listener()));
-    for statement in first {
-        bridge.run(settings.time, session.run(statement, printer))?;
+    let mut run = || {
+        for statement in first {
+            bridge.run(settings.time, session.run(statement, printer))?;
+        }
+        if args.follow {
+            return bridge.run(None, session.follow(last, printer));
+        }
+        bridge.run(settings.time, session.run(last, printer))
+    };
+    let result = run();
+    // With --json, a failure is the only document on standard error.
+    if result.is_ok() || !args.json {
+        report_warnings(&mut session, args.format());
     }
-    if args.follow {
-        return bridge.run(None, session.follow(last, printer));
+    result
+}
+
+/// Prints the warnings of a session to standard error.
+fn report_warnings(session: &mut Session, format: Format) {
+    for warning in session.take_warnings() {
+        if format == Format::Json {
+            eprintln!("{}", serde_json::json!({ "warning": warning }));
+        } else {
+            eprintln!("warning: {}", plain(&warning));
+        }
     }
-    bridge.run(settings.time, session.run(last, printer))
 }
 
 /// Prints a failure to standard error, as `pyralog` does.

@@ -184,7 +184,10 @@ impl Shell<'_> {
         let mut printer =
             Printer::new(io::stdout().lock(), self.format, self.width, self.settings.rows);
         for statement in parse(&sql)? {
-            self.bridge.run(self.settings.time, self.session.run(&statement, &mut printer))?;
+            let result =
+                self.bridge.run(self.settings.time, self.session.run(&statement, &mut printer));
+            crate::report_warnings(&mut self.session, self.format);
+            result?;
         }
         io::stdout().flush().ok(); // A closed terminal is detected by the next read.
         Ok(())

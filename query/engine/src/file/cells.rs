@@ -16,6 +16,8 @@ pub(super) struct RowSyntax {
     pub(super) delimiter: u8,
     /// Whether `\"` and `\\` are escapes in quoted cells. A doubled quote always is.
     pub(super) has_backslash_escapes: bool,
+    /// Whether spaces follow the delimiters, and are therefore not part of unquoted cells.
+    pub(super) is_padded: bool,
 }
 
 /// A parsed row.
@@ -46,15 +48,19 @@ impl RowSyntax {
         if start == text.len() {
             return Ok(None);
         }
-        let after_spaces = |at: usize| text.len() - text[at..].trim_start_matches(' ').len();
+        let after_spaces =
+            |at: usize| at + bytes[at..].iter().take_while(|it| **it == b' ').count();
         let cell_end = |at: usize| {
             memchr::memchr3(self.delimiter, b'\n', b'\r', &bytes[at..])
                 .map_or(text.len(), |n| at + n)
         };
-        let (mut row, mut at) = (Row { cells: Vec::new(), end: 0, has_stray_quote: false }, start);
+        // The capacity saves most rows from reallocating.
+        let (mut row, mut at) =
+            (Row { cells: Vec::with_capacity(32), end: 0, has_stray_quote: false }, start);
         while row.cells.len() < ROW_CELLS_MAX {
             let (open, mut end) = (after_spaces(at), cell_end(at));
-            let mut cell = Cow::Borrowed(&text[at..end]);
+            let mut cell =
+                Cow::Borrowed(if self.is_padded { text[at..end].trim() } else { &text[at..end] });
             if open < end && bytes[open] == b'"' {
                 match self.quoted(&text[open + 1..]).map(|(it, len)| (it, open + 1 + len)) {
                     None if !window.is_last => return Ok(None),
@@ -103,7 +109,9 @@ pub(super) fn quote_error(at: usize) -> SyntaxError {
 
 /// Returns whether a cell is a JSON number that is unlikely to be a code, unlike `007`, `+49` and `12E4`.
 pub(super) fn is_plain_number(cell: &str) -> bool {
-    is_json_number(cell) && (!cell.contains(['e', 'E']) || cell[1..].contains(['.', '+', '-']))
+    is_json_number(cell)
+        && (!cell.bytes().any(|it| it.eq_ignore_ascii_case(&b'e'))
+            || cell[1..].contains(['.', '+', '-']))
 }
 
 /// Returns a cell of a numeric column as a JSON number. It accepts padding, `.5`, `5.`, `1e5`, `NaN` and `inf`.
@@ -124,16 +132,17 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
 }
 
 fn is_json_number(cell: &str) -> bool {
-    let is_digits =
-        |digits: &str| !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit());
-    let unsigned = cell.strip_prefix('-').unwrap_or(cell);
-    if !unsigned.starts_with(|first: char| first.is_ascii_digit()) {
-        return false;
+    fn after_digits(text: &[u8]) -> Option<&[u8]> {
+        let count = text.iter().take_while(|it| it.is_ascii_digit()).count();
+        (count > 0).then(|| &text[count..])
     }
-    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    is_digits(whole)
-        && (whole.len() == 1 || !whole.starts_with('0'))
-        && is_digits(fraction)
-        && is_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent))
+    let unsigned = cell.strip_prefix('-').unwrap_or(cell).as_bytes();
+    let mut rest = after_digits(unsigned).filter(|_| !matches!(unsigned, [b'0', b'0'..=b'9', ..]));
+    if let Some([b'.', fraction @ ..]) = rest {
+        rest = after_digits(fraction);
+    }
+    if let Some([b'e' | b'E', b'+' | b'-', exponent @ ..] | [b'e' | b'E', exponent @ ..]) = rest {
+        rest = after_digits(exponent);
+    }
+    rest.is_some_and(<[u8]>::is_empty)
 }

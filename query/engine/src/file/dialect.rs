@@ -1,13 +1,12 @@
-//! Detects the delimiter, the header and the numeric columns of delimited text from its first rows.
+//! Detects the delimiter, the header and the column formats of delimited text from its first rows.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::cells::{NO_DELIMITER, Row, RowSyntax, lenient_number};
+use super::cells::{NO_DELIMITER, Row, RowSyntax};
+use super::notation::{self, ColumnFormat, is_number};
 use super::text::Window;
 use crate::limits::{SNIFFED_ROWS, TITLE_ROWS_MAX};
-
-/// The usual placeholders for a missing number. They stay text, but do not make their column a text column.
-const PLACEHOLDERS: [&str; 6] = ["", "-", "n/a", "na", "null", "none"];
 
 /// The layout of a file of delimited text.
 pub(super) struct Dialect {
@@ -18,8 +17,9 @@ pub(super) struct Dialect {
     pub(super) has_trailing_delimiter: bool,
     /// The offset of the first data row.
     pub(super) data_start: usize,
-    /// For each column, whether its first rows contain numbers and no other text.
-    pub(super) is_numeric: Vec<bool>,
+    pub(super) columns: Vec<ColumnFormat>,
+    /// Whether the first data row has only text, although the following rows have numbers in the same columns.
+    pub(super) has_second_header: bool,
 }
 
 /// The first rows of a file, as one syntax splits them.
@@ -40,12 +40,22 @@ impl Dialect {
         let delimiters = declared.map_or(b"|\t;,".to_vec(), |delimiter| vec![delimiter]);
         let escapes: &[bool] = if window.text.contains("\\\"") { &[true, false] } else { &[false] };
         let sample = |delimiter, has_backslash_escapes| {
-            Sample::new(RowSyntax { delimiter, has_backslash_escapes }, window, start)
+            Sample::new(
+                RowSyntax { delimiter, has_backslash_escapes, is_padded: false },
+                window,
+                start,
+            )
         };
         let samples = delimiters.iter().flat_map(|it| escapes.iter().map(|has| sample(*it, *has)));
         let mut best = samples.max_by_key(|it| {
             let is_preferred = it.syntax.delimiter == preferred;
-            (it.matches, is_preferred && preferred == b'\t', it.width, is_preferred)
+            (
+                it.matches,
+                is_preferred && preferred == b'\t',
+                it.has_decimal_comma(),
+                it.width,
+                is_preferred,
+            )
         })?;
         let mut first = best.title_rows();
         if best.rows.get(first).is_some_and(|row| row.cells.len() == 1 && !has_number(row)) {
@@ -55,15 +65,17 @@ impl Dialect {
         let has_header = best.rows.get(first).is_some_and(|row| !has_number(row));
         let (skipped, data) = best.rows.split_at(first + usize::from(has_header));
         let cells = best.rows.get(first).map_or(&[][..], |row| &row.cells);
+        let is_padded = cells.len() > 1 && cells[1..].iter().all(|cell| cell.starts_with(' '));
         let dialect = Self {
-            syntax: best.syntax,
+            syntax: RowSyntax { is_padded, ..best.syntax },
             header: cells.iter().map(|it| if has_header { it.trim() } else { "" }.into()).collect(),
             has_trailing_delimiter: cells.len() > 1
                 && best.rows[first..]
                     .iter()
                     .all(|row| row.cells.get(cells.len() - 1).is_none_or(|it| it.is_empty())),
             data_start: skipped.last().map_or(start, |row| row.end),
-            is_numeric: (0..cells.len()).map(|column| is_numeric(data, column)).collect(),
+            columns: notation::detect(data, cells.len(), best.syntax.delimiter),
+            has_second_header: has_header && is_second_header(data),
         };
         let is_delimited = matches!(extension, "csv" | "tsv" | "tab") || declared.is_some();
         (is_delimited || dialect.is_evident(data, extension)).then_some(dialect)
@@ -79,7 +91,7 @@ impl Dialect {
                 && name.split(' ').count() <= 5
         };
         let has_names = self.header.iter().any(|name| !name.is_empty());
-        let has_numbers = self.is_numeric.contains(&true);
+        let has_numbers = self.columns.iter().any(|column| column.is_numeric);
         regular > 0
             && 10 * regular >= 9 * data().count()
             && if has_names {
@@ -103,6 +115,12 @@ impl<'a> Sample<'a> {
         }
         let (width, matches) = widths.into_iter().max_by_key(|(_, rows)| *rows).unwrap_or((1, 0));
         Self { syntax, rows, width, matches }
+    }
+
+    /// Returns whether the first row has a cell such as `1,5`. Splitting such rows at commas can give a regular table too.
+    fn has_decimal_comma(&self) -> bool {
+        let mut cells = self.rows.iter().take(1).flat_map(|row| &row.cells);
+        self.syntax.delimiter != b',' && cells.any(|cell| cell.contains(',') && is_number(cell))
     }
 
     /// Returns the number of rows above the header. Skipping data would be worse than keeping a title, so this
@@ -157,17 +175,15 @@ fn preamble(window: Window<'_>) -> (Option<u8>, usize) {
 }
 
 /// Returns whether a row contains a number or a boolean, which a header does not.
-fn has_number(row: &Row<'_>) -> bool {
-    row.cells.iter().any(|cell| is_finite_number(cell) || matches!(&**cell, "true" | "false"))
+pub(super) fn has_number(row: &Row<'_>) -> bool {
+    row.cells.iter().any(|cell| is_number(cell) || matches!(&**cell, "true" | "false"))
 }
 
-fn is_finite_number(cell: &str) -> bool {
-    cell.contains(|it: char| it.is_ascii_digit()) && lenient_number(cell).is_some()
-}
-
-fn is_numeric(rows: &[Row<'_>], column: usize) -> bool {
-    let cells = || rows.iter().filter_map(|row| row.cells.get(column));
-    let is_placeholder = |cell: &str| PLACEHOLDERS.iter().any(|it| it.eq_ignore_ascii_case(cell));
-    cells().any(|cell| is_finite_number(cell))
-        && cells().all(|cell| lenient_number(cell).is_some() || is_placeholder(cell.trim()))
+fn is_second_header(data: &[Row<'_>]) -> bool {
+    let [first, rest @ ..] = data else { return false };
+    let is_heading = |(column, cell): (usize, &Cow<'_, str>)| {
+        let is_numeric = |row: &Row<'_>| row.cells.get(column).is_some_and(|cell| is_number(cell));
+        !notation::is_placeholder(cell.trim()) && rest.len() > 1 && rest.iter().all(is_numeric)
+    };
+    !has_number(first) && first.cells.iter().enumerate().any(is_heading)
 }

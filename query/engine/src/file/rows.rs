@@ -1,43 +1,94 @@
 //! Converts the rows of delimited text to JSON objects.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_error};
-use super::dialect::Dialect;
+use super::dialect::{Dialect, has_number};
+use super::notation::{ColumnFormat, Notation};
+use super::options::{Needs, ReadOptions};
 use super::text::{SyntaxError, Window, write_string};
-use crate::json::free_name;
+use crate::json::{Kind, free_name};
 use crate::limits::READ_BYTES;
+use crate::mixed::is_timestamp;
 use crate::records::Lines;
+
+/// The labels with which spreadsheets begin a row of totals.
+const TOTALS: [&str; 10] = [
+    "total",
+    "totals",
+    "grand total",
+    "sum",
+    "summe",
+    "gesamt",
+    "totale",
+    "totaal",
+    "итого",
+    "合計",
+];
 
 /// The state of converting one file.
 pub(super) struct RowParser {
     dialect: Dialect,
-    /// The unique name of each column.
-    names: Vec<String>,
+    options: ReadOptions,
+    columns: Vec<Column>,
     taken_names: HashSet<String>,
-    /// Each name as a JSON string, followed by a colon.
-    keys: Vec<Vec<u8>>,
+    /// The label of the last row with numbers, if that row looks like a total.
+    total: Option<String>,
     /// The number of empty rows since the last row with a value. They are emitted only if such a row follows, because
     /// spreadsheets pad the end of a file with empty rows.
     empty_rows: usize,
     has_records: bool,
 }
 
+struct Column {
+    /// The name, which is unique.
+    name: String,
+    /// The name as a JSON string, followed by a colon.
+    key: Vec<u8>,
+    format: ColumnFormat,
+    /// Whether the statement uses the column as text.
+    is_text: bool,
+    is_needed: bool,
+    /// The types of the cells so far, for [`Needs::Types`].
+    kinds: Vec<Kind>,
+}
+
 impl RowParser {
-    pub(super) fn new(dialect: Dialect) -> Self {
+    pub(super) fn new(dialect: Dialect, options: ReadOptions) -> Self {
         let mut header = dialect.header.clone();
         header.pop_if(|_| dialect.has_trailing_delimiter);
-        let (names, taken_names, keys) = Default::default();
-        let mut parser =
-            Self { dialect, names, taken_names, keys, empty_rows: 0, has_records: false };
+        let (columns, taken_names, total) = Default::default();
+        let mut parser = Self {
+            dialect,
+            options,
+            columns,
+            taken_names,
+            total,
+            empty_rows: 0,
+            has_records: false,
+        };
         for name in &header {
             parser.add_column(name);
         }
         parser
     }
 
-    pub(super) fn names(&self) -> &[String] {
-        &self.names
+    pub(super) fn names(&self) -> Vec<String> {
+        self.columns.iter().map(|column| column.name.clone()).collect()
+    }
+
+    /// Returns the warnings about the rows that have been parsed, and about the columns that a scan needs.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let is_scan = matches!(self.options.needs, Needs::Columns(_));
+        let columns = self.columns.iter().filter(|column| is_scan && column.is_needed);
+        let columns = columns
+            .filter_map(|it| Some(format!("column `{}` {}", it.name, it.format.warning.as_ref()?)));
+        let total = self.total.as_ref().map(|label| format!("the last row begins with {label:?} and is read as data; if it has totals, exclude it with WHERE"));
+        let header = self.dialect.has_second_header.then(|| {
+            "the row after the header has no numbers and is read as data; if it is a second header or has units, keep only one header".to_owned()
+        });
+        columns.chain(total).chain(header).collect()
     }
 
     /// Appends complete rows in the window to `records`. Returns the number of bytes consumed.
@@ -54,7 +105,9 @@ impl RowParser {
             if row.has_stray_quote && row.cells.len() != self.dialect.header.len() {
                 return Err(quote_error(at));
             }
-            if row.filled() > 0 || window.text[at..row.end].contains('"') {
+            if row.cells.iter().any(|cell| !cell.trim().is_empty())
+                || window.text[at..row.end].contains('"')
+            {
                 while self.empty_rows > 0 && records.text.len() < READ_BYTES {
                     self.empty_rows -= 1;
                     self.write(&Row { cells: Vec::new(), ..row }, records);
@@ -63,6 +116,13 @@ impl RowParser {
                     break;
                 }
                 self.write(&row, records);
+                if window.is_last && has_number(&row) {
+                    let label =
+                        row.cells.iter().map(|cell| cell.trim()).find(|cell| !cell.is_empty());
+                    let is_total =
+                        |label: &&str| TOTALS.contains(&label.to_lowercase().trim_end_matches(':'));
+                    self.total = label.filter(is_total).map(str::to_owned);
+                }
             } else if row.cells.len() > 1 || self.dialect.syntax.delimiter == NO_DELIMITER {
                 self.empty_rows += 1;
             }
@@ -72,48 +132,89 @@ impl RowParser {
     }
 
     fn add_column(&mut self, name: &str) {
-        let numbered = format!("column{}", self.names.len() + 1);
+        let numbered = format!("column{}", self.columns.len() + 1);
         let name = if name.is_empty() { &numbered } else { name };
         let name = free_name(name, |name| self.taken_names.contains(name));
         let mut key = Vec::new();
         write_string(&name, &mut key);
         key.push(b':');
-        self.keys.push(key);
+        let mut format = self.dialect.columns.get(self.columns.len()).cloned().unwrap_or_default();
+        let is_text = self.options.text_columns.contains(&name.to_lowercase());
+        // As numbers, the cells of such a column would lose their trailing zeros, as in `1.200`.
+        let is_text = is_text
+            && (format.notation.take() == Some(Notation::DecimalComma))
+                | format.warning.take().is_some();
+        let is_needed =
+            !matches!(&self.options.needs, Needs::Columns(names) if !names.contains(&name));
         self.taken_names.insert(name.clone());
-        self.names.push(name);
+        self.columns.push(Column { name, key, format, is_text, is_needed, kinds: Vec::new() });
     }
 
     fn write(&mut self, row: &Row<'_>, records: &mut Lines) {
         let filled = row.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
-        while self.names.len() < filled {
+        while self.columns.len() < filled {
             self.add_column("");
         }
         // The first record lists all columns, which fixes their order.
         let is_first = !std::mem::replace(&mut self.has_records, true);
+        if matches!(self.options.needs, Needs::Types) {
+            let cells = self.columns.iter_mut().zip(&row.cells);
+            if !cells.fold(is_first, |is_new, (column, cell)| column.observe(cell) | is_new) {
+                return;
+            }
+        }
         let json = &mut records.text;
         json.push(b'{');
-        for (column, key) in
-            self.keys.iter().enumerate().take(if is_first { usize::MAX } else { filled })
-        {
-            let is_numeric = self.dialect.is_numeric.get(column) == Some(&true);
-            let cell = row.cells.get(column).map_or("", |cell| cell);
-            let is_null = cell.is_empty() || is_numeric && cell.trim().is_empty();
-            if is_null && !is_first {
-                continue;
+        let columns =
+            self.columns.iter().enumerate().take(if is_first { usize::MAX } else { filled });
+        for (index, column) in columns.filter(|(_, column)| column.is_needed) {
+            let cell = row.cells.get(index).map_or("", |cell| cell);
+            let token = column.token(cell);
+            if is_first || token.as_deref() != Some("null") {
+                json.extend_from_slice(&column.key);
+                match token {
+                    Some(token) => json.extend_from_slice(token.as_bytes()),
+                    None => write_string(cell, json),
+                }
+                json.push(b',');
             }
-            json.extend_from_slice(key);
-            if is_null {
-                json.extend_from_slice(b"null");
-            } else if is_plain_number(cell) || matches!(cell, "true" | "false") {
-                json.extend_from_slice(cell.as_bytes());
-            } else if is_numeric && let Some(number) = lenient_number(cell) {
-                json.extend_from_slice(number.as_bytes());
-            } else {
-                write_string(cell, json);
-            }
-            json.push(b',');
         }
         json.pop_if(|last| *last == b',');
         records.push(b"}");
+    }
+}
+
+impl Column {
+    /// Returns the JSON token for a cell, or `None` if the cell is a string.
+    fn token<'a>(&self, cell: &'a str) -> Option<Cow<'a, str>> {
+        let ColumnFormat { is_numeric, notation, .. } = self.format;
+        if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
+            return Some("null".into());
+        }
+        if self.is_text {
+            return None;
+        }
+        let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");
+        let is_final =
+            is_plain && (notation != Some(Notation::DecimalComma) || !cell.contains('.'));
+        let converted =
+            notation.filter(|_| !is_final).and_then(|it| it.token(cell)).map(Cow::Owned);
+        converted.or_else(|| {
+            if is_plain { Some(cell.into()) } else { is_numeric.then(|| lenient_number(cell))? }
+        })
+    }
+
+    /// Records the type of a cell. Returns whether no earlier cell has had it.
+    fn observe(&mut self, cell: &str) -> bool {
+        let kind = match self.token(cell) {
+            Some(token) => Kind::of_token(token.as_bytes()),
+            // The strings of a column need to include only one timestamp.
+            None if self.kinds.contains(&Kind::Time) => return false,
+            None if is_timestamp(cell.as_bytes()) => Kind::Time,
+            None => Kind::Text,
+        };
+        let is_new = !self.kinds.contains(&kind);
+        self.kinds.extend(is_new.then_some(kind));
+        is_new
     }
 }

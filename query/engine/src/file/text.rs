@@ -8,9 +8,10 @@ use pyralog_text::{Stream, decompress};
 use super::dialect::Dialect;
 use super::format_extension;
 use super::location::FileLocation;
+use super::options::{ReadOptions, Warnings};
 use super::rows::RowParser;
 use super::values::JsonSplitter;
-use crate::limits::{DOCUMENT_BYTES_MAX, HEAD_BYTES, READ_BYTES};
+use crate::limits::{DOCUMENT_BYTES_MAX, HEAD_BYTES, READ_BYTES, WARNINGS_MAX};
 use crate::records::Lines;
 
 /// An open text file. All its methods block.
@@ -18,6 +19,7 @@ pub(super) struct TextFile {
     name: String,
     buffer: TextBuffer,
     format: TextFormat,
+    warnings: Warnings,
 }
 
 /// The unread text of a file, as far as it has been loaded.
@@ -36,7 +38,7 @@ pub(super) struct SyntaxError {
 
 enum TextFormat {
     Json(JsonSplitter),
-    Delimited(RowParser),
+    Delimited(Box<RowParser>),
     Plain,
 }
 
@@ -54,14 +56,14 @@ impl TextFile {
     ///
     /// # Errors
     /// Fails if the file cannot be read, or if its compression or encoding is not supported.
-    pub(super) fn open(location: &FileLocation) -> io::Result<Self> {
+    pub(super) fn open(location: &FileLocation, options: &ReadOptions) -> io::Result<Self> {
         let name = location.to_string();
         let buffer = location.open().and_then(TextBuffer::new).map_err(|it| in_file(&name, &it))?;
         let extension = format_extension(&name);
         let format = if let Some(splitter) = JsonSplitter::detect(&buffer.text, &extension) {
             TextFormat::Json(splitter)
         } else if let Some(dialect) = Dialect::detect(buffer.window(), &extension) {
-            TextFormat::Delimited(RowParser::new(dialect))
+            TextFormat::Delimited(Box::new(RowParser::new(dialect, options.clone())))
         } else {
             TextFormat::Plain
         };
@@ -69,23 +71,33 @@ impl TextFile {
             let message = "the data is in a Markdown code block; remove the lines with ```";
             return Err(in_file(&name, &buffer.error(0, message)));
         }
-        Ok(Self { name, buffer, format })
+        let file = Self { name, buffer, format, warnings: options.warnings.clone() };
+        file.report_warnings();
+        Ok(file)
     }
 
     /// Returns the column names of delimited text, and nothing for other formats.
     pub(super) fn header_names(&self) -> Vec<String> {
         match &self.format {
-            TextFormat::Delimited(parser) => parser.names().to_vec(),
+            TextFormat::Delimited(parser) => parser.names(),
             TextFormat::Json(_) | TextFormat::Plain => Vec::new(),
         }
     }
 
-    /// Returns the next records, or `None` at the end of the file.
+    /// Returns the next records, which may be none if the options skip rows, or `None` at the end of the file.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is malformed. The message names the file and the line.
     pub(super) fn next(&mut self) -> io::Result<Option<Lines>> {
         self.read().map_err(|error| in_file(&self.name, &error))
+    }
+
+    fn report_warnings(&self) {
+        if let TextFormat::Delimited(parser) = &self.format {
+            let found = parser.warnings().into_iter().map(|text| format!("{}: {text}", self.name));
+            self.warnings
+                .change(|all| all.extend(found.take(WARNINGS_MAX.saturating_sub(all.len()))));
+        }
     }
 
     fn read(&mut self) -> io::Result<Option<Lines>> {
@@ -99,7 +111,10 @@ impl TextFile {
             };
             let len = parsed.map_err(|error| self.buffer.error(error.at, &error.message))?;
             self.buffer.consume(len);
-            if !records.ends.is_empty() {
+            if self.buffer.is_last {
+                self.report_warnings();
+            }
+            if len > 0 || !records.ends.is_empty() {
                 return Ok(Some(records));
             }
             if self.buffer.is_last {

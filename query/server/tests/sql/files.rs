@@ -131,6 +131,71 @@ fn no_row_or_column_of_delimited_text_is_lost() {
 }
 
 #[test]
+fn numbers_are_the_same_in_every_notation() {
+    for text in [
+        "a;b;c\n1.234,5;1.200;TRUE\n-0,25;3;FALSE\n",
+        "a;b;c\n1\u{a0}234,5;1 200;True\n0,25-;3;False\n",
+        "a,b,c\n\"1,234.5\",\"1,200\",true\n(0.25),3,false\n",
+        "a, b, c\n1'234.5, １２００, true\n\u{2212}0.25, 3, false\n",
+    ] {
+        assert_eq!(
+            read("a.csv", text, Format::Csv),
+            "a,b,c\n1234.5,1200,true\n-0.25,3,false\n",
+            "{text:?}"
+        );
+    }
+    assert_eq!(
+        read("a.csv", "1,5;2,5\n3,5;4,5\n", Format::Csv),
+        "column1,column2\n1.5,2.5\n3.5,4.5\n"
+    );
+    let codes = "phone,ip,ids\n601 123 456,192.168.100.200,\"1,2\"\n";
+    assert_eq!(read("a.csv", codes, Format::Csv), codes);
+}
+
+#[test]
+fn a_doubtful_column_or_row_is_kept_with_a_warning() {
+    let mut local = Local::new();
+    let parsed = "sum(replace(replace(b, '.', ''), ',', '.')::double)";
+    for (text, select, result, warning) in [
+        ("a;b\nx;1.200\ny;3\n", "sum(b)", "4.2", "column `b` has \"1.200\""),
+        ("a;b\nx;1.200\ny;3\n", parsed, "1203.0", ""),
+        ("a;b\nx;1.200\ny;3,5\n", parsed, "1203.5", ""),
+        ("a,b\nx,\"1,200\"\n", "count(b)", "1", "column `b` is text"),
+        ("a,b\nx,$5\ny,$12\n", "max(b)", "$5", "column `b` is text"),
+        ("a,b\nx,$5\ny,$12\n", "max(a)", "y", ""),
+        ("a,b\nx,31/01/2026\n", "max(b)", "31/01/2026", "to_date"),
+        ("a,b\nx,1\ny,2\nTotal:,3\n,\n", "sum(b)", "6", "begins with \"Total:\""),
+        ("a,b\ntotal,1\ny,2\n", "sum(b)", "3", ""),
+        ("a,b\n,kg\nx,1\ny,2\n", "count(*)", "3", "second header"),
+    ] {
+        local.write("a.csv", text);
+        assert_eq!(
+            local.csv(&format!("SELECT {select} AS v FROM '@/a.csv'")),
+            format!("v\n{result}\n"),
+            "{text:?}"
+        );
+        let found = Vec::from_iter(local.session.take_warnings()).concat();
+        assert!(
+            found.contains(warning) && found.is_empty() == warning.is_empty(),
+            "{text:?}: {found}"
+        );
+    }
+}
+
+#[test]
+fn late_cells_widen_their_columns() {
+    let mut local = Local::new();
+    let last = "0.5,x,2026-03-01T01:00:00+02:00,9\n";
+    local.write("a.csv", format!("a,b,c\n{}{last}", "1,2,\n".repeat(300_000)));
+    let sql = "SELECT sum(a) AS a, max(b) AS b, count(c) AS c, max(column4) AS d, count(*) AS n FROM '@/a.csv'";
+    assert_eq!(local.csv(sql), "a,b,c,d,n\n300000.5,x,1,9,300001\n");
+    assert_eq!(
+        local.csv("SELECT a FROM '@/a.csv' WHERE b = 'x' AND c < '2026-03-01T00:00:00Z'"),
+        "a\n0.5\n"
+    );
+}
+
+#[test]
 fn json_is_the_same_however_it_was_saved() {
     for text in [
         "{\"a\":1}\n\n{\"a\":2}",

@@ -1,0 +1,93 @@
+//! The options with which a statement reads text files, and the warnings that it gets.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
+};
+
+use crate::bridge::SharedCell;
+use crate::statement::visit;
+
+/// The warnings that a session has not reported yet.
+pub(crate) type Warnings = SharedCell<BTreeSet<String>>;
+
+/// The functions with which statements parse the text of a cell themselves.
+const TEXT_FUNCTIONS: [&str; 8] = [
+    "replace",
+    "regexp_replace",
+    "translate",
+    "split_part",
+    "lower",
+    "upper",
+    "to_date",
+    "to_timestamp",
+];
+
+/// The options of one pass over text files.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReadOptions {
+    pub(super) needs: Needs,
+    /// The lower-case names of the columns that the statement uses as text. Their notation is not converted.
+    pub(super) text_columns: Arc<BTreeSet<String>>,
+    pub(super) warnings: Warnings,
+}
+
+/// The part of delimited text that a pass needs. Converting cells to JSON costs more than splitting them.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Needs {
+    #[default]
+    Everything,
+    /// Only the rows that give a column a new type.
+    Types,
+    /// Only the columns with these names.
+    Columns(Arc<BTreeSet<String>>),
+}
+
+impl ReadOptions {
+    pub(super) fn new(statement: &Statement, warnings: Warnings) -> Self {
+        let mut columns = TextColumns(BTreeSet::new());
+        visit(&mut statement.clone(), &mut columns);
+        Self { needs: Needs::Everything, text_columns: Arc::new(columns.0), warnings }
+    }
+}
+
+struct TextColumns(BTreeSet<String>);
+
+impl VisitorMut for TextColumns {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        let mut operand = match &*expr {
+            Expr::Cast { expr, data_type: DataType::Text | DataType::Varchar(_), .. } => {
+                Some(&**expr)
+            }
+            Expr::Like { expr, .. } | Expr::ILike { expr, .. } => Some(&**expr),
+            Expr::Function(call)
+                if TEXT_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase()) =>
+            {
+                match &call.args {
+                    FunctionArguments::List(list) => match list.args.first() {
+                        Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))) => Some(expr),
+                        _ => None,
+                    },
+                    _ => None,
+                }
+            }
+            _ => None,
+        };
+        while let Some(Expr::Trim { expr, .. } | Expr::Nested(expr)) = operand {
+            operand = Some(expr);
+        }
+        let name = match operand {
+            Some(Expr::Identifier(name)) => Some(name),
+            Some(Expr::CompoundIdentifier(names)) => names.last(),
+            _ => None,
+        };
+        self.0.extend(name.map(|name| name.value.to_lowercase()));
+        ControlFlow::Continue(())
+    }
+}
