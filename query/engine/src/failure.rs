@@ -227,6 +227,10 @@ fn explain_text(status: Status, text: &str) -> Failure {
     if message.contains("Overflow happened") || message.contains("out of range Int64") {
         return failure.hint("use CAST(… AS DECIMAL(38, 0)) to compute with larger integers");
     }
+    if message.contains("Cannot cast string") || message.contains("arithmetic expression Utf8") {
+        return failure
+            .hint("use TRY_CAST, which gives null for the values that it cannot convert");
+    }
     let rest: Vec<&str> = lines.map(str::trim).collect();
     if rest.is_empty() { failure } else { failure.hint(rest.join(" ")) }
 }

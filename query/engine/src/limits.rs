@@ -53,6 +53,13 @@ pub const STACK_BYTES: usize = 256 << 20;
 /// The maximum size of the record values in one batch. A batch may exceed it by one value, so it has at most 20 MiB.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
+/// The number of digits of a mixed value in `sum` and `avg`. A 256-bit integer holds 76 digits, which leaves room for
+/// 10^10 values of the largest magnitude.
+pub const SUMMAND_PRECISION: u8 = 66;
+
+/// The number of those digits that follow the decimal point. They hold all 17 digits of a double of at least 10^-20.
+pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
+
 /// The maximum number of column names in one statement that are resolved case-insensitively.
 pub const NAMES_MAX: usize = 256;
 

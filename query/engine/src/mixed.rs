@@ -13,20 +13,26 @@
 //! | timestamp | `5`, the seconds, the nanoseconds |
 //! | text | `6`, the text |
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use chrono::{Offset as _, TimeDelta, TimeZone as _, Utc};
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{AsArray as _, StringViewBuilder};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewBuilder, StructArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, i256};
 use datafusion::common::Result;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
+
+use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
+
+/// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
+const EXPONENT_BIAS: i64 = 1 << 34;
 
 /// The key of the field metadata that holds the class.
 const CLASS: &str = "pyralog.text";
@@ -48,18 +54,81 @@ impl TextClass {
     const NAMES: [(Self, &str); 3] =
         [(Self::HidesField, "raw"), (Self::Times, "times"), (Self::Mixed, "mixed")];
 
-    /// Returns the class of a field, or of its elements if it is a list.
-    pub(crate) fn of(field: &Field) -> Self {
-        if let DataType::List(items) = field.data_type() {
-            return Self::of(items);
-        }
-        let name = field.metadata().get(CLASS).map(String::as_str);
-        Self::NAMES.into_iter().find(|it| Some(it.1) == name).map_or(Self::Plain, |it| it.0)
-    }
-
     pub(crate) fn mark(self, field: Field) -> Field {
         let name = Self::NAMES.into_iter().find(|it| it.0 == self);
         field.with_metadata(name.iter().map(|it| (CLASS.to_owned(), it.1.to_owned())).collect())
+    }
+}
+
+/// The classes of the text in a value, by the path of struct fields that leads to it. A list has the classes of its
+/// elements, and plain text has no entry. Collecting classes takes the widest class for each path.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Classes(BTreeMap<Vec<String>, TextClass>);
+
+impl Classes {
+    /// Returns the classes in the metadata of a field.
+    pub(crate) fn of(field: &Field) -> Self {
+        match field.data_type() {
+            DataType::List(items) => Self::of(items),
+            DataType::Struct(all) => all.iter().map(|it| Self::of(it).within(it.name())).collect(),
+            _ => {
+                let name = field.metadata().get(CLASS).map(String::as_str);
+                let class = TextClass::NAMES.into_iter().find(|it| Some(it.1) == name);
+                class.map(|it| it.0.into()).unwrap_or_default()
+            }
+        }
+    }
+
+    /// Returns the class of the value itself, or of its elements.
+    pub(crate) fn own(&self) -> TextClass {
+        self.0.get(&Vec::new()).copied().unwrap_or_default()
+    }
+
+    /// Returns whether any part of the value is ordered by its key.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.0.values().any(|class| *class >= TextClass::Times)
+    }
+
+    /// Returns the classes of a field of this struct.
+    pub(crate) fn field(&self, name: &str) -> Self {
+        let inner = self.0.iter().filter(|(path, _)| path.first().is_some_and(|it| it == name));
+        Self(inner.map(|(path, class)| (path[1..].to_vec(), *class)).collect())
+    }
+
+    /// Returns the classes of a struct that has this value as its field `name`.
+    pub(crate) fn within(self, name: &str) -> Self {
+        let nest = |(path, class)| ([vec![name.to_owned()], path].concat(), class);
+        Self(self.0.into_iter().map(nest).collect())
+    }
+
+    /// Returns the field with these classes in its metadata.
+    pub(crate) fn mark(&self, field: &Field) -> FieldRef {
+        self.map_leaves(field, &|class, leaf| class.mark(leaf))
+    }
+
+    fn map_leaves(&self, field: &Field, map: &impl Fn(TextClass, Field) -> Field) -> FieldRef {
+        let data_type = match field.data_type() {
+            DataType::List(items) => DataType::List(self.map_leaves(items, map)),
+            DataType::Struct(fields) => DataType::Struct(
+                fields.iter().map(|it| self.field(it.name()).map_leaves(it, map)).collect(),
+            ),
+            _ => return Arc::new(map(self.own(), field.clone())),
+        };
+        Arc::new(field.clone().with_data_type(data_type))
+    }
+}
+
+impl From<TextClass> for Classes {
+    fn from(class: TextClass) -> Self {
+        Self((class > TextClass::Plain).then_some((Vec::new(), class)).into_iter().collect())
+    }
+}
+
+impl FromIterator<Self> for Classes {
+    fn from_iter<I: IntoIterator<Item = Self>>(all: I) -> Self {
+        let mut entries: Vec<_> = all.into_iter().flat_map(|it| it.0).collect();
+        entries.sort();
+        Self(entries.into_iter().collect()) // The last entry of a path wins.
     }
 }
 
@@ -67,44 +136,97 @@ impl TextClass {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum KeyConversion {
     /// Gives equal keys to equal values, such as `1` and `1.0`.
-    Comparable(TextClass),
+    Comparable,
     /// Works like `Comparable` for numbers, and gives null for other values.
     Number,
     /// Works like `Comparable` for timestamps, and gives null for other values.
     Timestamp,
     /// Appends the text to the key, which makes the key reversible.
-    Reversible(TextClass),
+    Reversible,
     /// Reverses `Reversible`.
-    Value(TextClass),
+    Value,
 }
 
 impl KeyConversion {
-    /// Applies the conversion to an expression, which is first cast to text.
-    pub(crate) fn of(self, expr: Expr) -> Expr {
-        let signature = Signature::any(1, Volatility::Immutable);
-        ScalarUDF::from(KeyFunction { conversion: self, signature }).call(vec![expr])
+    /// Applies the conversion to the parts of an expression that have keys in `classes`. They are first cast to text.
+    pub(crate) fn of(self, classes: &Classes, expr: Expr) -> Expr {
+        let (classes, signature) = (classes.clone(), Signature::any(1, Volatility::Immutable));
+        ScalarUDF::from(KeyFunction { conversion: self, classes, signature }).call(vec![expr])
+    }
+
+    /// Converts an array to the type `to`.
+    fn apply(
+        self,
+        classes: &Classes,
+        from: &ArrayRef,
+        to: &DataType,
+        zone: Tz,
+    ) -> Result<ArrayRef> {
+        Ok(match to {
+            DataType::List(items) => {
+                let (_, offsets, values, nulls) = from.as_list::<i32>().clone().into_parts();
+                let values = self.apply(classes, &values, items.data_type(), zone)?;
+                Arc::new(ListArray::try_new(Arc::clone(items), offsets, values, nulls)?)
+            }
+            DataType::Struct(fields) if !fields.is_empty() => {
+                let (_, columns, nulls) = from.as_struct().clone().into_parts();
+                let columns = fields.iter().zip(&columns).map(|(field, column)| {
+                    self.apply(&classes.field(field.name()), column, field.data_type(), zone)
+                });
+                let columns = columns.collect::<Result<_>>()?;
+                Arc::new(StructArray::try_new(fields.clone(), columns, nulls)?)
+            }
+            _ if classes.own() < TextClass::Times => Arc::clone(from),
+            _ => {
+                let (class, texts) = (classes.own(), cast(from, to)?);
+                let (mut results, mut result) = (StringViewBuilder::new(), String::new());
+                for text in texts.as_string_view() {
+                    result.clear();
+                    let is_valid = text.is_some_and(|it| self.write(class, it, zone, &mut result));
+                    results.append_option(is_valid.then_some(&result));
+                }
+                Arc::new(results.finish())
+            }
+        })
     }
 
     /// Writes the result for `text`. Returns `false` if the result is null.
-    fn write(self, text: &str, zone: Tz, out: &mut String) -> bool {
+    fn write(self, class: TextClass, text: &str, zone: Tz, out: &mut String) -> bool {
         match self {
             Self::Number => return write_number(text, out).is_some(),
             Self::Timestamp => return write_timestamp(text, zone, out).is_some(),
-            Self::Value(_) => {
+            Self::Value => {
                 let value = text.strip_prefix('6').or(text.split_once(' ').map(|it| it.1));
                 out.push_str(value.unwrap_or_default());
             }
-            Self::Comparable(class) | Self::Reversible(class) => {
+            Self::Comparable | Self::Reversible => {
                 let is_number = class == TextClass::Mixed && write_number(text, out).is_some();
                 if !is_number && write_timestamp(text, zone, out).is_none() {
                     out.extend(["6", text]);
-                } else if self == Self::Reversible(class) {
+                } else if self == Self::Reversible {
                     out.extend([" ", text]);
                 }
             }
         }
         true
     }
+}
+
+/// Parses a number as a decimal with [`SUMMAND_FRACTION_DIGITS`]. Returns `None` unless the result is exact.
+pub(crate) fn parse_summand(text: &str) -> Option<i256> {
+    let mut key = String::new();
+    write_number(text, &mut key)?;
+    let (exponent, digits) = match key.split_at(1) {
+        ("2", _) => return Some(i256::ZERO),
+        ("1", _) => return parse_summand(&text[1..])?.checked_neg(),
+        ("3", rest) => rest.split_at(9),
+        _ => return None,
+    };
+    let magnitude = i64::from_str_radix(exponent, 16).ok()? - EXPONENT_BIAS;
+    let len = u8::try_from(magnitude + i64::from(SUMMAND_FRACTION_DIGITS)).ok();
+    let len = usize::from(len.filter(|len| *len <= SUMMAND_PRECISION)?);
+    let digits = digits.strip_suffix('!').filter(|digits| digits.len() <= len)?;
+    i256::from_string(&format!("{digits:0<len$}"))
 }
 
 /// Writes the key of a decimal number. Writes nothing if `text` is not a number.
@@ -135,13 +257,11 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
     let trailing = digits.clone().rev().take_while(|digit| *digit == b'0').count();
     let significant = digits.take(len - trailing).skip(leading);
     let magnitude = exponent + i64::try_from(whole.len()).ok()? - i64::try_from(leading).ok()?;
-    // The bias makes every magnitude positive, with nine hexadecimal digits.
-    let bias = 1_i64 << 34;
     if text.starts_with('-') {
-        write!(out, "1{:x}", bias - magnitude).ok()?;
+        write!(out, "1{:x}", EXPONENT_BIAS - magnitude).ok()?;
         out.extend(significant.map(|digit| char::from(b'9' - digit + b'0')).chain(['~']));
     } else {
-        write!(out, "3{:x}", bias + magnitude).ok()?;
+        write!(out, "3{:x}", EXPONENT_BIAS + magnitude).ok()?;
         out.extend(significant.map(char::from).chain(['!']));
     }
     Some(())
@@ -168,24 +288,31 @@ fn write_timestamp(text: &str, zone: Tz, out: &mut String) -> Option<()> {
         let offset = zone.offset_from_utc_datetime(&local.naive_utc()).fix().local_minus_utc();
         local.checked_sub_signed(TimeDelta::seconds(offset.into()))
     })?;
-    write!(out, "5{:x}{:08x}", time.timestamp() + (1 << 42), time.timestamp_subsec_nanos()).ok()
+    // This equals `write!(out, "5{key:019x}")`, which would take longer than parsing the text.
+    let seconds = u128::try_from(time.timestamp() + (1 << 42)).ok()?;
+    let key = 5 << 76 | seconds << 32 | u128::from(time.timestamp_subsec_nanos());
+    let digits: [u8; 20] = std::array::from_fn(|at| {
+        b"0123456789abcdef"[usize::from((key >> (76 - 4 * at)).to_le_bytes()[0] & 15)]
+    });
+    str::from_utf8(&digits).map(|digits| out.push_str(digits)).ok()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct KeyFunction {
     conversion: KeyConversion,
+    classes: Classes,
     signature: Signature,
 }
 
 impl ScalarUDFImpl for KeyFunction {
     fn name(&self) -> &'static str {
         match self.conversion {
-            KeyConversion::Comparable(TextClass::Mixed) => "mixed_key",
-            KeyConversion::Comparable(_) => "text_key",
+            KeyConversion::Comparable if self.classes.own() == TextClass::Mixed => "mixed_key",
+            KeyConversion::Comparable => "text_key",
             KeyConversion::Number => "number_key",
             KeyConversion::Timestamp => "timestamp_key",
-            KeyConversion::Reversible(_) => "reversible_key",
-            KeyConversion::Value(_) => "value_of_key",
+            KeyConversion::Reversible => "reversible_key",
+            KeyConversion::Value => "value_of_key",
         }
     }
 
@@ -197,23 +324,23 @@ impl ScalarUDFImpl for KeyFunction {
         Ok(DataType::Utf8View)
     }
 
-    fn return_field_from_args(&self, _: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let class =
-            if let KeyConversion::Value(it) = self.conversion { it } else { TextClass::Plain };
-        Ok(Arc::new(class.mark(Field::new(self.name(), DataType::Utf8View, true))))
+    fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        let field = Field::new(self.name(), call.arg_fields[0].data_type().clone(), true);
+        Ok(self.classes.map_leaves(&field, &|class, leaf| {
+            let has_keys = class >= TextClass::Times;
+            let leaf =
+                if has_keys { Field::new(leaf.name(), DataType::Utf8View, true) } else { leaf };
+            let is_value = self.conversion == KeyConversion::Value;
+            TextClass::mark(if is_value { class } else { TextClass::Plain }, leaf)
+        }))
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let zone =
             call.config_options.execution.time_zone.as_deref().unwrap_or("+00:00").parse()?;
-        let texts = cast(&call.args[0].to_array(call.number_rows)?, &DataType::Utf8View)?;
-        let (mut results, mut result) = (StringViewBuilder::new(), String::new());
-        for text in texts.as_string_view() {
-            result.clear();
-            let is_valid = text.is_some_and(|text| self.conversion.write(text, zone, &mut result));
-            results.append_option(is_valid.then_some(&result));
-        }
-        Ok(ColumnarValue::Array(Arc::new(results.finish())))
+        let values = call.args[0].to_array(call.number_rows)?;
+        let converted = self.conversion.apply(&self.classes, &values, call.return_type(), zone);
+        converted.map(ColumnarValue::Array)
     }
 }
 
@@ -225,7 +352,10 @@ mod tests {
 
     fn convert(conversion: KeyConversion, text: &str) -> String {
         let mut out = String::new();
-        assert!(conversion.write(text, "Europe/Berlin".parse().unwrap(), &mut out), "{text}");
+        assert!(
+            conversion.write(TextClass::Mixed, text, "Europe/Berlin".parse().unwrap(), &mut out),
+            "{text}"
+        );
         out
     }
 
@@ -237,12 +367,10 @@ mod tests {
             "2026-03-01T10:00:00Z|2026-03-01 11:00:01|2026-03-29 02:30:00||1e|a|a b",
         ]
         .join("|");
-        let keys: Vec<_> = ascending
-            .split('|')
-            .map(|text| convert(KeyConversion::Reversible(TextClass::Mixed), text))
-            .collect();
+        let keys: Vec<_> =
+            ascending.split('|').map(|text| convert(KeyConversion::Reversible, text)).collect();
         assert!(keys.is_sorted_by(|a, b| a < b), "{keys:?}");
-        let values = keys.iter().map(|key| convert(KeyConversion::Value(TextClass::Mixed), key));
+        let values = keys.iter().map(|key| convert(KeyConversion::Value, key));
         assert_eq!(values.collect::<Vec<_>>().join("|"), ascending);
     }
 

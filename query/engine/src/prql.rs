@@ -75,7 +75,7 @@ impl RqFold for ApplyTemplates {
 fn template(operator: &str, args: &[Expr]) -> Result<Option<String>, String> {
     let template = match (operator.trim_start_matches("std."), keyword(args)) {
         ("div_f", _) => "(($0) * 1.0 / ($1))",
-        ("div_i", _) => "CAST(($0) / ($1) AS BIGINT)",
+        ("div_i", _) => "CAST(($0) / ($1) - (($0) / ($1)) % 1 AS BIGINT)",
         ("mod", _) => "(($0) % ($1))",
         ("neg", _) => "(-($0))",
         ("math.log", _) => "(LOG10($1) / LOG10($0))",

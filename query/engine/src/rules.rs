@@ -1,9 +1,11 @@
 //! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
 
 mod asof;
+mod classes;
 mod comparison;
 mod overflow;
 mod regex;
+mod sum;
 mod unnest;
 
 use std::sync::Arc;
@@ -19,13 +21,16 @@ use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingF
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
+pub(crate) use classes::mark_table_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
+pub(crate) use sum::sum_placeholders;
 
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
+        Arc::new(classes::MarkOuterReferences),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("protect_backslash", regex::rewrite)),
@@ -70,11 +75,24 @@ fn rewrite_expressions(
 /// Converts the result of an aggregate function whose argument was converted.
 type ResultConversion = Box<dyn FnOnce(Expr) -> Expr>;
 
-/// Lets `convert` replace the argument of each unary aggregate or window function of a node. It gets the function's
-/// name, the argument and the result type. A projection above the node applies the conversions that it returns.
+/// Returns the name, the arguments and the filter of a call of an aggregate or window function.
+fn call_parts(call: &mut Expr) -> Option<(&str, &mut [Expr], Option<&Expr>)> {
+    match call {
+        Expr::AggregateFunction(it) => {
+            Some((it.func.name(), &mut it.params.args, it.params.filter.as_deref()))
+        }
+        Expr::WindowFunction(it) => {
+            Some((it.fun.name(), &mut it.params.args, it.params.filter.as_deref()))
+        }
+        _ => None,
+    }
+}
+
+/// Lets `convert` change each call of an aggregate or window function of a node. It gets the call and its result type.
+/// A projection above the node applies the conversions that it returns.
 fn convert_aggregates(
     node: LogicalPlan,
-    convert: impl Fn(&str, &mut Expr, &DataType) -> Result<Option<ResultConversion>>,
+    convert: impl Fn(&mut Expr, &DataType) -> Result<Option<ResultConversion>>,
 ) -> Result<LogicalPlan> {
     let (LogicalPlan::Aggregate(Aggregate { aggr_expr: calls, .. })
     | LogicalPlan::Window(Window { window_expr: calls, .. })) = &node
@@ -86,14 +104,7 @@ fn convert_aggregates(
     let first = outputs.len() - calls.len();
     for (index, call) in (first..).zip(&mut calls) {
         let (mut converted, field) = (call.clone().unalias_nested().data, schema.field(index));
-        let (name, arguments) = match &mut converted {
-            Expr::AggregateFunction(it) => (it.func.name(), &mut it.params.args),
-            Expr::WindowFunction(it) => (it.fun.name(), &mut it.params.args),
-            _ => continue,
-        };
-        if let [argument] = &mut arguments[..]
-            && let Some(conversion) = convert(name, argument, field.data_type())?
-        {
+        if let Some(conversion) = convert(&mut converted, field.data_type())? {
             *call = converted.alias(field.name());
             outputs[index] = conversion(Column::from_name(field.name()).into()).alias(field.name());
             is_changed = true;

@@ -101,7 +101,7 @@ pub struct Session {
     /// The names of the fields of all tables that statements have used.
     field_names: BTreeSet<String>,
     progress: Option<ProgressListener>,
-    cache: QueryCache,
+    pub(crate) cache: QueryCache,
     views: Views,
     warnings: crate::file::Warnings,
 }
@@ -153,7 +153,6 @@ impl Session {
         options.sql_parser.enable_ident_normalization = false;
         options.sql_parser.collect_spans = true;
         options.explain.physical_plan_only = true;
-        options.execution.parquet.pushdown_filters = true;
         // The check also compares field metadata, which logical and physical expressions propagate differently.
         options.execution.skip_physical_aggregate_schema_check = true;
         let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
@@ -172,6 +171,7 @@ impl Session {
             .chain([rules::lossless(), rules::asof_marker()])
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
+        state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
         let context = SessionContext::new_with_state(state.build());
         let cache = QueryCache::default();
         Ok(Self {
@@ -404,7 +404,7 @@ impl Session {
         if !inspect(&plan)? {
             return Ok(0);
         }
-        let mut plan = plan.with_param_values(self.parameters.clone())?;
+        let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
         let export = export.transpose()?.flatten();
         let read = self.execute(plan, has_views, sink).await;

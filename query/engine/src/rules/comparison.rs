@@ -2,36 +2,22 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Column, DFSchema, Result, plan_err};
-use datafusion::logical_expr::expr::{Between, Case, InList, Sort};
-use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::{DFSchema, JoinConstraint, Result, plan_err};
+use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
+use datafusion::logical_expr::expr::{
+    AggregateFunction, Between, Case, InList, ScalarFunction, Sort,
+};
 use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator,
-    Subquery, binary_expr, cast, not,
+    Subquery, WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not,
 };
 
-use super::{convert_aggregates, rewrite_expressions};
-use crate::mixed::{KeyConversion, TextClass, is_timestamp};
-
-/// The functions that return one of their arguments, or elements of one.
-const PASS_THROUGH: [&str; 15] = [
-    "coalesce",
-    "nvl",
-    "nullif",
-    "min",
-    "max",
-    "any_value",
-    "first_value",
-    "last_value",
-    "nth_value",
-    "lag",
-    "lead",
-    "array_agg",
-    "array_element",
-    "array_slice",
-    "array_distinct",
-];
+use super::classes::{Scope, output_classes};
+use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions, sum};
+use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
@@ -39,28 +25,50 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let mut node = rewrite_expressions(node, |expr| scope.rewrite(expr))?;
     match &mut node {
         LogicalPlan::Sort(sort) => scope.sort_by_keys(&mut sort.expr)?,
-        // The first sort expressions must be identical to the distinct ones.
         LogicalPlan::Distinct(Distinct::On(distinct)) => {
-            let rest =
-                distinct.sort_expr.as_mut().and_then(|it| it.get_mut(distinct.on_expr.len()..));
-            scope.sort_by_keys(rest.unwrap_or_default())?;
+            let sorts = distinct.sort_expr.as_deref_mut().unwrap_or_default();
+            let (first, rest) = sorts.split_at_mut(distinct.on_expr.len().min(sorts.len()));
+            // The first sort expressions must equal the distinct ones. Reversible keys form the same groups as the text.
+            for (on, sort) in distinct.on_expr.iter_mut().zip(first) {
+                if let Some(classes) = scope.ordered_classes(on)? {
+                    *on = KeyConversion::Reversible.of(&classes, on.clone().unalias());
+                    sort.expr = on.clone();
+                }
+            }
+            scope.sort_by_keys(rest)?;
+        }
+        // These are the equalities of `USING`, `INTERSECT` and `EXCEPT`, whose inputs may have the same column names.
+        LogicalPlan::Join(join) => {
+            let [left_scope, right_scope] = [0, 1].map(|side| Scope::new(vec![&inputs[side]]));
+            for (left, right) in &mut join.on {
+                let convert =
+                    Scope::conversion(left_scope.operand(left), right_scope.operand(right), true)?;
+                if convert(left.clone()) != *left {
+                    (*left, *right) = (convert(left.clone()), convert(right.clone()));
+                    join.join_constraint = JoinConstraint::On;
+                }
+            }
+        }
+        // A union has the types of its first input until types are coerced, but the nodes above need its real types.
+        LogicalPlan::Union(union) => {
+            let fields = union.schema.iter().enumerate().map(|(index, (table, field))| {
+                let is_text = is_replaced_by_text(field.data_type())
+                    && inputs.iter().any(|it| output_classes(it, index).own() >= TextClass::Times);
+                let text = || Arc::new(Field::new(field.name(), DataType::Utf8View, true));
+                (table.cloned(), if is_text { text() } else { Arc::clone(field) })
+            });
+            let metadata = union.schema.metadata().clone();
+            union.schema = Arc::new(DFSchema::new_with_metadata(fields.collect(), metadata)?);
         }
         _ => {}
     }
-    convert_aggregates(node, |function, argument, _| {
-        if !matches!(function, "min" | "max") {
-            return Ok(None);
-        }
-        let Some(class) = scope.ordered_class(argument)? else { return Ok(None) };
-        *argument = KeyConversion::Reversible(class).of(argument.clone());
-        Ok(Some(Box::new(move |key| KeyConversion::Value(class).of(key))))
-    })
+    convert_aggregates(node, |call, result| scope.convert_aggregate(call, result))?
+        .recompute_schema()
 }
 
-/// The inputs of a node, against which its expressions are resolved.
-struct Scope<'p> {
-    inputs: Vec<&'p LogicalPlan>,
-    schema: DFSchema,
+/// Returns whether a type becomes text when `CASE` or `UNION` combines it with text.
+fn is_replaced_by_text(data_type: &DataType) -> bool {
+    data_type.is_numeric() || matches!(data_type, DataType::Null | DataType::Boolean)
 }
 
 /// The role of an expression in a comparison.
@@ -73,23 +81,99 @@ enum Operand {
     Other,
 }
 
-impl<'p> Scope<'p> {
-    fn new(inputs: Vec<&'p LogicalPlan>) -> Self {
-        Self { schema: merge_schema(&inputs), inputs }
+impl Scope<'_> {
+    /// Converts the argument of an aggregate whose result depends on the order or on the numbers of mixed values.
+    fn convert_aggregate(
+        &self,
+        call: &mut Expr,
+        result: &DataType,
+    ) -> Result<Option<ResultConversion>> {
+        if let Expr::AggregateFunction(call) = call
+            && is_distinct_list(call)
+        {
+            return self.convert_distinct_list(call, result.clone());
+        }
+        match call_parts(call) {
+            Some((name @ ("sum" | "avg"), [value], filter))
+                if self.operand(value) == Operand::Text(TextClass::Mixed) =>
+            {
+                sum::convert(name, value, filter).map(Some)
+            }
+            Some(("min" | "max", [value], _)) => {
+                let Some(classes) = self.ordered_classes(value)? else { return Ok(None) };
+                *value = KeyConversion::Reversible.of(&classes, value.clone());
+                Ok(Some(Box::new(move |key| KeyConversion::Value.of(&classes, key))))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Collects reversible keys instead of values, and sorts the finished list. A `DISTINCT` aggregate can only be ordered
+    /// by its argument, and `DataFusion` reverses that order if another aggregate has the opposite one.
+    fn convert_distinct_list(
+        &self,
+        call: &mut AggregateFunction,
+        result: DataType,
+    ) -> Result<Option<ResultConversion>> {
+        let params = &mut call.params;
+        let ([value, rest @ ..], [sort]) = (&params.args.clone()[..], &params.order_by.clone()[..])
+        else {
+            return Ok(None);
+        };
+        let (classes, data_type) =
+            (self.ordered_classes(value)?.unwrap_or_default(), value.get_type(&self.schema)?);
+        let is_sortable = classes.has_keys()
+            || data_type.is_string()
+            || data_type.is_primitive() && rest.is_empty();
+        if *value != sort.expr || !is_sortable {
+            return Ok(None);
+        }
+        let key = KeyConversion::Reversible.of(&classes, value.clone());
+        (call.func, params.args, params.order_by) = (array_agg_udaf(), vec![key], Vec::new());
+        let direction = lit(if sort.asc { "ASC" } else { "DESC" });
+        let nulls = lit(if sort.nulls_first { "NULLS FIRST" } else { "NULLS LAST" });
+        let values =
+            move |keys| KeyConversion::Value.of(&classes, array_sort(keys, direction, nulls));
+        let Some(separator) = rest.first().cloned() else { return Ok(Some(Box::new(values))) };
+        // `string_agg` is null if all values are null.
+        let filter = params
+            .filter
+            .take()
+            .into_iter()
+            .fold(value.clone().is_not_null(), |all, it| all.and(*it));
+        params.filter = Some(Box::new(filter));
+        Ok(Some(Box::new(move |keys| cast(array_to_string(values(keys), separator), result))))
     }
 
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
+        sum::replace_placeholder(&mut expr);
+        if matches!(expr, Expr::Case(_)) && self.classes(&expr).own() >= TextClass::Times {
+            self.cast_results_to_text(&mut expr);
+        }
         match &mut expr {
-            Expr::AggregateFunction(call) if !call.params.distinct => {
+            Expr::AggregateFunction(call) if !is_distinct_list(call) => {
                 self.sort_by_keys(&mut call.params.order_by)?;
             }
-            Expr::WindowFunction(call) => self.sort_by_keys(&mut call.params.order_by)?,
+            Expr::WindowFunction(call) => {
+                let is_text = |it: &Sort| matches!(self.operand(&it.expr), Operand::Text(_));
+                if has_distance(&call.params.window_frame)
+                    && call.params.order_by.iter().any(is_text)
+                {
+                    return plan_err!(
+                        "RANGE with an offset cannot order text or mixed values\ncast the ORDER BY column to a number or a TIMESTAMP"
+                    );
+                }
+                self.sort_by_keys(&mut call.params.order_by)?;
+            }
             Expr::SetComparison(it) => {
                 let is_equality = matches!(it.op, Operator::Eq | Operator::NotEq);
                 self.compare_with_rows(&mut it.expr, &mut it.subquery, is_equality)?;
             }
             Expr::InSubquery(it)
-                if self.class(&it.expr).max(output_class(&it.subquery.subquery, 0))
+                if self
+                    .classes(&it.expr)
+                    .own()
+                    .max(output_classes(&it.subquery.subquery, 0).own())
                     >= TextClass::Times
                     && it.subquery.subquery.schema().fields().len() == 1 =>
             {
@@ -108,39 +192,61 @@ impl<'p> Scope<'p> {
                 let within = above.and(self.compare(*expr, Operator::LtEq, *high)?);
                 if negated { not(within) } else { within }
             }
-            Expr::InList(list) if has_keys(&list.expr) => self.rewrite_in_list(list)?,
+            Expr::InList(it) if has_keys(&it.expr) || it.list.iter().any(has_keys) => {
+                self.rewrite_in_list(it)?
+            }
             Expr::Case(Case { expr: Some(value), when_then_expr, else_expr })
-                if has_keys(&value) =>
+                if has_keys(&value) || when_then_expr.iter().any(|it| has_keys(&it.0)) =>
             {
                 let branches = when_then_expr.into_iter().map(|(when, then)| {
                     Ok((Box::new(self.compare((*value).clone(), Operator::Eq, *when)?), then))
                 });
                 Expr::Case(Case::new(None, branches.collect::<Result<_>>()?, else_expr))
             }
-            Expr::ScalarFunction(mut call) if matches!(call.name(), "greatest" | "least") => {
-                let class = call.args.iter().map(|it| self.class(it)).max().unwrap_or_default();
-                let is_text = |it: &Expr| it.get_type(&self.schema).is_ok_and(|it| it.is_string());
-                if class < TextClass::Times || !call.args.iter().all(is_text) {
-                    return Ok(Expr::ScalarFunction(call));
-                }
-                call.args = call
-                    .args
-                    .into_iter()
-                    .map(|it| KeyConversion::Reversible(class).of(it))
-                    .collect();
-                KeyConversion::Value(class).of(Expr::ScalarFunction(call))
-            }
-            Expr::ScalarFunction(call)
-                if matches!(call.name(), "array_min" | "array_max" | "array_sort")
-                    && call.args.first().is_some_and(|it| self.class(it) == TextClass::Mixed) =>
-            {
-                let name = call.name();
-                return plan_err!(
-                    "{name} cannot order a list of mixed values\nuse unnest, or cast the list"
-                );
-            }
+            Expr::ScalarFunction(call) => self.rewrite_call(call)?,
             expr => expr,
         })
+    }
+
+    /// Casts the results of a `CASE` to text. Until types are coerced, it would have the type of its first result.
+    fn cast_results_to_text(&self, expr: &mut Expr) {
+        let Expr::Case(case) = expr else { return };
+        for result in case.when_then_expr.iter_mut().map(|it| &mut it.1).chain(&mut case.else_expr)
+        {
+            if matches!(self.operand(result), Operand::Number | Operand::Boolean) {
+                **result = cast((**result).clone(), DataType::Utf8View);
+            }
+        }
+    }
+
+    /// Makes a function that orders or searches values use their keys.
+    fn rewrite_call(&self, mut call: ScalarFunction) -> Result<Expr> {
+        let function = Arc::clone(&call.func);
+        let ordered = match (function.name(), &mut call.args[..]) {
+            ("greatest" | "least", all) if all.iter().all(|it| self.may_have_keys(it)) => all,
+            ("array_min" | "array_max" | "array_sort", [list, ..]) => std::slice::from_mut(list),
+            ("array_has" | "array_position", [list, value, ..]) => {
+                let elements = Operand::Text(self.classes(list).own());
+                let convert = Self::conversion(elements, self.operand(value), true)?;
+                if !matches!(self.operand(value), Operand::Boolean) {
+                    (*list, *value) = (convert(list.clone()), convert(value.clone()));
+                }
+                &mut []
+            }
+            _ => &mut [],
+        };
+        let classes: Classes = ordered.iter().map(|it| self.classes(it)).collect();
+        if !classes.has_keys() {
+            return Ok(Expr::ScalarFunction(call));
+        }
+        for value in ordered {
+            *value = KeyConversion::Reversible.of(&classes, value.clone());
+        }
+        Ok(KeyConversion::Value.of(&classes, Expr::ScalarFunction(call)))
+    }
+
+    fn may_have_keys(&self, expr: &Expr) -> bool {
+        expr.get_type(&self.schema).is_ok_and(|it| it.is_string() || it.is_nested() || it.is_null())
     }
 
     fn compare(&self, left: Expr, operator: Operator, right: Expr) -> Result<Expr> {
@@ -157,6 +263,27 @@ impl<'p> Scope<'p> {
             && (left.contains_outer() || right.contains_outer())
         {
             return Ok(binary_expr(left, operator, right));
+        }
+        // Rows and lists are compared in the order of `ORDER BY`.
+        if !is_equality && operands == [Operand::Other; 2] {
+            let classes: Classes = [&left, &right].into_iter().map(|it| self.classes(it)).collect();
+            if classes.has_keys() {
+                let [left, right] =
+                    [left, right].map(|it| KeyConversion::Comparable.of(&classes, it));
+                return Ok(binary_expr(left, operator, right));
+            }
+        }
+        // `ANY` and `ALL` of a list are planned with its extremes, but text in the list would hide the largest number.
+        let is_extreme =
+            |it: &Expr| Ok(matches!(it, Expr::ScalarFunction(it) if it.name() == "array_max"));
+        if !is_equality
+            && operands.contains(&Operand::Text(TextClass::Mixed))
+            && operands.contains(&Operand::Number)
+            && (left.exists(is_extreme)? || right.exists(is_extreme)?)
+        {
+            return plan_err!(
+                "cannot compare a number with a list of mixed values\nuse unnest, or cast the list"
+            );
         }
         let convert = Self::conversion(operands[0], operands[1], is_equality)?;
         Ok(binary_expr(convert(left), operator, convert(right)))
@@ -175,20 +302,20 @@ impl<'p> Scope<'p> {
             _ => (TextClass::Plain, Operand::Other),
         };
         // A value of another type is unequal to a number or timestamp, but neither less nor greater.
-        let conversion = match (class, other, is_equality) {
+        let (conversion, class) = match (class, other, is_equality) {
             (HidesField, Operand::Number, _) => return hidden_field(),
             (Mixed, Operand::Boolean, _) => return Ok(Box::new(|it| cast(it, DataType::Utf8View))),
-            (Mixed, Operand::Number, true) => KeyConversion::Comparable(Mixed),
-            (Mixed, Operand::Number, false) => KeyConversion::Number,
-            (Mixed | Times, Operand::Timestamp, false) => KeyConversion::Timestamp,
-            (Mixed | Times, Operand::Timestamp, true) => KeyConversion::Comparable(Times),
+            (Mixed, Operand::Number, true) => (KeyConversion::Comparable, Mixed),
+            (Mixed, Operand::Number, false) => (KeyConversion::Number, Mixed),
+            (Mixed | Times, Operand::Timestamp, false) => (KeyConversion::Timestamp, Times),
+            (Mixed | Times, Operand::Timestamp, true) => (KeyConversion::Comparable, Times),
             // Two columns are equal only if their text is, as in `GROUP BY`, `USING` and set operations.
             (Mixed | Times, Operand::Text(other @ (Mixed | Times)), false) => {
-                KeyConversion::Comparable(class.max(other))
+                (KeyConversion::Comparable, class.max(other))
             }
             _ => return Ok(Box::new(|it| it)),
         };
-        Ok(Box::new(move |it| conversion.of(it)))
+        Ok(Box::new(move |it| conversion.of(&class.into(), it)))
     }
 
     /// Converts both sides of a comparison with all rows of a subquery.
@@ -237,20 +364,22 @@ impl<'p> Scope<'p> {
 
     fn sort_by_keys(&self, sorts: &mut [Sort]) -> Result<()> {
         for sort in sorts {
-            if let Some(class) = self.ordered_class(&sort.expr)? {
-                sort.expr = KeyConversion::Comparable(class).of(sort.expr.clone().unalias());
+            if let Some(classes) = self.ordered_classes(&sort.expr)? {
+                sort.expr = KeyConversion::Comparable.of(&classes, sort.expr.clone().unalias());
             }
         }
         Ok(())
     }
 
-    /// Returns the class of an expression that is not ordered as text.
-    fn ordered_class(&self, expr: &Expr) -> Result<Option<TextClass>> {
-        match self.operand(expr) {
-            Operand::Text(TextClass::HidesField) => hidden_field(),
-            Operand::Text(class @ (TextClass::Times | TextClass::Mixed)) => Ok(Some(class)),
-            _ => Ok(None),
+    /// Returns the classes of an expression that is not ordered as text.
+    fn ordered_classes(&self, expr: &Expr) -> Result<Option<Classes>> {
+        if !self.may_have_keys(expr) {
+            return Ok(None);
         }
+        if self.operand(expr) == Operand::Text(TextClass::HidesField) {
+            return hidden_field();
+        }
+        Ok(Some(self.classes(expr)).filter(Classes::has_keys))
     }
 
     fn operand(&self, expr: &Expr) -> Operand {
@@ -263,79 +392,22 @@ impl<'p> Scope<'p> {
             Ok(DataType::Timestamp(..) | DataType::Date32 | DataType::Date64) => Operand::Timestamp,
             Ok(DataType::Boolean) => Operand::Boolean,
             Ok(other) if other.is_numeric() => Operand::Number,
-            Ok(other) if other.is_string() => Operand::Text(self.class(expr)),
-            // A union has the types of its first input until types are coerced.
-            Ok(DataType::Null) if self.class(expr) > TextClass::Plain => {
-                Operand::Text(self.class(expr))
-            }
+            Ok(other) if other.is_string() => Operand::Text(self.classes(expr).own()),
             _ => Operand::Other,
         }
     }
-
-    /// Returns the class of an expression. Field metadata is not enough: `DataFusion` drops it in `CASE` and in most
-    /// functions, and keeps it in a cast to text.
-    fn class(&self, expr: &Expr) -> TextClass {
-        let of_all = |all: &[Expr]| all.iter().map(|it| self.class(it)).max().unwrap_or_default();
-        match expr {
-            Expr::Alias(alias) => self.class(&alias.expr),
-            Expr::Cast(_) | Expr::TryCast(_) => TextClass::Plain,
-            Expr::Column(column) => self.column_class(column),
-            Expr::ScalarSubquery(it) => output_class(&it.subquery, 0),
-            Expr::Case(case) => {
-                let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
-                results.map(|it| self.class(it)).max().unwrap_or_default()
-            }
-            Expr::ScalarFunction(it) if PASS_THROUGH.contains(&it.name()) => of_all(&it.args),
-            Expr::AggregateFunction(it) if PASS_THROUGH.contains(&it.func.name()) => {
-                of_all(&it.params.args)
-            }
-            Expr::WindowFunction(it) if PASS_THROUGH.contains(&it.fun.name()) => {
-                of_all(&it.params.args)
-            }
-            _ => expr.to_field(&self.schema).map_or(TextClass::Plain, |it| TextClass::of(&it.1)),
-        }
-    }
-
-    fn column_class(&self, column: &Column) -> TextClass {
-        let classes = self.inputs.iter().filter_map(|input| {
-            Some(output_class(input, input.schema().maybe_index_of_column(column)?))
-        });
-        classes.max().unwrap_or_default()
-    }
 }
 
-/// Returns the class of a column of a node.
-fn output_class(node: &LogicalPlan, index: usize) -> TextClass {
-    let scope = || Scope::new(node.inputs());
-    let from_end = node.schema().fields().len() - index;
-    let defining = match node {
-        LogicalPlan::Projection(it) => it.expr.get(index),
-        LogicalPlan::Distinct(Distinct::On(it)) => it.select_expr.get(index),
-        LogicalPlan::Window(it) if from_end <= it.window_expr.len() => {
-            it.window_expr.iter().nth_back(from_end - 1)
-        }
-        LogicalPlan::Aggregate(it) => it
-            .aggr_expr
-            .iter()
-            .nth_back(from_end - 1)
-            .or_else(|| grouping_set_to_exprlist(&it.group_expr).ok()?.get(index).copied()),
-        LogicalPlan::Join(_) => {
-            return scope().column_class(&node.schema().qualified_field(index).into());
-        }
-        LogicalPlan::Unnest(it) => return output_class(&it.input, it.dependency_indices[index]),
-        LogicalPlan::Filter(_)
-        | LogicalPlan::Sort(_)
-        | LogicalPlan::Limit(_)
-        | LogicalPlan::Window(_)
-        | LogicalPlan::Distinct(_)
-        | LogicalPlan::Union(_)
-        | LogicalPlan::SubqueryAlias(_) => {
-            let inputs = node.inputs().into_iter();
-            return inputs.map(|input| output_class(input, index)).max().unwrap_or_default();
-        }
-        _ => None,
-    };
-    defining.map_or_else(|| TextClass::of(node.schema().field(index)), |it| scope().class(it))
+fn is_distinct_list(call: &AggregateFunction) -> bool {
+    call.params.distinct && matches!(call.func.name(), "array_agg" | "string_agg")
+}
+
+/// Returns whether a frame has a bound at a distance from the value of the current row.
+fn has_distance(frame: &WindowFrame) -> bool {
+    let is_offset =
+        |it: &WindowFrameBound| !it.is_unbounded() && *it != WindowFrameBound::CurrentRow;
+    frame.units == WindowFrameUnits::Range
+        && (is_offset(&frame.start_bound) || is_offset(&frame.end_bound))
 }
 
 fn hidden_field<T>() -> Result<T> {

@@ -1,21 +1,25 @@
-//! Makes integer overflow and lossy conversions errors. `DataFusion` wraps around or truncates instead.
+//! Makes integer overflow and lossy implicit conversions errors, and rounds in explicit casts to integers. `DataFusion`
+//! wraps around or truncates instead.
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute::kernels::{cmp, numeric};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, exec_err};
+use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator, ReturnFieldArgs,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, cast, lit,
+    BinaryExpr, Cast, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
+    ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TryCast, Volatility,
+    cast, create_udf, lit,
 };
 use datafusion::physical_expr_common::datum::apply;
 
-use super::{convert_aggregates, rewrite_expressions};
+use super::{call_parts, convert_aggregates, rewrite_expressions};
 
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
@@ -23,7 +27,13 @@ pub(crate) const LOSSLESS: &str = "lossless";
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let integer_type = |expr: &Expr| expr.get_type(&schema).ok().filter(DataType::is_integer);
-    let node = rewrite_expressions(node, |expr| {
+    let node = rewrite_expressions(node, |mut expr| {
+        if let Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) = &mut expr
+            && field.data_type().is_integer()
+            && let Ok(from) = expr.get_type(&schema)
+        {
+            **expr = nearest_integer(std::mem::take(&mut **expr), &from);
+        }
         Ok(match expr {
             Expr::BinaryExpr(BinaryExpr {
                 left,
@@ -40,7 +50,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         })
     })?;
     // The sum is computed in a type that cannot overflow, and the cast back fails if the result is too large.
-    convert_aggregates(node, |function, argument, result| {
+    convert_aggregates(node, |call, result| {
+        let Some((function, [argument], _)) = call_parts(call) else { return Ok(None) };
         let wide = match (function, result) {
             ("sum", DataType::Int64 | DataType::UInt64) => DataType::Decimal128(20, 0),
             ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
@@ -50,6 +61,25 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         let result = result.clone();
         Ok(Some(Box::new(move |sum| cast(sum, result))))
     })
+}
+
+/// Rounds as PostgreSQL and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
+/// A literal with a fraction is a decimal in these systems.
+fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
+    if data_type.is_decimal() || data_type.is_floating() && value.as_literal().is_some() {
+        return round(vec![value]);
+    }
+    if !data_type.is_floating() {
+        return value;
+    }
+    let to_even = Arc::new(|arguments: &[ColumnarValue]| {
+        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+        let doubles = arrays[0].as_primitive::<Float64Type>();
+        Ok(ColumnarValue::Array(Arc::new(doubles.unary::<_, Float64Type>(f64::round_ties_even))))
+    });
+    let (from, to) = (vec![DataType::Float64], DataType::Float64);
+    let function = create_udf("round_ties_even", from, to, Volatility::Immutable, to_even);
+    function.call(vec![cast(value, DataType::Float64)])
 }
 
 fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {

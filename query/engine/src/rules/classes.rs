@@ -1,0 +1,195 @@
+//! Determines which parts of an expression are [mixed values or timestamps in strings](crate::mixed).
+//!
+//! Field metadata is reliable only for the columns of tables: `DataFusion` drops it in `CASE` and in most functions, and
+//! keeps it in a cast to text. The class of any other expression is therefore traced back through the plan.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::logical_expr::{
+    DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
+};
+use datafusion::optimizer::AnalyzerRule;
+
+use super::rewrite_expressions;
+use crate::mixed::{Classes, KeyConversion, TextClass};
+
+/// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
+const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
+                            nth_value lag lead make_array flatten";
+
+/// The inputs of a node, against which its expressions are resolved.
+pub(super) struct Scope<'p> {
+    inputs: Vec<&'p LogicalPlan>,
+    pub(super) schema: DFSchema,
+}
+
+impl<'p> Scope<'p> {
+    pub(super) fn new(inputs: Vec<&'p LogicalPlan>) -> Self {
+        Self { schema: merge_schema(&inputs), inputs }
+    }
+
+    pub(super) fn classes(&self, expr: &Expr) -> Classes {
+        let data_type = || expr.get_type(&self.schema).unwrap_or(DataType::Null);
+        let of_call = |name: &str, arguments: &[Expr]| {
+            let passes = name.starts_with("array_") && name != "array_to_string"
+                || PASS_THROUGH.split(' ').any(|it| it == name);
+            if passes && may_hold_text(&data_type()) {
+                return arguments.iter().map(|it| self.classes(it)).collect();
+            }
+            let field = expr.to_field(&self.schema).ok().filter(|_| !passes);
+            field.map(|it| Classes::of(&it.1)).unwrap_or_default()
+        };
+        match expr {
+            Expr::Alias(alias) => self.classes(&alias.expr),
+            Expr::Column(column) => self.column_classes(column),
+            Expr::OuterReferenceColumn(field, _) => Classes::of(field),
+            Expr::ScalarSubquery(it) => output_classes(&it.subquery, 0),
+            Expr::Case(case) => {
+                let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
+                results.map(|it| self.classes(it)).collect()
+            }
+            Expr::ScalarFunction(it) => {
+                self.struct_classes(it).unwrap_or_else(|| of_call(it.name(), &it.args))
+            }
+            Expr::AggregateFunction(it) => of_call(it.func.name(), &it.params.args),
+            Expr::WindowFunction(it) => of_call(it.fun.name(), &it.params.args),
+            _ => Classes::default(),
+        }
+    }
+
+    /// Returns the classes of a call that builds a struct or selects one of its fields.
+    fn struct_classes(&self, call: &ScalarFunction) -> Option<Classes> {
+        let name = |it: &Expr| Some(it.as_literal()?.try_as_str()??.to_owned());
+        let arguments = &call.args;
+        match call.name() {
+            "get_field" => {
+                let select = |parent: Classes, it| Some(parent.field(&name(it)?));
+                arguments[1..].iter().try_fold(self.classes(&arguments[0]), select)
+            }
+            "named_struct" => (arguments.chunks_exact(2))
+                .map(|pair| Some(self.classes(&pair[1]).within(&name(&pair[0])?)))
+                .collect(),
+            "struct" => (arguments.iter().enumerate())
+                .map(|(index, it)| Some(self.classes(it).within(&format!("c{index}"))))
+                .collect(),
+            _ => None,
+        }
+    }
+
+    fn column_classes(&self, column: &Column) -> Classes {
+        let classes = self.inputs.iter().filter_map(|input| {
+            Some(output_classes(input, input.schema().maybe_index_of_column(column)?))
+        });
+        classes.collect()
+    }
+
+    /// Stores the classes of this scope's columns in the outer references of a subquery.
+    fn mark_references(&self, subquery: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        let mark = |expr| match expr {
+            Expr::OuterReferenceColumn(field, column) if self.schema.has_column(&column) => {
+                let field = self.column_classes(&column).mark(&field);
+                Ok(Expr::OuterReferenceColumn(field, column))
+            }
+            expr => Ok(expr),
+        };
+        subquery.transform_up_with_subqueries(|node| {
+            if node.contains_outer_reference() {
+                rewrite_expressions(node, mark).map(Transformed::yes)
+            } else {
+                Ok(Transformed::no(node))
+            }
+        })
+    }
+}
+
+fn may_hold_text(data_type: &DataType) -> bool {
+    match data_type {
+        DataType::List(items) => may_hold_text(items.data_type()),
+        other => other.is_string() || other.is_nested(),
+    }
+}
+
+/// Returns the classes of a column of a node.
+pub(super) fn output_classes(node: &LogicalPlan, index: usize) -> Classes {
+    let scope = || Scope::new(node.inputs());
+    let from_end = node.schema().fields().len() - index;
+    let defining = match node {
+        LogicalPlan::Projection(it) => it.expr.get(index),
+        LogicalPlan::Distinct(Distinct::On(it)) => it.select_expr.get(index),
+        LogicalPlan::Window(it) if from_end <= it.window_expr.len() => {
+            it.window_expr.iter().nth_back(from_end - 1)
+        }
+        LogicalPlan::Aggregate(it) => it
+            .aggr_expr
+            .iter()
+            .nth_back(from_end - 1)
+            .or_else(|| grouping_set_to_exprlist(&it.group_expr).ok()?.get(index).copied()),
+        LogicalPlan::Join(_) => {
+            return scope().column_classes(&node.schema().qualified_field(index).into());
+        }
+        LogicalPlan::Subquery(it) => return output_classes(&it.subquery, index),
+        LogicalPlan::Unnest(it)
+            if !it.struct_type_columns.contains(&it.dependency_indices[index]) =>
+        {
+            return output_classes(&it.input, it.dependency_indices[index]);
+        }
+        LogicalPlan::Filter(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Window(_)
+        | LogicalPlan::Distinct(_)
+        | LogicalPlan::Union(_)
+        | LogicalPlan::RecursiveQuery(_)
+        | LogicalPlan::SubqueryAlias(_) => {
+            return node.inputs().into_iter().map(|input| output_classes(input, index)).collect();
+        }
+        _ => None,
+    };
+    defining.map_or_else(|| Classes::of(node.schema().field(index)), |it| scope().classes(it))
+}
+
+/// Marks outer references from the outermost query inwards, because a subquery's plan does not contain their source.
+#[derive(Debug)]
+pub(super) struct MarkOuterReferences;
+
+impl AnalyzerRule for MarkOuterReferences {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let marked = plan.transform_down_with_subqueries(|mut node| {
+            if let LogicalPlan::Join(join) = &mut node {
+                let lateral = Scope::new(vec![&join.left]).mark_references((*join.right).clone());
+                join.right = Arc::new(lateral?.data);
+            }
+            let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
+            node.map_subqueries(|it| Scope::new(inputs.iter().collect()).mark_references(it))
+        });
+        Ok(marked?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "mark_outer_references"
+    }
+}
+
+/// Makes the field metadata of a query's result reliable, if the query creates a table.
+pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
+    if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan {
+        let columns = table.input.schema().iter().enumerate().map(|(index, column)| {
+            let (classes, field) = (output_classes(&table.input, index), column.1);
+            let value = Expr::Column(column.into());
+            if classes == Classes::of(field) || classes.own() == TextClass::HidesField {
+                return value;
+            }
+            let key = KeyConversion::Reversible.of(&classes, value);
+            KeyConversion::Value.of(&classes, key).alias(field.name())
+        });
+        let marked = LogicalPlanBuilder::from(Arc::clone(&table.input)).project(columns)?;
+        table.input = Arc::new(marked.build()?);
+    }
+    Ok(plan)
+}
