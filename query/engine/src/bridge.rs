@@ -52,6 +52,11 @@ impl<T> SharedCell<T> {
     }
 }
 
+/// Runs `work` in the background, until it finishes or the process ends.
+pub(crate) fn detach(work: impl Future<Output: Send + 'static> + Send + 'static) {
+    tokio::spawn(work);
+}
+
 /// Runs `work` on this thread, after another thread has taken over this thread's other tasks.
 pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     tokio::task::block_in_place(work)

@@ -1,9 +1,12 @@
 //! The in-memory caches that the sessions of one process share.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use crate::bridge::SharedCell;
 use crate::copied::Footers;
+use crate::derived::DerivedRoot;
 use crate::inference::LogSchema;
 use crate::limits::CACHED_SCHEMAS_MAX;
 
@@ -13,9 +16,25 @@ pub struct QueryCache {
     /// The schemas by log identity. They may be newer than those in the catalog.
     schemas: SharedCell<BTreeMap<String, LogSchema>>,
     pub(crate) footers: Footers,
+    /// The directory for the derived files of encrypted logs, once one has been read. It is `None` if it is not writable.
+    encrypted: Arc<OnceLock<Option<Arc<DerivedRoot>>>>,
 }
 
 impl QueryCache {
+    /// Returns the directory for the derived files of encrypted logs, and creates it in `cache` on first use.
+    pub(crate) fn encrypted_root(&self, cache: &Path) -> Option<Arc<DerivedRoot>> {
+        self.encrypted.get_or_init(|| DerivedRoot::encrypted(cache).ok()).clone()
+    }
+
+    /// Returns the directories that have derived files.
+    pub(crate) fn roots(&self, cache: Option<&Path>) -> Vec<Arc<DerivedRoot>> {
+        cache
+            .map(DerivedRoot::shared)
+            .into_iter()
+            .chain(self.encrypted.get().cloned().flatten())
+            .collect()
+    }
+
     pub(crate) fn schema(&self, log: &str) -> LogSchema {
         self.schemas.read(|schemas| schemas.get(log).cloned().unwrap_or_default())
     }

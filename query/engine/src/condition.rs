@@ -4,7 +4,6 @@
 //! filter.
 
 use std::collections::HashSet;
-use std::fs::File;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, BooleanArray, UInt64Array};
@@ -19,6 +18,7 @@ use datafusion::physical_expr::expressions::Column as PhysicalColumn;
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 
 use crate::copied::{CopySource, locate};
+use crate::derived::DerivedReader;
 use crate::scan::picked_source;
 use crate::schema::TableColumn;
 
@@ -60,7 +60,7 @@ impl Condition {
 
 /// Returns the row groups of a copy that may satisfy all conditions. `copy_columns` are the columns of the copy.
 pub(crate) fn groups(
-    copy: &ParquetRecordBatchReaderBuilder<File>,
+    copy: &ParquetRecordBatchReaderBuilder<DerivedReader>,
     copy_columns: &[TableColumn],
     conditions: &[Condition],
 ) -> Vec<usize> {
@@ -88,7 +88,7 @@ enum ColumnLocation {
 impl ColumnLocation {
     fn of(
         column: &TableColumn,
-        (copy, copy_columns): (&ParquetRecordBatchReaderBuilder<File>, &[TableColumn]),
+        (copy, copy_columns): (&ParquetRecordBatchReaderBuilder<DerivedReader>, &[TableColumn]),
     ) -> Self {
         let path = match locate(&column.source, copy_columns) {
             Some(CopySource::Column(path)) => path,
@@ -102,7 +102,7 @@ impl ColumnLocation {
 
 /// The statistics in a copy's footer for the columns of one condition.
 struct Footer<'a> {
-    copy: &'a ParquetRecordBatchReaderBuilder<File>,
+    copy: &'a ParquetRecordBatchReaderBuilder<DerivedReader>,
     columns: &'a [TableColumn],
     locations: Vec<ColumnLocation>,
 }

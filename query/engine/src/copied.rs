@@ -4,7 +4,6 @@
 //! cannot supply a column in that type, the scan reads the chunk from the log.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -27,6 +26,7 @@ use crate::bounds::ScanBounds;
 use crate::bridge::SharedCell;
 use crate::condition::{Condition, groups};
 use crate::copies::{SCHEMA_KEY, copy_columns};
+use crate::derived::{DerivedFile, DerivedReader};
 use crate::json::Kind;
 use crate::limits::{CHUNK_RECORDS, FOOTERS_MAX};
 use crate::log::PartitionRange;
@@ -49,8 +49,8 @@ struct Footer {
 
 impl Footers {
     /// Returns the footer of an open file, or `None` if the file is not a valid copy.
-    fn of(&self, path: &Path, file: &File) -> Option<Arc<Footer>> {
-        let now = file.metadata().and_then(|now| Ok((now.len(), now.modified()?))).ok()?;
+    fn of(&self, path: &Path, file: &DerivedReader) -> Option<Arc<Footer>> {
+        let now = file.file.metadata().and_then(|now| Ok((now.len(), now.modified()?))).ok()?;
         let known = self.0.read(|known| known.get(path).cloned());
         if let Some(known) = known.filter(|known| known.file == now) {
             return Some(known);
@@ -74,7 +74,7 @@ impl Footers {
 /// A columnar copy and the range of offsets to read from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Copy {
-    pub(crate) path: PathBuf,
+    pub(crate) file: DerivedFile,
     pub(crate) piece: PartitionRange,
     pub(crate) footers: Footers,
 }
@@ -82,19 +82,20 @@ pub(crate) struct Copy {
 impl Copy {
     /// Opens the file. Returns `None` if another process has removed it, or if it is corrupt or has an older format.
     /// Such a file is removed, so that it is written again.
-    fn open(&self) -> Option<(File, Arc<Footer>)> {
-        let file = OpenOptions::new().read(true).open(&self.path).ok()?;
-        let footer = self.footers.of(&self.path, &file);
+    fn open(&self) -> Option<(DerivedReader, Arc<Footer>)> {
+        let file = self.file.open().ok()?;
+        let footer = self.footers.of(&self.file.path, &file);
         if footer.is_none() {
-            std::fs::remove_file(&self.path).ok(); // The next query tries again.
+            self.file.remove();
         }
         Some((file, footer?))
     }
 
-    /// Returns the schema of the records to read, if they are the whole chunk.
-    pub(crate) fn record_schema(&self) -> Option<RecordSchema> {
+    /// Returns the schema and the number of the records to read, if they are the whole chunk.
+    pub(crate) fn record_schema(&self) -> Option<(RecordSchema, u64)> {
         let (_, footer) = self.open().filter(|_| self.piece.len() == CHUNK_RECORDS)?;
-        Some(footer.schema.clone())
+        let records = footer.metadata.metadata().file_metadata().num_rows();
+        Some((footer.schema.clone(), records.try_into().ok()?))
     }
 }
 
@@ -110,7 +111,7 @@ pub(crate) struct ScanRequest<'a> {
 pub(crate) struct CopyReader {
     /// The number of rows in pruned row groups.
     pub(crate) skipped: usize,
-    path: PathBuf,
+    file: DerivedFile,
     reader: ParquetRecordBatchReader,
     columns: Vec<CopySource>,
     schema: SchemaRef,
@@ -170,7 +171,7 @@ impl CopyReader {
         ScanRequest { output, bounds, conditions }: ScanRequest<'_>,
     ) -> Option<Self> {
         let (file, footer) = copy.open()?;
-        let (Copy { path, piece, .. }, schema) = (copy, &footer.columns);
+        let (piece, schema) = (&copy.piece, &footer.columns);
         let columns = output.columns.iter().map(|column| locate(&column.source, schema));
         let columns = columns.collect::<Option<Vec<_>>>()?;
         let offsets = &piece.offsets;
@@ -200,7 +201,7 @@ impl CopyReader {
         let reader = builder.with_batch_size(8192).build().ok()?;
         Some(Self {
             skipped: usize::try_from(skipped).unwrap_or(0),
-            path: path.to_owned(),
+            file: copy.file.clone(),
             reader,
             columns,
             schema: Arc::clone(&output.schema),
@@ -217,10 +218,10 @@ impl CopyReader {
             if self.is_partial { filter_record_batch(&rows, &self.within(&rows)) } else { Ok(rows) }
         });
         let rows = rows.map_err(|error| {
-            std::fs::remove_file(&self.path).ok(); // The next query reads the log.
+            self.file.remove(); // The next query reads the log.
             let what = format!(
                 "{} was corrupt and has been removed: run the query again",
-                self.path.display()
+                self.file.path.display()
             );
             DataFusionError::from(error).context(what)
         })?;

@@ -1,16 +1,12 @@
 //! Columnar copies of old records, so that a query need not read them from the log again.
 //!
-//! A copy is a Parquet file with one *chunk* of a partition: the records from one multiple of [`CHUNK_RECORDS`] to the
-//! next. Copies therefore never overlap, and a scan reads each chunk either from its copy or from the log. Records that
-//! have since been deleted from the log are outside the query's snapshot, so they are also filtered out of the copy.
-//!
-//! A copy is written and fsynced under a temporary name and then renamed, so a crash never leaves a partial copy.
+//! A copy is a [derived file](crate::derived) in Parquet format with one *chunk* of a partition: a span of
+//! [`CHUNK_RECORDS`] offsets. A scan reads each chunk either from its copy or from the log, and filters out the rows
+//! that are outside its snapshot.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
@@ -26,18 +22,22 @@ use datafusion::parquet::file::properties::{
 };
 use datafusion::parquet::schema::types::ColumnPath;
 use futures_util::stream::{self, StreamExt as _};
-use pyralog_client::{Client, LogDescription};
+use pyralog_client::LogDescription;
 use std::future::ready;
 use std::pin::pin;
 
+use crate::bridge::detach;
 use crate::copied::Footers;
+use crate::derived::{
+    DerivedFile, DerivedFiles, DerivedRoot, DerivedSource, Span, lock, remove_folders,
+};
 use crate::error::external;
 use crate::failure::refused;
 use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
 use crate::inference::{Progress, infer};
 use crate::insert::write_count;
-use crate::limits::{CHUNK_RECORDS, COPIES_BYTES_MAX, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
+use crate::limits::{CHUNK_RECORDS, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::session::{Session, Sink};
@@ -48,51 +48,32 @@ use datafusion::parquet::basic::{Compression, ZstdLevel};
 /// The key of the metadata in which a copy stores the schema of its records.
 pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.1";
 
-/// Returns the directory with the copies of all logs, or `None` if there is no cache directory.
-pub(crate) fn folder(settings: &Settings) -> Option<PathBuf> {
-    settings.cache.as_ref().map(|cache| cache.join("copies"))
-}
+/// The name of the directory with the copies of all logs. Its lock admits one writer, which limits the background work.
+const FOLDER: &str = "copies";
 
 /// The copies of a log.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Copies {
-    folder: PathBuf,
-    /// The partition and chunk number of each copy.
-    chunks: BTreeSet<(u32, u64)>,
+    files: DerivedFiles,
+    root: Arc<DerivedRoot>,
     pub(crate) footers: Footers,
 }
 
 impl Copies {
-    /// Lists the copies in a directory. A missing directory has no copies.
-    pub(crate) fn find(folder: PathBuf, footers: Footers) -> Self {
-        let names = fs::read_dir(&folder).into_iter().flatten().flatten();
-        let chunks = names.filter_map(|entry| {
-            let name = entry.file_name();
-            let (partition, chunk) = name.to_str()?.strip_suffix(".parquet")?.split_once('-')?;
-            Some((partition.parse().ok()?, chunk.parse().ok()?))
-        });
-        let chunks = chunks.collect();
-        Self { folder, chunks, footers }
+    pub(crate) fn open(source: &DerivedSource, footers: Footers) -> Self {
+        let files =
+            DerivedFiles::open(source, &format!("{FOLDER}/{}", source.log), "parquet", SCHEMA_KEY);
+        Self { files, root: Arc::clone(&source.root), footers }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
-    }
-
-    fn path(&self, (partition, chunk): (u32, u64)) -> PathBuf {
-        self.folder.join(format!("{partition}-{chunk}.parquet"))
-    }
-
-    /// Splits a range into consecutive parts, each with the path of its copy, or `None` if it must be read from the
-    /// log.
-    pub(crate) fn cut(&self, range: &PartitionRange) -> Vec<(PartitionRange, Option<PathBuf>)> {
-        let (partition, end) = (range.partition.get(), range.offsets.end.get());
-        let (mut parts, mut start) =
-            (Vec::<(PartitionRange, Option<PathBuf>)>::new(), range.offsets.start.get());
+    /// Splits a range into consecutive parts, each with its copy, or `None` if it must be read from the log.
+    pub(crate) fn cut(&self, range: &PartitionRange) -> Vec<(PartitionRange, Option<DerivedFile>)> {
+        let (partition, Range { mut start, end }) = range.numbers();
+        let mut parts = Vec::<(PartitionRange, Option<DerivedFile>)>::new();
         while start < end {
-            let chunk = (partition, start / CHUNK_RECORDS);
-            let next = end.min((chunk.1 + 1) * CHUNK_RECORDS);
-            let copy = self.chunks.contains(&chunk).then(|| self.path(chunk));
+            let chunk = Span::at(partition, 1, start);
+            let next = end.min(chunk.range().offsets.end.get());
+            let copy = self.files.has(chunk).then(|| self.files.file(chunk));
             match parts.last_mut() {
                 Some((last, None)) if copy.is_none() => last.offsets.end = next.into(),
                 _ => parts.push((PartitionRange::new(partition, start..next), copy)),
@@ -103,73 +84,23 @@ impl Copies {
     }
 
     /// Returns the complete chunks of a snapshot that have no copy.
-    pub(crate) fn missing(&self, snapshot: &[Range<u64>]) -> Vec<(u32, u64)> {
+    fn missing(&self, snapshot: &[Range<u64>]) -> Vec<Span> {
         let chunks = (0_u32..).zip(snapshot).flat_map(|(partition, offsets)| {
-            let first = offsets.start.div_ceil(CHUNK_RECORDS);
-            (first..offsets.end / CHUNK_RECORDS).map(move |chunk| (partition, chunk))
+            let numbers = offsets.start.div_ceil(CHUNK_RECORDS)..offsets.end / CHUNK_RECORDS;
+            numbers.map(move |number| Span::at(partition, 1, number * CHUNK_RECORDS))
         });
-        chunks.filter(|chunk| !self.chunks.contains(chunk)).collect()
+        chunks.filter(|chunk| !self.files.has(*chunk) && self.files.can_store(*chunk)).collect()
     }
 
-    /// Removes the copies of deleted records, and temporary files left by a crash.
-    pub(crate) fn clean(&mut self, snapshot: &[Range<u64>]) -> io::Result<()> {
-        create_private_dir(&self.folder)?;
-        for entry in fs::read_dir(&self.folder)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|ending| ending == "part") {
-                fs::remove_file(path)?;
-            }
-        }
-        let is_deleted = |(partition, chunk): &(u32, u64)| {
-            let offsets = usize::try_from(*partition).ok().and_then(|index| snapshot.get(index));
-            offsets.is_none_or(|offsets| (chunk + 1) * CHUNK_RECORDS <= offsets.start)
-        };
-        let deleted: Vec<_> = self.chunks.iter().copied().filter(is_deleted).collect();
-        for chunk in deleted {
-            fs::remove_file(self.path(chunk))?;
-            self.chunks.remove(&chunk);
-        }
-        Ok(())
+    /// Removes the outdated copies, and those whose records have all been deleted. The caller must hold the lock.
+    fn clean(&mut self, snapshot: &[Range<u64>]) {
+        self.files.reload();
+        self.files.retain(|chunk| {
+            let (partition, offsets) = chunk.numbers();
+            snapshot.get(partition as usize).is_some_and(|it| it.start < offsets.end)
+        });
+        self.files.clean([&self.files]);
     }
-}
-
-/// Removes the directories of deleted logs, whose names start with `cluster` and are not in `alive`.
-pub(crate) fn clean_deleted(
-    folder: &Path,
-    cluster: &str,
-    alive: &BTreeSet<String>,
-) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with(cluster) && !alive.contains(&name) {
-            fs::remove_dir_all(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the number of bytes that the subdirectories of `folder` may still grow by, in total.
-pub(crate) fn room(folder: &Path) -> u64 {
-    let folders = fs::read_dir(folder).into_iter().flatten().flatten();
-    let files =
-        folders.flat_map(|folder| fs::read_dir(folder.path()).into_iter().flatten().flatten());
-    let bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
-    COPIES_BYTES_MAX.saturating_sub(bytes)
-}
-
-/// Creates a directory and its missing parents. Only the owner can access them, because they will hold records.
-pub(crate) fn create_private_dir(folder: &Path) -> io::Result<()> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
-}
-
-/// Takes the exclusive lock for writing to a cache directory. Returns `None` if the lock is already held.
-pub(crate) fn lock(folder: &Path) -> io::Result<Option<File>> {
-    create_private_dir(folder)?;
-    let file =
-        OpenOptions::new().create(true).truncate(false).write(true).open(folder.join("lock"))?;
-    Ok(file.try_lock().is_ok().then_some(file))
 }
 
 /// Starts a background process that writes the copies of a log, so that the current query does not wait for them.
@@ -192,39 +123,36 @@ pub(crate) fn copy_in_background(settings: &Settings, log: &str) -> io::Result<(
     Ok(())
 }
 
-fn unusable(error: io::Error) -> Failure {
-    explain(&DataFusionError::IoError(error))
-}
-
-/// Removes the copies of deleted records, and those of logs whose records may have changed.
-async fn clean(client: &Client, folder: &Path) -> Result<(), Failure> {
-    let (logs, cluster) = (client.list_logs("").await.map_err(refused)?, client.server().cluster);
-    let identity = |log: &LogDescription| identity(cluster, log.id);
-    let mut alive = BTreeSet::new();
-    for log in logs.iter().filter(|log| folder.join(identity(log)).exists()) {
-        let found = Log::open(client, &log.name).await.map_err(refused)?;
-        let found = found.with_copies(Some(folder), &Footers::default()).await.map_err(refused)?;
-        if let Some(mut copies) = found.copies {
-            copies.clean(&found.snapshot).map_err(unusable)?;
-            alive.insert(found.identity);
-        }
-    }
-    clean_deleted(folder, &format!("{cluster:x}-"), &alive).map_err(unusable)
-}
-
 impl Session {
     /// Removes the copies of records that have been deleted from their logs.
     ///
     /// # Errors
-    /// Fails if the server or the cache directory is unavailable.
+    /// Fails if the server is unavailable.
     pub async fn clean_copies(&mut self) -> Result<(), Failure> {
-        let Some(folder) = folder(self.settings()).filter(|folder| folder.exists()) else {
-            return Ok(());
-        };
-        match lock(&folder).map_err(unusable)? {
-            Some(_lock) => clean(self.client().await.map_err(refused)?, &folder).await,
-            None => Ok(()), // The process that holds the lock cleans up before it writes copies.
+        let cache = self.settings().cache.clone();
+        for root in self.cache.roots(cache.as_deref()) {
+            let folder = root.path.join(FOLDER);
+            // A process that holds the lock cleans up before it writes copies.
+            let Some(Ok(Some(_lock))) = folder.exists().then(|| lock(&folder)) else { continue };
+            let client = self.client().await.map_err(refused)?.clone();
+            let (logs, cluster) =
+                (client.list_logs("").await.map_err(refused)?, client.server().cluster);
+            let identity = |log: &LogDescription| identity(cluster, log.id);
+            let mut alive = BTreeSet::new();
+            for log in logs.iter().filter(|log| folder.join(identity(log)).exists()) {
+                let log = Log::open(&client, &log.name).await.map_err(refused)?;
+                let log =
+                    log.with_derived_files(cache.as_deref(), &self.cache).await.map_err(refused)?;
+                if let Some(mut copies) = log.copies {
+                    copies.clean(&log.snapshot);
+                    alive.insert(log.identity);
+                }
+            }
+            remove_folders(&folder, |name| {
+                name.starts_with(&format!("{cluster:x}-")) && !alive.contains(name)
+            });
         }
+        Ok(())
     }
 
     /// Writes the missing copies of a log, or refreshes the materialized view of this name.
@@ -236,61 +164,80 @@ impl Session {
             let missing = format!("table '{name}' not found");
             return Err(self.explain(&DataFusionError::Plan(missing)).await);
         };
-        let (Some(folder), Some(copies)) = (folder(self.settings()), log.copies.clone()) else {
-            return Err(Failure::usage(format!("`{name}` cannot have columnar copies")).hint(
-                "copies require a cache directory, and a log that is on disk, synced, and neither compacted nor encrypted",
-            ));
+        let Some(copies) = log.copies.clone() else {
+            return Err(Failure::usage(format!("`{name}` cannot have columnar copies"))
+                .hint("copies require a cache directory, and a log that is on disk and synced"));
         };
-        let Some(lock) = lock(&folder).map_err(unusable)?.map(Arc::new) else {
-            return write_count(sink, 0); // Another process is writing copies.
-        };
-        create_private_dir(&folder.join(&log.identity)).map_err(unusable)?;
-        clean(&log.client, &folder).await?;
-        let missing = copies.missing(&log.snapshot);
-        let (context, log) = (self.single_stream_state(), Log { copies: None, ..log });
-        let chunks = stream::iter(missing).take_while(|_| ready(room(&folder) > 0)).map(|chunk| {
-            let (log, state, path) = (log.clone(), context.clone(), copies.path(chunk));
-            let lock = Arc::clone(&lock);
-            SpawnedTask::spawn(async move {
-                let _lock = lock; // An aborted task may outlive this call.
-                copy_chunk(log, chunk, &state, &path).await
-            })
-        });
-        let (mut copying, mut records) =
-            (pin!(chunks.buffer_unordered(self.settings().threads)), 0);
-        while let Some(copied) = copying.next().await {
-            copied.map_err(external).flatten().map_err(|error| explain(&error))?;
-            records += CHUNK_RECORDS;
-        }
-        write_count(sink, records)
+        self.clean_copies().await?;
+        let written =
+            write_copies(log, copies, self.single_stream_state(), self.settings().threads);
+        write_count(sink, written.await.map_err(|error| explain(&error))?)
     }
 
     /// Starts copying a query's logs in the background, if the query has read at least one chunk's worth of records.
     pub(crate) fn make_copies(&self, tables: &Tables, read: usize) {
         for found in tables.values().filter(|_| read as u64 >= CHUNK_RECORDS) {
-            if let ResolvedTable::Log(Log { name, copies: Some(copies), snapshot, .. }, schema) =
-                found
-                && self.settings().cache.is_some()
+            if let ResolvedTable::Log(log @ Log { copies: Some(copies), .. }, schema) = found
                 && schema.fields_cover_values()
-                && !copies.missing(snapshot).is_empty()
+                && !copies.missing(&log.snapshot).is_empty()
             {
-                copy_in_background(self.settings(), name).ok(); // Without copies, queries read the log.
+                // Errors are ignored, because queries read the log if there are no copies.
+                if copies.root.is_encrypted() {
+                    // Only this process has the key.
+                    detach(write_copies(
+                        log.clone(),
+                        copies.clone(),
+                        self.single_stream_state(),
+                        1,
+                    ));
+                } else {
+                    copy_in_background(self.settings(), &log.name).ok();
+                }
             }
         }
     }
 }
 
-/// Writes the copy of a chunk, with the schema of exactly its records. `state` must plan a single stream.
+/// Writes the missing copies of a log, unless others are being written. Returns the number of copied records.
+async fn write_copies(
+    log: Log,
+    mut copies: Copies,
+    state: SessionState,
+    threads: usize,
+) -> Result<u64, DataFusionError> {
+    let Some(all) = lock(&copies.root.path.join(FOLDER))? else { return Ok(0) };
+    let locks = Arc::new((all, lock(&copies.files.folder)?));
+    copies.files.reload();
+    let (missing, log) = (copies.missing(&log.snapshot), Log { copies: None, ..log });
+    let chunks =
+        stream::iter(missing).take_while(|_| ready(copies.files.room() > 0)).map(|chunk| {
+            let (log, state, file) = (log.clone(), state.clone(), copies.files.file(chunk));
+            let locks = Arc::clone(&locks);
+            SpawnedTask::spawn(async move {
+                let _locks = locks; // An aborted task may outlive this call.
+                copy_chunk(log, chunk, &state, &file).await
+            })
+        });
+    let (mut copying, mut records) = (pin!(chunks.buffer_unordered(threads)), 0);
+    while let Some(copied) = copying.next().await {
+        records += copied.map_err(external)??;
+    }
+    Ok(records)
+}
+
+/// Writes the copy of a chunk, with the schema of exactly its records, and returns their number. `state` must plan a
+/// single stream.
 async fn copy_chunk(
     mut log: Log,
-    (partition, number): (u32, u64),
+    chunk: Span,
     state: &SessionState,
-    path: &Path,
-) -> Result<(), DataFusionError> {
+    file: &DerivedFile,
+) -> Result<u64, DataFusionError> {
+    let (partition, offsets) = chunk.range().numbers();
     log.snapshot.fill(0..0);
-    log.snapshot[partition as usize] = number * CHUNK_RECORDS..(number + 1) * CHUNK_RECORDS;
+    log.snapshot[partition as usize] = offsets;
     let schema = infer(log.tasks_for(log.ranges(), 1), u64::MAX, Progress::default()).await?;
-    if !schema.fields_cover_values() {
+    if schema.has_other_values {
         return plan_err!(
             "columnar copies require JSON objects, but `{}` has other records",
             log.name
@@ -298,18 +245,20 @@ async fn copy_chunk(
     }
     let table = RecordTable::new(Arc::new(log), copy_columns(&schema));
     let mut batches = table.scan(state, None, &[], None).await?.execute(0, state.task_ctx())?;
-    let (part, properties) = (path.with_extension("part"), properties(&table.schema()));
-    let mut writer = ArrowWriter::try_new(File::create(&part)?, table.schema(), Some(properties))?;
+    let (mut records, properties) = (0, properties(&table.schema()));
+    let mut writer = ArrowWriter::try_new(file.create()?, table.schema(), Some(properties))?;
     while let Some(rows) = batches.next().await {
-        writer.write(&rows?)?;
+        let rows = rows?;
+        records += rows.num_rows() as u64;
+        writer.write(&rows)?;
         if writer.in_progress_size() > COPY_GROUP_BYTES {
             writer.flush()?;
         }
     }
     let json = serde_json::to_string(&schema).map_err(external)?;
     writer.append_key_value_metadata(KeyValue::new(SCHEMA_KEY.to_owned(), json));
-    writer.into_inner()?.sync_all()?;
-    Ok(fs::rename(part, path)?)
+    writer.into_inner()?.commit()?;
+    Ok(records)
 }
 
 /// Returns the columns of a copy whose records have `schema`.
@@ -355,11 +304,15 @@ mod tests {
     #[test]
     fn each_record_is_read_once_from_its_copy_or_from_the_log() {
         let chunk = CHUNK_RECORDS;
-        let copies = Copies {
-            folder: "c".into(),
-            chunks: [(0, 1), (0, 4), (1, 2)].into(),
-            footers: Footers::default(),
+        let source = DerivedSource {
+            root: DerivedRoot::shared("none".as_ref()),
+            log: "log".into(),
+            segments: None,
         };
+        let mut copies = Copies::open(&source, Footers::default());
+        for (partition, number) in [(0, 1), (0, 4), (1, 2)] {
+            copies.files.add(Span::at(partition, 1, number * chunk));
+        }
         let cut = |offsets| -> Vec<(u64, u64, bool)> {
             let parts = copies.cut(&PartitionRange::new(0, offsets)).into_iter();
             parts
@@ -379,18 +332,7 @@ mod tests {
         );
         assert_eq!(cut(chunk + 1..chunk + 2), [(chunk + 1, chunk + 2, true)]);
         assert_eq!(copies.missing(&[1..3 * chunk - 1, 2 * chunk..3 * chunk]), []);
-        assert_eq!(copies.missing(&[0..3 * chunk, 0..chunk]), [(0, 0), (0, 2), (1, 0)]);
-    }
-
-    #[test]
-    fn clean_removes_obsolete_copies_and_temporary_files() {
-        let folder = tempfile::tempdir().unwrap();
-        for name in ["0-0.parquet", "0-1.parquet", "3-9.parquet", "0-2.part"] {
-            fs::write(folder.path().join(name), "").unwrap();
-        }
-        let mut copies = Copies::find(folder.path().into(), Footers::default());
-        copies.clean(std::slice::from_ref(&(CHUNK_RECORDS + 1..9 * CHUNK_RECORDS))).unwrap();
-        assert_eq!(copies.chunks, [(0, 1)].into());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        let missing = [(0, 0), (0, 2 * chunk), (1, 0)].map(|(it, offset)| Span::at(it, 1, offset));
+        assert_eq!(copies.missing(&[0..3 * chunk, 0..chunk]), missing);
     }
 }

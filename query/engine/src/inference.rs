@@ -125,7 +125,7 @@ async fn infer_task(
         observe(&*task, &mut schema, &mut left, &progress).await?;
     }
     for part in parts {
-        match part.copy.and_then(|copy| Some((copy.record_schema()?, copy.piece.len()))) {
+        match part.copy.and_then(|copy| copy.record_schema()) {
             Some((copied, records)) if records <= left => {
                 schema.widen(copied);
                 left -= records;

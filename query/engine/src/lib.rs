@@ -21,6 +21,7 @@ mod condition;
 mod copied;
 mod copies;
 mod declared;
+mod derived;
 pub mod error;
 mod execution;
 mod export;

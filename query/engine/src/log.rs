@@ -14,11 +14,13 @@ use pyralog_client::{
 };
 
 use crate::bounds::ScanBounds;
-use crate::copied::{Copy, Footers};
+use crate::cache::QueryCache;
+use crate::copied::Copy;
 use crate::copies::Copies;
+use crate::derived::{DerivedRoot, DerivedSource, SegmentVersion};
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::limits::{CHUNK_RECORDS, REQUESTS_MAX, STREAM_RECORDS_MIN};
+use crate::limits::{CHUNK_RECORDS, REQUESTS_MAX, SPAN_RECORDS, STREAM_RECORDS_MIN};
 use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
 use crate::registry::Registry;
@@ -33,12 +35,13 @@ pub(crate) struct Log {
     pub(crate) identity: String,
     /// The range of offsets of each partition, indexed by partition. The query ignores records that are appended later.
     pub(crate) snapshot: Vec<Range<u64>>,
-    /// Whether data derived from the records may be cached on disk: the records never change, and are not encrypted.
-    pub(crate) is_lasting: bool,
+    pub(crate) is_encrypted: bool,
     /// Whether an offset never gets a different record. After a crash, a log that is not synced reuses offsets.
     pub(crate) has_stable_offsets: bool,
     /// Whether the catalog stores its schema. The field names of an encrypted or in-memory log must not reach a disk.
     pub(crate) is_in_catalog: bool,
+    /// The source for derived files, or `None` if the log must not have any.
+    pub(crate) derived: Option<DerivedSource>,
     /// The columnar copies, or `None` if the log must not have copies.
     pub(crate) copies: Option<Copies>,
     pub(crate) registry: Registry,
@@ -90,9 +93,7 @@ impl Log {
         let config = &route.config;
         let has_stable_offsets =
             config.storage == LogStorage::Durable && config.durability == Durability::Synced;
-        let is_lasting = has_stable_offsets && !config.compaction.is_on && !is_encrypted;
         let is_in_catalog = config.storage == LogStorage::Durable && !is_encrypted;
-        let copies = is_lasting.then(Copies::default);
         let (client, name) = (client.clone(), log.to_owned());
         let registry = Registry::new(client.clone(), None);
         Ok(Self {
@@ -100,43 +101,66 @@ impl Log {
             name,
             identity,
             snapshot,
-            is_lasting,
+            is_encrypted,
             has_stable_offsets,
             is_in_catalog,
-            copies,
+            derived: None,
+            copies: None,
             registry,
         })
     }
 
-    /// Attaches the log's columnar copies in the cache directory `folder`.
+    /// Attaches the log's derived files in the cache directory `folder`.
     ///
     /// # Errors
     /// Fails with a connection, timeout or server error.
-    pub(crate) async fn with_copies(
+    pub(crate) async fn with_derived_files(
         mut self,
         folder: Option<&Path>,
-        footers: &Footers,
+        cache: &QueryCache,
     ) -> Result<Self, ClientError> {
-        let find = |folder: &Path| Copies::find(folder.join(&self.identity), footers.clone());
-        self.copies = self.copies.as_ref().and(folder).map(find);
-        if self.copies.as_ref().is_some_and(|copies| !copies.is_empty()) {
-            self.check_compaction().await?;
-        }
-        Ok(self)
+        let root = folder.filter(|_| self.has_stable_offsets).and_then(|folder| {
+            if self.is_encrypted {
+                cache.encrypted_root(folder)
+            } else {
+                Some(DerivedRoot::shared(folder))
+            }
+        });
+        let Some(root) = root else { return Ok(self) };
+        let source = DerivedSource {
+            root,
+            log: self.identity.clone(),
+            segments: self.compacted_segments().await?,
+        };
+        self.copies = Some(Copies::open(&source, cache.footers.clone()));
+        Ok(Self { derived: Some(source), ..self })
     }
 
-    /// Disables copies and view states if the log has ever been compacted. Compaction may be off now, but it has
-    /// invalidated all data derived from the records.
-    ///
-    /// # Errors
-    /// Fails with a connection, timeout or server error.
-    pub(crate) async fn check_compaction(&mut self) -> Result<(), ClientError> {
-        let now = self.client.describe_log(&self.name).await?;
-        let mut partitions = now.partitions.iter();
-        if partitions.any(|partition| partition.compaction.ran != Timestamp::default()) {
-            (self.is_lasting, self.copies) = (false, None);
+    /// Returns the segments of each partition, or `None` if the log has never been compacted.
+    async fn compacted_segments(&self) -> Result<Option<Arc<[Vec<SegmentVersion>]>>, ClientError> {
+        if self.snapshot.iter().all(|offsets| offsets.end < SPAN_RECORDS) {
+            return Ok(Some(Arc::default())); // No span is complete.
         }
-        Ok(())
+        let now = self.client.describe_log(&self.name).await?;
+        let has_run = now.partitions.iter().any(|it| it.compaction.ran != Timestamp::default());
+        if !has_run && !now.config.compaction.is_on {
+            return Ok(None);
+        }
+        let mut partitions = Vec::new();
+        for (partition, offsets) in (0_u32..).zip(&self.snapshot) {
+            let (mut segments, mut start) = (Vec::new(), offsets.start);
+            // Only files that are read directly count, because the server's cache may still have removed records.
+            while start < offsets.end
+                && let Some(file) = self.client.open_file(&self.name, partition, start).await?
+                && let (id, end) = file.segment()
+                && end.get() > start
+            {
+                segments.push((start..end.get(), id));
+                start = end.get();
+            }
+            partitions.push(segments);
+        }
+        Ok(Some(partitions.into()))
     }
 
     /// Restricts the snapshot to an earlier state of the log, for `AS OF`.
@@ -189,9 +213,9 @@ impl Log {
             Arc::new(LogScanTask {
                 client: self.client.clone(),
                 log: self.name.clone(),
-                identity: self.is_lasting.then(|| self.identity.clone()),
+                derived: self.derived.clone(),
                 pieces,
-                copies: self.copies.clone().unwrap_or_default(),
+                copies: self.copies.clone(),
                 registry: self.registry.clone(),
             })
         };
@@ -272,10 +296,9 @@ pub(crate) fn divide_ranges(pieces: Vec<PartitionRange>, count: usize) -> Vec<Ve
 pub(crate) struct LogScanTask {
     client: Client,
     log: String,
-    /// The identity of the log, if data derived from its records may be cached.
-    pub(crate) identity: Option<String>,
+    pub(crate) derived: Option<DerivedSource>,
     pub(crate) pieces: Vec<PartitionRange>,
-    copies: Copies,
+    copies: Option<Copies>,
     registry: Registry,
 }
 
@@ -285,8 +308,8 @@ impl fmt::Display for LogScanTask {
             f.write_str(if index == 0 { "" } else { ", " })?;
             write!(f, "{partition}: {}..{}", offsets.start, offsets.end)?;
         }
-        let parts = self.pieces.iter().flat_map(|piece| self.copies.cut(piece));
-        let copied = parts.filter_map(|(piece, copy)| copy.map(|_| piece.len())).sum::<u64>();
+        let copied: u64 =
+            self.parts().iter().flat_map(|it| &it.copy).map(|it| it.piece.len()).sum();
         if copied > 0 {
             write!(f, " ({copied} copied)")?;
         }
@@ -312,17 +335,18 @@ impl ScanTask for LogScanTask {
     }
 
     fn parts(&self) -> Vec<Part> {
-        let parts = self.pieces.iter().flat_map(|piece| self.copies.cut(piece));
-        let parts = parts.map(|(piece, copy)| {
-            let footers = self.copies.footers.clone();
-            let copy = copy.map(|path| Copy { path, piece: piece.clone(), footers });
-            let (client, log, identity) = (self.client.clone(), self.log.clone(), None);
-            let (pieces, copies) = (vec![piece], Copies::default());
-            let registry = self.registry.clone();
-            let records = Self { client, log, identity, pieces, copies, registry };
+        let Some(copies) = &self.copies else { return Vec::new() };
+        let parts = self.pieces.iter().flat_map(|piece| copies.cut(piece)).map(|(piece, file)| {
+            let footers = copies.footers.clone();
+            let copy = file.map(|file| Copy { file, piece: piece.clone(), footers });
+            let (client, log, registry) =
+                (self.client.clone(), self.log.clone(), self.registry.clone());
+            let records =
+                Self { client, log, derived: None, pieces: vec![piece], copies: None, registry };
             Part { copy, records: Box::new(records) }
         });
-        if self.copies.is_empty() { Vec::new() } else { parts.collect() }
+        let parts: Vec<Part> = parts.collect();
+        if parts.iter().any(|part| part.copy.is_some()) { parts } else { Vec::new() }
     }
 }
 

@@ -1,19 +1,14 @@
 //! Materialized views: aggregates of logs that are precomputed for all but the newest records.
 //!
-//! A view consists of its definition and of *states*: partial aggregates of spans of offsets, stored in files on this
-//! query node. A query of the view computes the missing states, and combines all states with the records that no state
-//! covers. Its result therefore always equals that of the defining query. The content of a state depends only on the
-//! offsets in its file name, and the file is created atomically, so crashes, log truncation and late records need no
-//! special handling.
+//! A view consists of its definition and of *states*: [derived files](crate::derived) with the partial aggregates of
+//! spans of offsets. A query of the view computes the missing states, and combines all states with the records that no
+//! state covers. Its result therefore always equals that of the defining query.
 
 pub(crate) mod definitions;
 mod plan;
-mod states;
 mod stored;
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -34,18 +29,20 @@ use datafusion::sql::sqlparser::ast::{
 use pyralog_client::{Client, ClientError, ErrorCode, is_internal};
 
 use crate::catalog::Change;
-use crate::copies::clean_deleted;
 use crate::declared::declared;
+use crate::derived::remove_folders;
 use crate::failure::{Failure, refused};
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables};
 use crate::log::Log;
 use crate::moment;
 use crate::session::{Session, Stopped, parse};
-use crate::settings::Settings;
 use crate::statement::dotted;
 use definitions::Definition;
 use plan::{MaterializedPlan, has_states};
+
+/// The name of the directory with the view states of all clusters.
+const FOLDER: &str = "views";
 
 /// The purpose for which a view is planned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,19 +60,14 @@ enum Goal {
 pub(crate) struct View {
     pub(crate) definition: Definition,
     goal: Goal,
-    /// The directory of the view's states, or `None` if there is no cache directory.
-    folder: Option<PathBuf>,
+    /// The directory of the view's states, relative to the root of derived files.
+    folder: String,
 }
 
 /// Quotes each part of a dotted name.
 pub(crate) fn quoted(name: &str) -> String {
     let parts = name.split('.').map(|part| Ident::with_quote('"', part).to_string());
     parts.collect::<Vec<_>>().join(".")
-}
-
-/// Returns the directory with the view states of all clusters.
-fn folder(settings: &Settings) -> Option<PathBuf> {
-    settings.cache.as_ref().map(|cache| cache.join("views"))
 }
 
 /// Returns the prefix of the directory names that belong to the client's cluster.
@@ -86,8 +78,14 @@ fn prefix(client: &Client) -> String {
 impl Session {
     async fn view(&mut self, definition: Definition, goal: Goal) -> Result<View, Failure> {
         let name = prefix(self.client().await.map_err(refused)?) + &definition.name.to_lowercase();
-        let folder = folder(self.settings()).map(|folder| folder.join(name));
-        Ok(View { definition, goal, folder })
+        Ok(View { definition, goal, folder: format!("{FOLDER}/{name}") })
+    }
+
+    /// Removes the states of the views whose directory names are obsolete.
+    fn remove_states(&self, is_obsolete: impl Fn(&str) -> bool) {
+        for root in self.cache.roots(self.settings().cache.as_deref()) {
+            remove_folders(&root.path.join(FOLDER), &is_obsolete);
+        }
     }
 
     /// Returns the names of all logs, views and declared tables.
@@ -140,10 +138,7 @@ impl Session {
                 .hint(format!("DROP TABLE {name}")));
             }
             let (log, moment) = moment::split(&name);
-            if let Some(ResolvedTable::Log(mut log, schema)) = self.find_log(log, moment).await? {
-                log.check_compaction().await.map_err(refused)?;
-                tables.insert(reference, ResolvedTable::Log(log, schema));
-            }
+            tables.extend(self.find_log(log, moment).await?.map(|log| (reference, log)));
         }
         Ok(tables)
     }
@@ -177,10 +172,9 @@ impl Session {
             }
             return Ok(Arc::new(ViewResult(plan)));
         }
-        let Some(folder) = folder else { return Ok(Arc::new(ViewResult(plan))) };
         // Days and timestamps without an offset depend on the time zone.
         let meaning = format!("{} {}", self.time_zone(), definition.text);
-        let place = (folder.clone(), meaning.as_str());
+        let place = (folder.as_str(), meaning.as_str());
         let mut materialized = MaterializedPlan::find(plan, place, self.settings().threads)?;
         if !definition.is_past {
             materialized.forget();
@@ -221,7 +215,9 @@ impl Session {
     /// # Errors
     /// Fails if the server is unavailable.
     pub async fn refresh_all(&mut self) -> Result<(), Failure> {
-        let Some(folder) = folder(self.settings()) else { return Ok(()) };
+        if self.settings().cache.is_none() {
+            return Ok(());
+        }
         let definitions = self.definitions().await?;
         let prefix = prefix(self.client().await.map_err(refused)?);
         let mut alive = BTreeSet::new();
@@ -237,7 +233,7 @@ impl Session {
                 self.plan_view(view, tables).await.ok();
             }
         }
-        clean_deleted(&folder, &prefix, &alive).ok(); // The directory may not exist yet.
+        self.remove_states(|name| name.starts_with(&prefix) && !alive.contains(name));
         Ok(())
     }
 
@@ -323,11 +319,12 @@ impl Session {
         }
         let tables = self.view_tables(&definition).await?;
         for found in tables.values() {
-            if let ResolvedTable::Log(Log { name, is_lasting: false, .. }, _) = found {
+            if let ResolvedTable::Log(Log { name, has_stable_offsets: false, .. }, _) = found {
                 let text = format!(
-                    "the view cannot be materialized, because the records of `{name}` may change or are encrypted"
+                    "the view cannot be materialized, because the records of `{name}` may change"
                 );
-                return Err(Failure::usage(text).hint("use CREATE VIEW for logs that are in memory, compacted, encrypted or not synced"));
+                return Err(Failure::usage(text)
+                    .hint("use CREATE VIEW for logs that are in memory or not synced"));
             }
         }
         let view = self.view(definition, Goal::Define).await?;
@@ -339,8 +336,8 @@ impl Session {
     }
 
     async fn drop_views(&mut self, names: &[ObjectName], if_exists: bool) -> Result<(), Failure> {
-        let (definitions, folder) = (self.definitions().await?, folder(self.settings()));
-        let client = self.client().await.map_err(refused)?;
+        let definitions = self.definitions().await?;
+        let client = &self.client().await.map_err(refused)?.clone();
         let names: Vec<String> = names.iter().map(dotted).collect();
         let missing = names.iter().find(|name| !definitions.contains_key(&name.to_lowercase()));
         if let Some(name) = missing.filter(|_| !if_exists) {
@@ -355,10 +352,7 @@ impl Session {
             definitions::write(client, |_| vec![Change::Definition(name.clone(), None)])
                 .await
                 .map_err(refused)?;
-            if let Some(folder) = &folder {
-                // The view may have no states.
-                fs::remove_dir_all(folder.join(prefix(client) + name)).ok();
-            }
+            self.remove_states(|folder| folder == prefix(client) + name);
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ pub(crate) struct RecordSchema {
     /// The fields of the values that are JSON objects.
     pub(crate) fields: ObservedFields,
     /// Whether a value has content that no field represents.
-    has_other_values: bool,
+    pub(crate) has_other_values: bool,
     /// Whether a key is not UTF-8.
     binary_keys: bool,
     /// Whether a value is not UTF-8.
@@ -49,7 +49,7 @@ pub(crate) struct TableColumn {
 }
 
 fn is_text(bytes: Option<&[u8]>) -> bool {
-    bytes.is_none_or(|bytes| std::str::from_utf8(bytes).is_ok())
+    bytes.is_none_or(|bytes| bytes.is_ascii() || std::str::from_utf8(bytes).is_ok())
 }
 
 impl RecordSchema {

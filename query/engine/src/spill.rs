@@ -46,11 +46,7 @@ impl Encrypting {
 
 impl TempFileFactory for Encrypting {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
-        let mut key = [0; 32];
-        getrandom::fill(&mut key).map_err(|error| io::Error::other(error.to_string()))?;
-        let key = LessSafeKey::new(
-            UnboundKey::new(&AES_256_GCM, &key).expect("an AES-256 key has 32 bytes"),
-        );
+        let key = random_key()?;
         let stored = self.0.create_tmp_file(description)?;
         Ok(Arc::new(File { stored, key: Arc::new(key), frames: Arc::default() }))
     }
@@ -128,6 +124,13 @@ impl SpillWriter for Writer {
         self.flush()?;
         self.stored.finish()
     }
+}
+
+/// Returns a new key, which must never be stored.
+pub(crate) fn random_key() -> io::Result<LessSafeKey> {
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("an AES-256 key has 32 bytes")))
 }
 
 fn nonce(number: u64) -> Nonce {

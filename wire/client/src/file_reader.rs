@@ -83,6 +83,12 @@ enum ParseStopReason {
 }
 
 impl FileReader {
+    /// Returns an id that changes when compaction replaces the file, and the offset after its last committed record.
+    #[must_use]
+    pub fn segment(&self) -> (u64, Offset) {
+        (self.key.name(), self.end)
+    }
+
     #[expect(clippy::disallowed_methods, reason = "this thread is not a server core")]
     fn open(found: &FileFound, partition: PartitionId, from: Offset) -> Option<Self> {
         let file = File::open(&found.path).ok()?;

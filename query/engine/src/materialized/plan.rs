@@ -11,10 +11,7 @@
 //!                                       AggregateExec: Partial, FilterExec, ProjectionExec, Records: 9998336..10000000
 //! ```
 
-use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, BufWriter, IntoInnerError};
-use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -39,10 +36,9 @@ use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, collect};
 use futures_util::stream::{self, StreamExt as _};
 
-use super::states::{self, Span, States};
 use super::stored::StateScan;
 use crate::bridge::pause;
-use crate::copies::{lock, room};
+use crate::derived::{DerivedFile, DerivedFiles, Span, lock};
 use crate::error::external;
 use crate::limits::MERGED_BYTES_MAX;
 use crate::log::{LogScanTask, PartitionRange, divide_ranges};
@@ -52,7 +48,7 @@ use crate::scan::Scan;
 struct Part {
     aggregate: AggregateExec,
     ranges: LogScanTask,
-    states: States,
+    states: DerivedFiles,
 }
 
 /// Returns the scan below an aggregate, if each input row of the aggregate depends on only one record.
@@ -72,13 +68,13 @@ fn scan_of(aggregate: &AggregateExec) -> Option<&Scan> {
     None
 }
 
-/// Matches the first phase of an aggregate over a log whose derived data may be cached.
+/// Matches the first phase of an aggregate over a log.
 fn first_phase(plan: &Arc<dyn ExecutionPlan>) -> Option<(&AggregateExec, &Scan, &LogScanTask)> {
     let aggregate = plan.downcast_ref::<AggregateExec>();
     let aggregate =
         aggregate.filter(|found| found.mode().input_mode() == AggregateInputMode::Raw)?;
     let scan = scan_of(aggregate)?;
-    Some((aggregate, scan, scan.ranges().filter(|ranges| ranges.identity.is_some())?))
+    Some((aggregate, scan, scan.ranges()?))
 }
 
 /// Returns whether the plan reads records only through aggregates whose states can be stored.
@@ -90,7 +86,6 @@ pub(super) fn has_states(plan: &Arc<dyn ExecutionPlan>) -> bool {
 /// A plan whose aggregates store their states in a directory.
 pub(super) struct MaterializedPlan {
     plan: Arc<dyn ExecutionPlan>,
-    folder: PathBuf,
     parts: Vec<Part>,
     /// The number of streams that read records.
     streams: usize,
@@ -101,76 +96,73 @@ impl MaterializedPlan {
     /// result.
     pub(super) fn find(
         plan: Arc<dyn ExecutionPlan>,
-        (folder, definition): (PathBuf, &str),
+        (folder, definition): (&str, &str),
         streams: usize,
     ) -> Result<Self> {
         let mut parts = Vec::new();
         plan.apply(|node| {
-            let Some((aggregate, scan, ranges)) = first_phase(node) else {
+            let Some((aggregate, scan, ranges @ LogScanTask { derived: Some(source), .. })) =
+                first_phase(node)
+            else {
                 return Ok(TreeNodeRecursion::Continue);
             };
-            let mut hasher = DefaultHasher::new();
             let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
-            (program, definition, parts.len(), &ranges.identity, scan.fingerprint())
-                .hash(&mut hasher);
-            let states = States::find(folder.clone(), hasher.finish());
+            let recipe = (program, definition, parts.len(), scan.fingerprint());
+            let states = DerivedFiles::open(source, folder, "arrow", recipe);
             let (aggregate, ranges) = (aggregate.clone(), ranges.clone());
             parts.push(Part { aggregate, ranges, states });
             Ok(TreeNodeRecursion::Jump)
         })?;
-        Ok(Self { plan, folder, parts, streams })
+        Ok(Self { plan, parts, streams })
     }
 
     /// Removes the states of records that have been deleted from the logs.
     pub(super) fn forget(&mut self) {
-        for part in &mut self.parts {
-            part.states.forget(&part.ranges.pieces);
+        for Part { states, ranges, .. } in &mut self.parts {
+            states.retain(|span| {
+                let mut pieces = ranges.pieces.iter();
+                pieces.any(|it| {
+                    it.partition == span.partition && it.offsets.start <= span.offsets.start
+                })
+            });
         }
     }
 
     /// Computes the missing states. If another process holds the lock, waits for it if `waits` is set, and otherwise
     /// returns without computing them.
     pub(super) async fn make(&mut self, context: &Arc<TaskContext>, waits: bool) -> Result<()> {
-        while self.parts.iter().any(Part::lacks_states) {
-            // An error means that the directory is not writable.
-            let lock = lock(&self.folder).ok();
-            let is_taken = matches!(lock, Some(None));
-            if is_taken && waits {
-                pause().await;
+        for index in 0..self.parts.len() {
+            while self.parts[index].lacks_states() {
+                // An error means that the directory is not writable.
+                let lock = lock(&self.parts[index].states.folder);
+                self.parts.iter_mut().for_each(|part| part.states.reload());
+                match lock {
+                    Ok(None) if waits => pause().await,
+                    Ok(Some(_lock)) => {
+                        self.parts[index].states.clean(self.parts.iter().map(|part| &part.states));
+                        self.parts[index].make(context, self.streams).await?;
+                        break;
+                    }
+                    _ => break,
+                }
             }
-            self.parts.iter_mut().for_each(|part| part.states.reload());
-            if is_taken && waits {
-                continue;
-            }
-            if let Some(Some(_lock)) = lock {
-                return self.make_locked(context).await;
-            }
-            break;
         }
-        Ok(())
-    }
-
-    async fn make_locked(&mut self, context: &Arc<TaskContext>) -> Result<()> {
-        let mut room = self.folder.parent().map_or(0, room);
-        for part in &mut self.parts {
-            part.make(context, self.streams, &mut room).await?;
-        }
-        let plans: Vec<u64> = self.parts.iter().map(|part| part.states.plan()).collect();
-        states::clean(&self.folder, &plans);
         Ok(())
     }
 
     /// Returns the plan that reads stored states instead of records wherever they exist.
     pub(super) fn plan(self) -> Result<Arc<dyn ExecutionPlan>> {
         let mut parts = self.parts.iter();
-        let replaced =
-            self.plan.transform_down(|node| match first_phase(&node).and_then(|_| parts.next()) {
+        let replaced = self.plan.transform_down(|node| {
+            match first_phase(&node).and_then(|it| it.2.derived.as_ref()).and_then(|_| parts.next())
+            {
                 Some(part) => {
                     let replacement = part.replacement(self.streams)?;
                     Ok(Transformed::new(replacement, true, TreeNodeRecursion::Jump))
                 }
                 None => Ok(Transformed::no(node)),
-            });
+            }
+        });
         Ok(replaced?.data)
     }
 }
@@ -206,7 +198,7 @@ impl Part {
     }
 
     fn stored(&self, spans: &[Span]) -> Result<Arc<dyn ExecutionPlan>> {
-        let files = spans.iter().map(|span| self.states.path(*span)).collect();
+        let files = spans.iter().map(|span| self.states.file(*span)).collect();
         let records = spans.iter().map(|span| span.range().len()).sum();
         Ok(Arc::new(StateScan::new(files, records, &self.partial(Vec::new())?.schema())))
     }
@@ -238,20 +230,15 @@ impl Part {
         pieces.any(|range| !self.states.missing(range).0.is_empty())
     }
 
-    /// Computes the missing states until the disk budget `room` is exhausted.
-    async fn make(
-        &mut self,
-        context: &Arc<TaskContext>,
-        tasks: usize,
-        room: &mut u64,
-    ) -> Result<()> {
+    /// Computes the missing states until the disk budget is exhausted.
+    async fn make(&mut self, context: &Arc<TaskContext>, tasks: usize) -> Result<()> {
         let (mut read, mut merged) = (Vec::new(), Vec::new());
         for range in &self.ranges.pieces {
             let (small, large) = self.states.missing(range);
             read.extend(small);
             merged.extend(large);
         }
-        for span in self.read(read, context, (tasks, room)).await? {
+        for span in self.read(read, context, tasks).await? {
             self.states.add(span);
         }
         for span in merged {
@@ -265,22 +252,23 @@ impl Part {
         &self,
         spans: Vec<Span>,
         context: &Arc<TaskContext>,
-        (tasks, room): (usize, &mut u64),
+        tasks: usize,
     ) -> Result<Vec<Span>> {
         let states = stream::iter(spans).map(async |span| {
             let plan = self.partial(vec![span.range()])?;
-            let stored_bytes = store_state(plan, Arc::clone(context), self.states.path(span));
+            let stored_bytes = store_state(plan, Arc::clone(context), self.states.file(span));
             let stored_bytes =
                 SpawnedTask::spawn(stored_bytes).join().await.map_err(external)??;
             Ok::<_, DataFusionError>((span, stored_bytes))
         });
         let (mut states, mut made) = (pin!(states.buffer_unordered(tasks)), Vec::new());
-        while *room > 0
+        let mut room = self.states.room();
+        while room > 0
             && let Some(state) = states.next().await
         {
             let (span, stored_bytes) = state?;
             made.extend(stored_bytes.map(|_| span));
-            *room = stored_bytes.map_or(0, |bytes| room.saturating_sub(bytes));
+            room = stored_bytes.map_or(0, |bytes| room.saturating_sub(bytes));
         }
         Ok(made)
     }
@@ -288,7 +276,7 @@ impl Part {
     /// Merges the states of a span's parts into one state. If that is skipped or fails, queries read the parts.
     async fn merge(&mut self, span: Span, context: &Arc<TaskContext>) {
         let parts: Vec<Span> = span.parts().collect();
-        let bytes = |part: &Span| fs::metadata(self.states.path(*part)).map(|file| file.len());
+        let bytes = |part: &Span| self.states.file(*part).path.metadata().map(|file| file.len());
         let bytes = parts.iter().map(bytes).sum::<io::Result<u64>>();
         if !bytes.is_ok_and(|bytes| bytes <= MERGED_BYTES_MAX) {
             return;
@@ -298,7 +286,7 @@ impl Part {
             self.phase(AggregateMode::PartialReduce, group, parts)
         });
         let Ok(plan) = merged else { return };
-        if let Ok(Some(_)) = store_state(plan, Arc::clone(context), self.states.path(span)).await {
+        if let Ok(Some(_)) = store_state(plan, Arc::clone(context), self.states.file(span)).await {
             self.states.add(span);
         }
     }
@@ -308,20 +296,16 @@ impl Part {
 async fn store_state(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
-    path: PathBuf,
+    file: DerivedFile,
 ) -> Result<Option<u64>> {
     let schema = plan.schema();
     let rows = collect(plan, context).await?;
-    Ok(write(&schema, &rows, &path).ok())
+    Ok(write(&schema, &rows, &file).ok())
 }
 
-fn write(schema: &SchemaRef, rows: &[RecordBatch], path: &Path) -> Result<u64, ArrowError> {
-    let part = path.with_extension("part");
-    let mut writer = FileWriter::try_new(BufWriter::new(File::create(&part)?), schema)?;
+fn write(schema: &SchemaRef, rows: &[RecordBatch], file: &DerivedFile) -> Result<u64, ArrowError> {
+    let mut writer = FileWriter::try_new(BufWriter::new(file.create()?), schema)?;
     rows.iter().try_for_each(|rows| writer.write(rows))?;
     writer.finish()?;
-    let file = writer.into_inner()?.into_inner().map_err(IntoInnerError::into_error)?;
-    file.sync_all()?;
-    fs::rename(part, path)?;
-    Ok(file.metadata()?.len())
+    Ok(writer.into_inner()?.into_inner().map_err(IntoInnerError::into_error)?.commit()?)
 }

@@ -1,9 +1,7 @@
 //! The plan node that reads the stored states of a materialized view.
 
 use std::fmt;
-use std::fs::OpenOptions;
-use std::io::BufReader;
-use std::path::{Path, PathBuf};
+use std::io::{Cursor, Read as _};
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
@@ -20,13 +18,14 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures_util::stream;
 
+use crate::derived::DerivedFile;
 use crate::error::{StateUnavailable, external};
 use crate::scan::{leaf_plan_methods, properties};
 
 /// A scan of states.
 #[derive(Debug)]
 pub(crate) struct StateScan {
-    files: Vec<PathBuf>,
+    files: Vec<DerivedFile>,
     /// The number of records that the states cover.
     records: u64,
     properties: Arc<PlanProperties>,
@@ -34,16 +33,17 @@ pub(crate) struct StateScan {
 }
 
 impl StateScan {
-    pub(crate) fn new(files: Vec<PathBuf>, records: u64, schema: &SchemaRef) -> Self {
+    pub(crate) fn new(files: Vec<DerivedFile>, records: u64, schema: &SchemaRef) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
         Self { files, records, properties: properties(schema, 1), metrics }
     }
 }
 
 /// Reads the rows of a state file.
-fn read(path: &Path, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ArrowError> {
-    let file = OpenOptions::new().read(true).open(path)?;
-    let rows = FileReader::try_new(BufReader::new(file), None)?;
+fn read(file: &DerivedFile, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ArrowError> {
+    let mut bytes = Vec::new();
+    file.open()?.read_to_end(&mut bytes)?;
+    let rows = FileReader::try_new(Cursor::new(bytes), None)?;
     // The column types must match, but nullability is taken from the plan's schema.
     rows.map(|rows| RecordBatch::try_new(Arc::clone(schema), rows?.columns().to_vec())).collect()
 }
@@ -64,12 +64,12 @@ impl ExecutionPlan for StateScan {
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (schema, metrics) = (self.schema(), BaselineMetrics::new(&self.metrics, partition));
         let files = self.files.clone().into_iter();
-        let rows = files.flat_map(move |path| {
-            if let Ok(rows) = read(&path, &schema) {
+        let rows = files.flat_map(move |file| {
+            if let Ok(rows) = read(&file, &schema) {
                 return rows.into_iter().map(Ok).collect();
             }
             // The file is corrupt, or another process has removed it. The retry recomputes the state.
-            std::fs::remove_file(path).ok();
+            file.remove();
             vec![Err(external(StateUnavailable))]
         });
         let rows = rows.inspect(move |rows| {

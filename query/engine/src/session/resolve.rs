@@ -11,7 +11,6 @@ use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
 use super::{CATALOG, SCHEMA, Session};
-use crate::copies;
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file};
@@ -91,8 +90,7 @@ impl Session {
         moment: Option<&str>,
     ) -> Result<Option<ResolvedTable>, Failure> {
         let Some(log) = self.open_log(name, Permission::Read).await? else { return Ok(None) };
-        let folder = copies::folder(&self.settings);
-        let log = log.with_copies(folder.as_deref(), &self.cache.footers).await;
+        let log = log.with_derived_files(self.settings.cache.as_deref(), &self.cache).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
             log = log.at(self.moment(text).await?).await?;

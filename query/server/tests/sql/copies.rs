@@ -1,9 +1,12 @@
 //! Tests that columnar copies give the same results as the log, and do not retain deleted records.
 
 use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use pyralog_client::{LogChanges, LogConfig, ProducerConfig, Record};
 use pyralog_query::output::Format;
-use pyralog_shard::DataConfig;
+use pyralog_shard::{DataConfig, ServerConfig};
 
 use crate::server::Served;
 
@@ -76,29 +79,101 @@ fn copies_give_the_same_results_as_the_log() {
     served.truncate("a", 0, 65_600);
     agree(&QUERIES[..2]);
     query("ANALYZE a", true);
-    let logs = fs::read_dir(folder.path().join("copies")).unwrap().flatten();
-    let log = logs.map(|entry| entry.path()).find(|path| path.is_dir()).unwrap();
-    let left: Vec<_> = fs::read_dir(&log).unwrap().map(|file| file.unwrap().file_name()).collect();
-    assert_eq!(left, ["0-1.parquet"]);
+    let [left] = &derived_files(&folder.path().join("copies"))[..] else { panic!() };
+    assert!(left.to_str().unwrap().contains("/0-65536-131072-"), "{left:?}");
 
     // A corrupt copy is treated as missing.
-    fs::write(log.join("0-1.parquet"), "PAR1").unwrap();
+    fs::write(left, "PAR1").unwrap();
     agree(&QUERIES[..1]);
 }
 
+/// Lists the files below a directory, except for locks.
+fn derived_files(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| derived_files(&entry.unwrap().path())).collect(),
+        Err(_) if path.is_file() && !path.ends_with("lock") => vec![path.to_owned()],
+        Err(_) => Vec::new(),
+    }
+}
+
 #[test]
-fn an_encrypted_log_is_never_cached() {
+fn the_derived_files_of_an_encrypted_log_are_encrypted_and_end_with_their_key() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_encrypting(folder.path(), "a");
     let cache = folder.path().join("cache");
     let (mut session, _) = served.session_in(Some(cache.clone()));
-    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv);
-    // The rows span many frames of the encrypted temporary file, and only one of them has the field `rare`.
-    let rows = "SELECT value AS n, CASE value WHEN 33333 THEN 1 END AS rare FROM range(70000)";
-    assert_eq!(query(&format!("INSERT INTO a {rows}")).unwrap(), "count\n70000\n");
-    assert_eq!(query("SELECT n FROM a WHERE rare = 1").unwrap(), "n\n33333\n");
-    for sql in ["ANALYZE a", "CREATE MATERIALIZED VIEW v AS SELECT sum(n) FROM a"] {
-        assert!(query(sql).unwrap_err().advice().unwrap().contains("encrypted"), "{sql}");
+    let mut query = |sql: &str| served.ask_in(&mut session, sql, Format::Csv).unwrap();
+    // The rows span many frames of the encrypted temporary file, and only one of them has the field `secret`.
+    let rows = "SELECT 0 AS _partition, value AS n, CASE value WHEN 33333 THEN 'secret' END AS secret FROM range(70000)";
+    assert_eq!(query(&format!("INSERT INTO a {rows}")), "count\n70000\n");
+    assert_eq!(query("ANALYZE a"), "count\n65536\n");
+    assert_eq!(query("SELECT n FROM a WHERE secret = 'secret'"), "n\n33333\n");
+    assert!(query("EXPLAIN ANALYZE SELECT sum(n) FROM a").contains("rows_copied=65.54 K"));
+    query("CREATE MATERIALIZED VIEW v AS SELECT max(secret) AS m, count(*) AS n FROM a");
+    assert_eq!(query("SELECT * FROM v"), "m,n\nsecret,70000\n");
+    assert!(query("EXPLAIN SELECT * FROM v").contains("States: records=69632"));
+    let files = derived_files(&cache);
+    assert_eq!(files.len(), 3, "{files:?}");
+    for file in files {
+        let bytes = fs::read(&file).unwrap();
+        assert!(!bytes.windows(6).any(|it| it == b"secret" || it == b"ARROW1"), "{file:?}");
     }
-    assert_eq!(fs::read_dir(cache).map_or(0, Iterator::count), 0);
+    drop(session);
+    assert_eq!(derived_files(&cache), Vec::<PathBuf>::new());
+}
+
+/// Appends one record for each key to the log `a`, and compacts the log up to at least the offset `clean`.
+fn append_and_compact(served: &Served, keys: impl Iterator<Item = u64>, clean: u64) {
+    let mut producer = served.client.producer("a", ProducerConfig::default()).unwrap();
+    for n in keys {
+        let (key, value) = (n.to_string(), format!("{{\"n\":{n},\"pad\":\"{n:040}\"}}"));
+        let record = Record { key: Some(key.as_bytes()), ..Record::new(value.as_bytes()) };
+        producer.send_detached(record).unwrap();
+    }
+    producer.close().unwrap();
+    let set = |is_on| {
+        let changes = LogChanges { compaction: Some(is_on), ..LogChanges::default() };
+        served.client.alter_log("a", changes).unwrap();
+    };
+    set(true);
+    let progress = || served.client.describe_log("a").unwrap().partitions[0].compaction.clean;
+    assert!((0..5_000_000).any(|_| progress().get() >= clean), "the log was not compacted");
+    set(false);
+}
+
+#[test]
+fn derived_files_never_return_what_compaction_has_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = DataConfig::Dir(folder.path().join("data"));
+    let mut config = ServerConfig { data, ..ServerConfig::default() };
+    config.housekeeping.interval = Duration::from_millis(10);
+    config.housekeeping.compaction_dirty_percent = 0;
+    let served = Served::start_as(config);
+    let log = LogConfig { partitions: 1, segment_bytes: 1 << 20, ..LogConfig::default() };
+    served.client.create_or_open_log("a", log).unwrap();
+    let query = |sql: &str| {
+        let (mut session, _) = served.session_in(Some(folder.path().to_owned()));
+        served.ask_in(&mut session, sql, Format::Csv).unwrap()
+    };
+    let totals = "SELECT count(*) AS c, sum(n) AS s FROM a";
+    let agree = || {
+        let expected = served.ask(totals, Format::Csv).unwrap();
+        assert_eq!([query(totals), query("SELECT * FROM v")], [&*expected; 2]);
+        expected
+    };
+    append_and_compact(&served, 0..140_000, 1);
+    assert_eq!(query("ANALYZE a"), "count\n131072\n");
+    query(&format!("CREATE MATERIALIZED VIEW v AS {totals}"));
+    assert!(agree().contains("\n140000,"));
+
+    // This supersedes half of the first chunk, and then closes the segments that hold the new versions.
+    append_and_compact(&served, (0..20_000).map(|n| 2 * n).chain(200_000..240_000), 160_000);
+    assert!(
+        query("EXPLAIN SELECT n FROM a").contains("(65536 copied)"),
+        "the second chunk is unchanged"
+    );
+    assert!(!agree().contains("\n200000,"));
+    query("ANALYZE a");
+    assert_eq!(derived_files(&folder.path().join("copies")).len(), 3);
+    agree();
 }

@@ -43,7 +43,7 @@ impl Served {
         served
     }
 
-    fn start_as(config: ServerConfig) -> Self {
+    pub(crate) fn start_as(config: ServerConfig) -> Self {
         let mut config = ServerConfig {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             shards: 1,
