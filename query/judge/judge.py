@@ -1,9 +1,13 @@
 """Run the same queries on the same records in DuckDB and Pyralog, and compare the results.
 
+Pyralog runs each query on three logs: one whose types every query infers again, one whose types are cached, and one
+with most records in a columnar copy.
+
 Usage: judge.py PROGRAM [QUERIES] [SEED]. Prints each query whose results differ, and then exits with code 1.
 """
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -27,6 +31,9 @@ COLUMNS = {
     "tags": "BIGINT[][]",
     "seen": "TIMESTAMPTZ",
 }
+COLD, COPIED = "cold", "copied"
+# A copy has 65,536 offsets. Padding that is deleted afterwards leaves this many of them for the records.
+COPIED_RECORDS = 650
 Row = tuple[str, ...]
 
 
@@ -87,12 +94,31 @@ class Pyralog:
         return rows(answer["rows"])
 
 
+def load(program: str, server: str, lines: list[str]) -> None:
+    """Create the three logs, each with the same records."""
+
+    def run(*arguments: str, text: str = "") -> None:
+        command = [program, *arguments, "--server", server]
+        subprocess.run(command, input=text, text=True, check=True, stdout=subprocess.DEVNULL)
+
+    for log, durability in [(COLD, "written"), (TABLE, "synced")]:
+        run("log", "create", log, "--partitions", "3", "--durability", durability)
+        run("produce", log, text="".join(lines))
+    padding = 2**16 - COPIED_RECORDS
+    run("log", "create", COPIED, "--partitions", "1")
+    run("produce", COPIED, text='{"id":0}\n' * padding + "".join(lines))
+    run("sql", f"ANALYZE {COPIED}")
+    run("log", "truncate", COPIED, "--yes", "--before", str(padding))
+
+
 def main(program: str, questions: int = 1000, seed: int = 1) -> int:
     """Load the records into both systems and compare the results of generated queries."""
     random = Random(seed)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "events.ndjson"
-        file.write_text("\n".join(records(random)) + "\n")
+        lines = [line + "\n" for line in records(random)]
+        file.write_text("".join(lines))
+        os.environ["XDG_CACHE_HOME"] = folder
         duck = duckdb.connect()
         duck.execute("SET TimeZone = 'UTC'")
         duck.execute(f"CREATE TABLE {TABLE} AS SELECT * FROM read_json('{file}', columns = {COLUMNS})")
@@ -100,11 +126,20 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
         serve += ["--redis", "off", "--kafka", "off"]
         serve += ["--data-dir", f"{folder}/data"]
         with started(serve, "listening native") as server:
-            subprocess.run([program, "log", "create", TABLE, "--partitions", "3", "--server", server], check=True)
-            subprocess.run([program, "produce", TABLE, str(file), "--server", server], check=True)
+            load(program, server, lines)
             console = [program, "sql", "--serve", "--listen", "127.0.0.1:0", "--server", server]
             with started(console, "listening console") as url:
-                return compare(Pyralog(url), duck, Questions(random), questions)
+                pyralog = Pyralog(url)
+                assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
+                return compare(pyralog, duck, Questions(random), questions)
+
+
+def attempt(pyralog: Pyralog, sql: str) -> list[Row] | None:
+    """Return the rows of a query, or its error as a row. Return None for an overflow, as DuckDB sums in 128 bits."""
+    try:
+        return pyralog.ask(sql)
+    except ValueError as error:
+        return None if "overflow" in str(error).lower() or "out of range" in str(error) else [(str(error),)]
 
 
 def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questions, count: int) -> int:
@@ -117,18 +152,17 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
         except duckdb.Error:
             refused += 1  # DuckDB failed, for example on an overflow, so there is no reference result.
             continue
-        try:
-            found = pyralog.ask(sql)
-        except ValueError as error:
-            if "overflow" in str(error).lower() or "out of range" in str(error):
-                refused += 1  # DuckDB sums in 128 bits.
-                continue
-            found = [(str(error),)]
-        if found != right:
-            differences += 1
-            other = next((pair for pair in zip(found, right, strict=False) if pair[0] != pair[1]), None)
-            print(f"{sql}\n  {len(found)} rows, DuckDB {len(right)}; first difference: {other}\n")
-    print(f"{count - refused} queries, {differences} results differ from DuckDB's")
+        results = {log: attempt(pyralog, sql.replace(TABLE, log)) for log in (COLD, TABLE, COPIED)}
+        if all(found is None for found in results.values()):
+            refused += 1
+            continue
+        for log, found in results.items():
+            if found != right:
+                differences += 1
+                other = next((pair for pair in zip(found or [], right, strict=False) if pair[0] != pair[1]), None)
+                print(f"{sql}\n  {log}: {len(found or [])} rows, DuckDB {len(right)}; first difference: {other}\n")
+                break
+    print(f"{count} queries: {differences} differ from DuckDB, {refused} overflow or fail in DuckDB")
     return min(differences, 1)
 
 

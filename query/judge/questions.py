@@ -13,6 +13,12 @@ TABLE = "events"
 CODE_NUMBER = "TRY_CAST(code AS DECIMAL(38, 4))"
 
 
+def by_code(value: str, order: str) -> str:
+    """Return the sort expressions that order a mixed value: numbers first, and then text."""
+    number = CODE_NUMBER.replace("code", value)
+    return either("", f"{value} IS NULL, {number} IS NULL {order}, {number} {order}, ") + f"{value} {order}"
+
+
 def either(ours: str, theirs: str) -> str:
     """Mark SQL that differs between Pyralog and DuckDB. Marks must not be nested."""
     return f"«{ours}¦{theirs}»"
@@ -40,6 +46,7 @@ class Questions:
                 f"({left} {self.random.choice('+-*')} {right})",
                 f"coalesce({left}, {right})",
                 f"abs({left})",
+                f"CAST(CAST({left} AS DOUBLE) / 4 AS BIGINT)",
                 f"length({self.text(depth - 1)})",
                 f"CASE WHEN {self.condition(depth - 1)} THEN {left} ELSE {right} END",
             ]
@@ -173,14 +180,13 @@ class Questions:
     def messy(self) -> str:
         """Sort, aggregate, unnest or join the messy fields."""
         order = self.random.choice(["", "DESC "]) + "NULLS LAST"
-        by_code = either("", f"code IS NULL, {CODE_NUMBER} IS NULL {order}, {CODE_NUMBER} {order}, ") + f"code {order}"
         texts = f"max(code) FILTER (WHERE {CODE_NUMBER} IS NULL)"
         largest = either("max(code)", f"coalesce({texts}, arg_max(code, {CODE_NUMBER}))")
         source, kind = f"{TABLE}{self.where()}", self.random.choice(["JOIN", "LEFT JOIN"])
         nearest = self.random.choice(["<", "<=", ">", ">="])
         return self.random.choice(
             [
-                f"SELECT id, code FROM {source} ORDER BY {by_code}, id LIMIT 150",
+                f"SELECT id, code FROM {source} ORDER BY {by_code('code', order)}, id LIMIT 150",
                 f"SELECT id FROM {source} ORDER BY seen {order}, id LIMIT 30",
                 f"SELECT max(big) - min(big) AS d, sum(big) AS s FROM {source} GROUP BY id % 990",
                 f"SELECT small, {largest} AS c, count(DISTINCT big) AS n FROM {source} GROUP BY 1",
@@ -190,10 +196,54 @@ class Questions:
             ]
         )
 
+    def mixed_order(self) -> str:
+        """Order a mixed field or timestamp strings in distinct rows, aggregates, windows, unions and lists."""
+        order = self.random.choice(["", "DESC "]) + "NULLS LAST"
+        source, limit = f"{TABLE}{self.where()}", self.random.randint(1, 9)
+        code, value = by_code("code", order), by_code("v", order)
+        distinct = f"(SELECT DISTINCT is_new, code FROM {source})"
+        listed = either(f"string_agg(DISTINCT code, '|' ORDER BY code {order})", "string_agg(code, '|' ORDER BY ")
+        other = self.random.choice(["coalesce(code, '7')", "nullif(code, '9')", "CASE WHEN is_new THEN code END"])
+        return self.random.choice(
+            [
+                either(
+                    f"SELECT DISTINCT ON (code) code, id FROM {dialects(source)[0]} ORDER BY code {order}, id",
+                    f"SELECT code, min(id) FROM {dialects(source)[1]} GROUP BY 1 ORDER BY {dialects(code)[1]}",
+                )
+                + f" LIMIT {limit}",
+                f"SELECT DISTINCT ON (small) small, id FROM {source} ORDER BY small, {code}, id",
+                f"SELECT is_new, {listed}{either('', dialects(code)[1] + ')')} AS l FROM {distinct} GROUP BY 1",
+                f"SELECT small, array_to_string(array_agg(id ORDER BY {code}, id), ' ') AS l FROM {source} GROUP BY 1",
+                f"SELECT id, rank() OVER (ORDER BY {code}) AS c, rank() OVER (ORDER BY seen) AS s FROM {source}",
+                f"WITH t AS (SELECT id, {other} AS v FROM {source}) SELECT id FROM t ORDER BY {value}, id LIMIT 90",
+                f"SELECT v FROM (SELECT small AS v FROM {source} UNION SELECT code FROM {TABLE}) "
+                f"ORDER BY {value} LIMIT {4 * limit}",
+                f"SELECT id FROM {source} ORDER BY {either('named_struct', 'row')}"
+                + either("('t', seen, 'i', id)", "(seen, id)")
+                + " LIMIT 30",
+            ]
+        )
+
+    def mixed_numbers(self) -> str:
+        """Add the numbers of a mixed field, or compare them in a subquery or a set operation."""
+        source, number = f"{TABLE}{self.where()}", either("code", CODE_NUMBER)
+        numbers = f"FILTER (WHERE {number} {self.random.choice(['> -9', '< 1000'])})"
+        outer = either("e.v", CODE_NUMBER.replace("code", "e.v"))
+        kind = self.random.choice(["INTERSECT", "EXCEPT"])
+        return self.random.choice(
+            [
+                f"SELECT small, CAST(CAST(sum({number}) {numbers} AS DECIMAL(38, 4)) AS TEXT) AS s, "
+                f"avg({number}) {numbers} AS a FROM {source} GROUP BY 1",
+                f"SELECT id FROM (SELECT id, coalesce(code, '7') AS v FROM {source}) e "
+                f"WHERE EXISTS (SELECT 1 FROM {TABLE} o WHERE o.id = e.id AND {outer} > o.small)",
+                f"SELECT CAST(id AS BIGINT) FROM (SELECT id FROM {TABLE} {kind} SELECT {number} FROM {source})",
+            ]
+        )
+
     def next(self) -> str:
         """Return a query of a random kind."""
         kinds: list[Callable[[], str]] = [
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
-            self.messy, self.messy,
+            self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
         ]  # fmt: skip
         return self.random.choice(kinds)()
