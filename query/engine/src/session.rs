@@ -101,8 +101,9 @@ pub struct Session {
     /// The names of the fields of all tables that statements have used.
     field_names: BTreeSet<String>,
     progress: Option<ProgressListener>,
-    cache: QueryCache,
+    pub(crate) cache: QueryCache,
     views: Views,
+    warnings: crate::file::Warnings,
 }
 
 /// A callback that inspects a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
@@ -152,7 +153,6 @@ impl Session {
         options.sql_parser.enable_ident_normalization = false;
         options.sql_parser.collect_spans = true;
         options.explain.physical_plan_only = true;
-        options.execution.parquet.pushdown_filters = true;
         // The check also compares field metadata, which logical and physical expressions propagate differently.
         options.execution.skip_physical_aggregate_schema_check = true;
         let files = Arc::new(Encrypting::new().map_err(|error| explain(&error))?);
@@ -171,6 +171,7 @@ impl Session {
             .chain([rules::lossless(), rules::asof_marker()])
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
+        state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
         let context = SessionContext::new_with_state(state.build());
         let cache = QueryCache::default();
         Ok(Self {
@@ -183,6 +184,7 @@ impl Session {
             progress: None,
             cache,
             views: Views::default(),
+            warnings: bridge::SharedCell::default(),
         })
     }
 
@@ -254,8 +256,8 @@ impl Session {
 
     /// Returns the `DataFusion` context in which statements are planned, with its registered tables.
     #[must_use]
-    pub fn into_context(self) -> SessionContext {
-        self.context
+    pub fn context(&self) -> &SessionContext {
+        &self.context
     }
 
     /// Replaces the session's `DataFusion` context.
@@ -402,7 +404,7 @@ impl Session {
         if !inspect(&plan)? {
             return Ok(0);
         }
-        let mut plan = plan.with_param_values(self.parameters.clone())?;
+        let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
         let export = export.transpose()?.flatten();
         let read = self.execute(plan, has_views, sink).await;

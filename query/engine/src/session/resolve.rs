@@ -11,7 +11,6 @@ use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
 use super::{CATALOG, SCHEMA, Session};
-use crate::copies;
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file};
@@ -46,9 +45,11 @@ impl Session {
             }
             let found = match moment::split(&name) {
                 (log, moment @ Some(_)) => self.find_log(log, moment).await?,
-                _ if is_file(&name, statement) => {
-                    self.find_file(&name).await.map(Some).map_err(|error| explain(&error))?
-                }
+                _ if is_file(&name, statement) => self
+                    .find_file(&name, statement)
+                    .await
+                    .map(Some)
+                    .map_err(|error| explain(&error))?,
                 _ => self.find_log(&name, None).await?,
             };
             if found.is_some() {
@@ -63,12 +64,19 @@ impl Session {
         Ok(tables)
     }
 
-    async fn find_file(&mut self, name: &str) -> Result<ResolvedTable> {
+    /// Returns and clears the warnings about the files that statements have read.
+    pub fn take_warnings(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.warnings).read(Clone::clone)
+    }
+
+    async fn find_file(&mut self, name: &str, statement: &Statement) -> Result<ResolvedTable> {
         if !self.settings.files {
             let text = "this server does not read files: use `pyralog sql` to query them";
             return Err(DataFusionError::Plan(text.to_owned()));
         }
-        let files = Files::find(name, &self.context.runtime_env()).await?;
+        let files =
+            Files::find(name, statement, &self.context.runtime_env(), self.warnings.clone())
+                .await?;
         if let Some(table) = files.binary_table(&self.context.state()).await? {
             return Ok(ResolvedTable::Binary(Arc::new(table)));
         }
@@ -82,8 +90,7 @@ impl Session {
         moment: Option<&str>,
     ) -> Result<Option<ResolvedTable>, Failure> {
         let Some(log) = self.open_log(name, Permission::Read).await? else { return Ok(None) };
-        let folder = copies::folder(&self.settings);
-        let log = log.with_copies(folder.as_deref(), &self.cache.footers).await;
+        let log = log.with_derived_files(self.settings.cache.as_deref(), &self.cache).await;
         let mut log = log.map_err(|error| explain(&external(error)))?;
         if let Some(text) = moment {
             log = log.at(self.moment(text).await?).await?;
