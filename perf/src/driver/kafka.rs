@@ -131,7 +131,7 @@ pub(crate) fn prepare(target: &RunTarget, scenario: &Scenario) -> Result<(), Fai
     remove(target)?;
     let replicas = i16::try_from(scenario.replicas).ok().filter(|it| *it > 0).unwrap_or(-1);
     let (partitions, replicas) = (scenario.partitions.to_be_bytes(), replicas.to_be_bytes());
-    // The zeros are no assignments, no configs, and no dry run.
+    // The zeros encode empty lists of assignments and configs, and turn off the dry run.
     let body =
         [&ONE[..], &string(&target.log()), &partitions, &replicas, &[0; 8], &TIMEOUT_MS, &[0]];
     let clock = Clock::start();
