@@ -63,7 +63,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
-/// Rounds as PostgreSQL and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
+/// Rounds as `PostgreSQL` and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
 /// A literal with a fraction is a decimal in these systems.
 fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
     if data_type.is_decimal() || data_type.is_floating() && value.as_literal().is_some() {
