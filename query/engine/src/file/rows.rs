@@ -47,7 +47,7 @@ struct Column {
     /// The name as a JSON string, followed by a colon.
     key: Vec<u8>,
     format: ColumnFormat,
-    /// Whether the statement uses the column as text.
+    /// Whether the statement parses the column itself, and its points may group thousands.
     is_text: bool,
     is_needed: bool,
     /// The types of the cells so far, for [`Needs::Types`].
@@ -191,7 +191,7 @@ impl Column {
         if cell.is_empty() || (is_numeric || notation.is_some()) && cell.trim().is_empty() {
             return Some("null".into());
         }
-        if self.is_text {
+        if self.is_text && cell.contains('.') {
             return None;
         }
         let is_plain = is_plain_number(cell) || matches!(cell, "true" | "false");

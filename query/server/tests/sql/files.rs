@@ -160,6 +160,7 @@ fn a_doubtful_column_or_row_is_kept_with_a_warning() {
         ("a;b\nx;1.200\ny;3\n", "sum(b)", "4.2", "column `b` has \"1.200\""),
         ("a;b\nx;1.200\ny;3\n", parsed, "1203.0", ""),
         ("a;b\nx;1.200\ny;3,5\n", parsed, "1203.5", ""),
+        ("a;b\n1,5;9\n2;10\n", "max(b) || min(b::text)", "1010", ""),
         ("a,b\nx,\"1,200\"\n", "count(b)", "1", "column `b` is text"),
         ("a,b\nx,$5\ny,$12\n", "max(b)", "$5", "column `b` is text"),
         ("a,b\nx,$5\ny,$12\n", "max(a)", "y", ""),
