@@ -5,14 +5,16 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
-    DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
+    DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, TableScan,
 };
 use datafusion::optimizer::AnalyzerRule;
 
@@ -154,7 +156,8 @@ pub(super) fn output_classes(node: &LogicalPlan, index: usize) -> Classes {
     defining.map_or_else(|| Classes::of(node.schema().field(index)), |it| scope().classes(it))
 }
 
-/// Marks outer references from the outermost query inwards, because a subquery's plan does not contain their source.
+/// Marks outer references and the work tables of recursive queries, whose plans do not contain their source. It proceeds
+/// from the outermost query inwards.
 #[derive(Debug)]
 pub(super) struct MarkOuterReferences;
 
@@ -165,6 +168,7 @@ impl AnalyzerRule for MarkOuterReferences {
                 let lateral = Scope::new(vec![&join.left]).mark_references((*join.right).clone());
                 join.right = Arc::new(lateral?.data);
             }
+            mark_work_table(&mut node)?;
             let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
             node.map_subqueries(|it| Scope::new(inputs.iter().collect()).mark_references(it))
         });
@@ -176,20 +180,66 @@ impl AnalyzerRule for MarkOuterReferences {
     }
 }
 
+/// Gives the recursive term of a recursive query the classes of the rows that the previous iteration has produced.
+fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
+    let LogicalPlan::RecursiveQuery(query) = node else { return Ok(()) };
+    let unmarked = Arc::clone(&query.recursive_term);
+    let mut known: Vec<_> = (0..query.static_term.schema().fields().len())
+        .map(|index| output_classes(&query.static_term, index))
+        .collect();
+    // An iteration can move a value to another column, so repeat until the classes stop growing. A value passes through
+    // each column at most once before that.
+    for _ in 0..=known.len() {
+        let marked = (*unmarked).clone().transform_up_with_subqueries(|node| match &node {
+            LogicalPlan::TableScan(scan)
+                if scan.table_name.table() == query.name && is_work_table(scan) =>
+            {
+                mark_columns(node, &known).map(Transformed::yes)
+            }
+            _ => Ok(Transformed::no(node)),
+        });
+        query.recursive_term = Arc::new(marked?.data);
+        let widen = |(index, old): (usize, &Classes)| {
+            [old.clone(), output_classes(&query.recursive_term, index)].into_iter().collect()
+        };
+        let wider: Vec<Classes> = known.iter().enumerate().map(widen).collect();
+        if std::mem::replace(&mut known, wider) == known {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn is_work_table(scan: &TableScan) -> bool {
+    source_as_provider(&scan.source).is_ok_and(|it| it.is::<CteWorkTable>())
+}
+
 /// Makes the field metadata of a query's result reliable, if the query creates a table.
 pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
     if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan {
-        let columns = table.input.schema().iter().enumerate().map(|(index, column)| {
-            let (classes, field) = (output_classes(&table.input, index), column.1);
-            let value = Expr::Column(column.into());
-            if classes == Classes::of(field) || classes.own() == TextClass::HidesField {
-                return value;
-            }
-            let key = KeyConversion::Reversible.of(&classes, value);
-            KeyConversion::Value.of(&classes, key).alias(field.name())
-        });
-        let marked = LogicalPlanBuilder::from(Arc::clone(&table.input)).project(columns)?;
-        table.input = Arc::new(marked.build()?);
+        let columns = 0..table.input.schema().fields().len();
+        let classes: Vec<_> = columns.map(|index| output_classes(&table.input, index)).collect();
+        table.input = Arc::new(mark_columns((*table.input).clone(), &classes)?);
     }
     Ok(plan)
+}
+
+/// Adds a projection whose field metadata states `classes`, one per column, unless that of `input` already does.
+fn mark_columns(input: LogicalPlan, classes: &[Classes]) -> Result<LogicalPlan> {
+    let schema = Arc::clone(input.schema());
+    let is_marked = |field: &FieldRef, classes: &Classes| {
+        *classes == Classes::of(field) || classes.own() == TextClass::HidesField
+    };
+    if schema.fields().iter().zip(classes).all(|(field, classes)| is_marked(field, classes)) {
+        return Ok(input);
+    }
+    let columns = schema.iter().zip(classes).map(|((table, field), classes)| {
+        let value = Expr::Column((table, field).into());
+        if is_marked(field, classes) {
+            return value;
+        }
+        let key = KeyConversion::Reversible.of(classes, value);
+        KeyConversion::Value.of(classes, key).alias_qualified(table.cloned(), field.name())
+    });
+    LogicalPlanBuilder::from(input).project(columns)?.build()
 }

@@ -280,11 +280,12 @@ fn assert_resident_memory_holds(kinds: &str) {
             }
         }
     }
-    assert!(peak * 100 <= budget * 115, "{kinds}: {} %", peak * 100 / budget);
+    // The usual peak is 112 %, and 170 % without compaction. The margin covers other allocators and address layouts.
+    assert!(peak * 100 <= budget * 135, "{kinds}: {} %", peak * 100 / budget);
 }
 
 #[test]
-fn resident_memory_stays_within_15_percent_while_the_kind_of_value_changes() {
+fn resident_memory_stays_near_the_budget_while_the_kind_of_value_changes() {
     if let Ok(kinds) = std::env::var("PYRALOG_KINDS") {
         return assert_resident_memory_holds(&kinds);
     }
