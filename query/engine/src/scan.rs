@@ -6,6 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::temporal_conversions::timestamp_us_to_datetime;
+use datafusion::common::stats::{Precision, Statistics};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -18,6 +19,7 @@ use datafusion::physical_plan::metrics::{
     BaselineMetrics, Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet,
 };
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
@@ -35,7 +37,7 @@ use crate::error::{TypeMismatch, external};
 use crate::gather::BatchBuilder;
 use crate::json::Kind;
 use crate::limits::BATCH_BYTES_MAX;
-use crate::log::LogScanTask;
+use crate::log::{LogScanTask, PartitionRange};
 use crate::records::{Batch, Part, ScanTask};
 use crate::schema::{Source, TableColumn};
 
@@ -197,6 +199,21 @@ impl ExecutionPlan for Scan {
         });
         let schema = Arc::clone(&self.output.schema);
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches)))
+    }
+
+    /// Estimates the number of rows of a log, so that a join builds its hash table from the smaller input.
+    fn statistics_from_inputs(
+        &self,
+        _: &[Arc<Statistics>],
+        args: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
+        let tasks = args.partition().map_or(&self.tasks[..], |index| &self.tasks[index..=index]);
+        let rows = tasks
+            .iter()
+            .map(|task| Some(task.ranges()?.pieces.iter().map(PartitionRange::len).sum::<u64>()));
+        let rows = rows.sum::<Option<u64>>().and_then(|rows| usize::try_from(rows).ok());
+        let rows = rows.map_or(Precision::Absent, Precision::Inexact);
+        Ok(Arc::new(Statistics::new_unknown(&self.output.schema).with_num_rows(rows)))
     }
 
     fn supports_limit_pushdown(&self) -> bool {

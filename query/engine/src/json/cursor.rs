@@ -145,6 +145,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a string.
+    #[inline]
     pub(crate) fn text(&mut self) -> Result<Text<'a>, Malformed> {
         let [b'"', inside @ ..] = self.rest else { return Err(Malformed) };
         let (mut end, mut is_escaped) = (0, false);
@@ -178,6 +179,19 @@ impl<'a> Cursor<'a> {
         }
         let name = self.text()?;
         if self.take(b':') { Ok(Some(name)) } else { Err(Malformed) }
+    }
+
+    /// Works like [`Cursor::field`] if the next field is `name` without whitespace or escapes, but is much faster.
+    /// Otherwise it consumes nothing and returns `None`.
+    pub(crate) fn expected_field(&mut self, name: &str, is_first: &mut bool) -> Option<()> {
+        let rest = if *is_first { self.rest } else { self.rest.strip_prefix(b",")? };
+        let (found, rest) = rest.strip_prefix(b"\"")?.split_at_checked(name.len())?;
+        let rest = rest.strip_prefix(b"\":")?;
+        let is_same = |(a, b): (&u8, u8)| *a == b && !matches!(b, b'"' | b'\\');
+        found.iter().zip(name.bytes()).all(is_same).then(|| {
+            (self.rest, *is_first) = (rest, false);
+            self.skip_space();
+        })
     }
 
     /// Returns whether another item follows, in an array whose `[` has been consumed.

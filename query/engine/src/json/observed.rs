@@ -75,8 +75,16 @@ impl ObservedFields {
         if !cursor.take(b'{') {
             return Err(Malformed);
         }
-        while let Some(name) = cursor.field(&mut is_first)? {
+        loop {
             // Most records have their fields in the same order, so the search starts after the last match.
+            if let Some((name, observed)) = self.0.get_mut(next)
+                && cursor.expected_field(name, &mut is_first).is_some()
+            {
+                next += 1;
+                observed.observe(cursor, depth + 1)?;
+                continue;
+            }
+            let Some(name) = cursor.field(&mut is_first)? else { return Ok(fits) };
             let mut index = (next..self.0.len()).chain(0..next).find(|at| name.is(&self.0[*at].0));
             if index.is_none() {
                 let name = name.decoded();
@@ -90,7 +98,6 @@ impl ObservedFields {
                 cursor.raw()?;
             }
         }
-        Ok(fits)
     }
 
     fn position_or_add(&mut self, name: &str, fields_max: usize) -> Option<usize> {
@@ -123,8 +130,11 @@ impl Observed {
         match cursor.peek() {
             b'"' => {
                 let text = cursor.text()?.raw;
-                if !matches!(self.scalar, Kind::Time | Kind::Mixed) {
-                    self.scalar.widen(if is_timestamp(text) { Kind::Time } else { Kind::Text });
+                match self.scalar {
+                    Kind::Time | Kind::Mixed => {}
+                    _ if is_timestamp(text) => self.scalar.widen(Kind::Time),
+                    Kind::Text => {}
+                    _ => self.scalar.widen(Kind::Text),
                 }
             }
             b'{' | b'[' => {
