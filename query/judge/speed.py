@@ -2,19 +2,21 @@
 
 Usage: speed.py PROGRAM [EVENTS]. Measures raw text (a JSON Lines file and a log), then columnar data (a DuckDB
 table and the log's copies). PROGRAM is a release build of `pyralog`, with `pyralog-query` in the same directory.
+The first query on raw text includes schema inference.
 """
 
 import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from random import Random
-from time import perf_counter
 
 import duckdb
 from judge import Pyralog, started
+from timing import compare, log_server, report, total
 
 ROUNDS = 3
 KINDS = ["like", "like", "like", "follow", "follow", "post", "post", "share", "block"]
@@ -52,33 +54,23 @@ def events(count: int) -> Iterator[str]:
         )
 
 
-def seconds(ask: Callable[[str], object], table: str, hour: str) -> list[float]:
-    """Time each query."""
-    times = []
-    for sql in questions(table, hour):
-        began = perf_counter()
-        ask(sql)
-        times.append(perf_counter() - began)
-    return times
-
-
-def compare(name: str, ours: Callable[[], list[float]], theirs: Callable[[], list[float]]) -> None:
-    """Run both systems alternately, and print the best time of each query."""
-    rounds = [(ours(), theirs()) for _ in range(ROUNDS)]
-    best = [[min(times) for times in zip(*side, strict=True)] for side in zip(*rounds, strict=True)]
-    shown = ["  ".join(f"{time:.3f}" for time in side) + f"  total {sum(side):.2f} s" for side in best]
-    print(f"{name}\n  Pyralog  {shown[0]}\n  DuckDB   {shown[1]}\n  {sum(best[1]) / sum(best[0]):.2f} times as fast")
-
-
 def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, table: str) -> None:
     """Compare a newly started query server with this DuckDB table."""
+    ours = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
+    theirs = questions(table, "hour(make_timestamp(time_us))")
     with started([*command, "--serve", "--listen", "127.0.0.1:0"], "console") as url:
-        pyralog = Pyralog(url)
-        compare(
-            name,
-            lambda: seconds(pyralog.ask, "events", "date_part('hour', to_timestamp_micros(time_us))"),
-            lambda: seconds(lambda sql: duck.execute(sql).fetchall(), table, "hour(make_timestamp(time_us))"),
-        )
+        ask, reference = Pyralog(url).ask, partial(fetch, duck)
+        compare(f"{name} first", partial(ask, ours[0]), partial(reference, theirs[0]), 1)
+        times = [
+            compare(f"{name} {index + 1}", partial(ask, ours[index]), partial(reference, theirs[index]), ROUNDS)
+            for index in range(len(ours))
+        ]
+        report(f"{name} total", *(total(list(side)) for side in zip(*times, strict=True)))
+
+
+def fetch(duck: duckdb.DuckDBPyConnection, sql: str) -> object:
+    """Run a statement in DuckDB."""
+    return duck.execute(sql).fetchall()
 
 
 def main(program: str, count: int = 1_000_000) -> None:
@@ -89,19 +81,15 @@ def main(program: str, count: int = 1_000_000) -> None:
             out.writelines(events(count))
         duck = duckdb.connect(f"{folder}/duck")
         duck.execute("SET threads = 2")
-        serve = [program, "serve", "--log-level", "warn", "--listen", "127.0.0.1:0", "--http", "off"]
-        with started([*serve, "--data-dir", f"{folder}/data"], "listening native") as server:
+        with log_server(program, folder) as server:
             subprocess.run([program, "log", "create", "events", "--partitions", "1", "--server", server], check=True)
             subprocess.run([program, "produce", "events", str(file), "--server", server], check=True)
             sql = [program, "sql", "--server", server]
             os.environ["XDG_CACHE_HOME"] = "/proc/none"  # An unwritable cache directory disables copies.
-            measure("raw text", sql, duck, f"read_json('{file}')")
+            measure("raw", sql, duck, f"read_json('{file}')")
             os.environ["XDG_CACHE_HOME"] = folder
-            began = perf_counter()
-            duck.execute(f"CREATE TABLE events AS SELECT * FROM read_json('{file}')")
-            loaded = perf_counter()
-            subprocess.run([*sql, "ANALYZE events"], check=True)
-            print(f"copies written in {perf_counter() - loaded:.1f} s, DuckDB's table in {loaded - began:.1f} s")
+            analyze = partial(subprocess.run, [*sql, "ANALYZE events"], check=True)
+            compare("to columns", analyze, partial(fetch, duck, f"CREATE TABLE events AS FROM read_json('{file}')"), 1)
             measure("columns", sql, duck, "events")
 
 

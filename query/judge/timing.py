@@ -1,0 +1,62 @@
+"""Wall time and CPU time of benchmark steps, and the log server that the benchmarks share."""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from time import perf_counter
+from typing import NamedTuple
+
+from judge import started
+
+
+class Timing(NamedTuple):
+    """The seconds that a step has taken."""
+
+    wall: float
+    cpu: float
+
+    def __str__(self) -> str:
+        """Format both times with a fixed width."""
+        return f"{self.wall:6.2f} s ({self.cpu:6.2f} s CPU)"
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of this process, which contains DuckDB, and of its running and finished children."""
+    children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
+    fields = [Path(f"/proc/{child}/stat").read_text().rsplit(")", 1)[1].split() for child in children]
+    return sum(os.times()[:4]) + sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def timed(step: Callable[[], object]) -> Timing:
+    """Run a step and return its times."""
+    wall, cpu = perf_counter(), cpu_seconds()
+    step()
+    return Timing(perf_counter() - wall, cpu_seconds() - cpu)
+
+
+def total(timings: list[Timing]) -> Timing:
+    """Add up the times of several steps."""
+    return Timing(sum(it.wall for it in timings), sum(it.cpu for it in timings))
+
+
+def report(name: str, ours: Timing, theirs: Timing) -> None:
+    """Print the times of both systems, and how many times as long Pyralog has taken."""
+    ratios = f"{ours.wall / theirs.wall:.2f} ({ours.cpu / max(theirs.cpu, 0.01):.2f} CPU)"
+    print(f"{name:14}  Pyralog {ours}  DuckDB {theirs}  ratio {ratios}", flush=True)
+
+
+def compare(name: str, ours: Callable[[], object], theirs: Callable[[], object], rounds: int) -> tuple[Timing, Timing]:
+    """Run a step on both systems alternately. Print and return the best times."""
+    times = [(timed(ours), timed(theirs)) for _ in range(rounds)]
+    best = min(it[0] for it in times), min(it[1] for it in times)
+    report(name, *best)
+    return best
+
+
+@contextmanager
+def log_server(program: str, folder: str) -> Iterator[str]:
+    """Start a log server and yield its address."""
+    serve = [program, "serve", "--log-level", "warn", "--data-dir", f"{folder}/data", "--listen", "127.0.0.1:0"]
+    with started([*serve, "--http", "off", "--redis", "off", "--kafka", "off"], "listening native") as server:
+        yield server
