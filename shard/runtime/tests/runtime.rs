@@ -13,7 +13,6 @@ mod child;
 #[path = "runtime/file.rs"]
 mod file;
 #[cfg(test)]
-#[cfg(test)]
 #[path = "runtime/harness.rs"]
 mod harness;
 #[cfg(test)]
@@ -37,6 +36,7 @@ mod offload;
 #[cfg(test)]
 #[path = "runtime/reactor.rs"]
 mod reactor;
+#[cfg(test)]
 #[path = "runtime/short_io.rs"]
 mod short_io;
 #[cfg(test)]

@@ -162,6 +162,8 @@ fn a_lost_index_is_made_again_and_a_served_directory_is_left_alone() {
     let whole = std::fs::read(&index).unwrap();
     flip(&index, 30);
     let served = RunningTestServer::start(data.path(), &[]);
+    // The files of a partition stay clean until its first append.
+    served.run_with(&["produce", "events"], b"one\n").text();
     let found = inspect(data.path(), &["--verify"]).text();
     assert!(found.contains("open, or not closed cleanly"), "{found}");
     let message = inspect(data.path(), &["--repair", "--yes"]).failed(1);

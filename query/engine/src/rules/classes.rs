@@ -199,10 +199,10 @@ fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
             _ => Ok(Transformed::no(node)),
         });
         query.recursive_term = Arc::new(marked?.data);
-        let widen = |(index, old): (usize, &Classes)| {
+        let combine = |(index, old): (usize, &Classes)| {
             [old.clone(), output_classes(&query.recursive_term, index)].into_iter().collect()
         };
-        let wider: Vec<Classes> = known.iter().enumerate().map(widen).collect();
+        let wider: Vec<Classes> = known.iter().enumerate().map(combine).collect();
         if std::mem::replace(&mut known, wider) == known {
             break;
         }

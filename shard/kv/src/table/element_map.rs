@@ -113,12 +113,10 @@ impl<K: Deref<Target = [u8]> + Any, V: Any> ElementMap<K, V> {
 
     /// Moves an entry to the index `to`, and keeps the order of the others. This takes linear time.
     pub(super) fn shift(&mut self, from: usize, to: usize) {
-        if from < to {
-            self.entries[from..=to].rotate_left(1);
-        } else if to < from {
-            self.entries[to..=from].rotate_right(1);
-        } else {
-            return;
+        match from.cmp(&to) {
+            std::cmp::Ordering::Less => self.entries[from..=to].rotate_left(1),
+            std::cmp::Ordering::Greater => self.entries[to..=from].rotate_right(1),
+            std::cmp::Ordering::Equal => return,
         }
         for Slot { index, .. } in &mut self.table {
             *index = match *index {

@@ -247,7 +247,6 @@ fn collections_that_are_relocated_during_eviction_stay_unchanged() {
 }
 
 /// Returns the resident memory of this process in bytes, without mapped files.
-#[expect(clippy::disallowed_methods, reason = "the test does not run on a core")]
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();

@@ -75,7 +75,7 @@ pub(super) struct Completion {
 pub(super) struct OperationKey(usize);
 
 pub(super) struct Ring {
-    ring: RefCell<IoUring>,
+    kernel: RefCell<IoUring>,
     /// The entries that wait for the next [`Self::enter`]. The kernel's own queue has a fixed size.
     queued: RefCell<VecDeque<squeue::Entry>>,
     operations: RefCell<Slab<(Operation, Rc<dyn Owner>)>>,
@@ -125,7 +125,7 @@ impl Ring {
             _ => (builder.build(depth)?, None),
         };
         let (queued, operations) = Default::default();
-        Ok(Self { ring: RefCell::new(ring), queued, operations, buffers })
+        Ok(Self { kernel: RefCell::new(ring), queued, operations, buffers })
     }
 
     /// Returns whether [`Operation::Receive`] and [`Operation::Send`] are available.
@@ -169,7 +169,7 @@ impl Ring {
 
     /// Returns whether [`Self::enter`] has anything to submit or to complete.
     pub(super) fn has_work(&self) -> bool {
-        let mut ring = self.ring.borrow_mut();
+        let mut ring = self.kernel.borrow_mut();
         let (_, submissions, completions) = ring.split();
         !(self.queued.borrow().is_empty() && submissions.is_empty() && completions.is_empty())
             || submissions.taskrun()
@@ -192,7 +192,7 @@ impl Ring {
 
     /// Makes one system call. Returns `false`, without waiting, if the queued entries did not all fit.
     fn submit(&self, wait: Duration) -> bool {
-        let (mut ring, mut queued) = (self.ring.borrow_mut(), self.queued.borrow_mut());
+        let (mut ring, mut queued) = (self.kernel.borrow_mut(), self.queued.borrow_mut());
         let has_no_iowait = ring.params().is_feature_no_iowait();
         let mut submissions = ring.submission();
         // SAFETY: An entry refers to its operation's descriptor and buffer, which `operations` holds until the last
@@ -218,7 +218,7 @@ impl Ring {
     }
 
     fn next_completion(&self) -> Option<cqueue::Entry> {
-        self.ring.borrow_mut().completion().next()
+        self.kernel.borrow_mut().completion().next()
     }
 
     fn dispatch(&self, entry: &cqueue::Entry) {

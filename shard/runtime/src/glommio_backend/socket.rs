@@ -207,7 +207,9 @@ impl Stream {
         }
         let len = parts.iter().map(|part| part.len()).sum::<usize>();
         if ring.serves_sockets() && output.queued.len() + len <= QUEUED_SEND_BYTES_MAX {
-            parts.iter().for_each(|part| output.queued.extend_from_slice(part));
+            for part in parts {
+                output.queued.extend_from_slice(part);
+            }
             connection.send_queued(&mut output);
             return Poll::Ready(Ok(len));
         }
@@ -341,14 +343,19 @@ impl Connection {
         input.received.extend(received);
         let is_excessive = match result {
             Ok(count) => count >= RECEIVE_BUFFER_BYTES || input.received.len() >= HELD_BUFFERS_MAX,
-            Err(error) => match Errno::from_io_error(&error) {
-                // Without a free buffer, the next receive would fail at once.
-                Some(Errno::NOBUFS | Errno::CANCELED) => true,
-                _ => {
-                    input.error = Some(error);
-                    false
-                }
-            },
+            // Without a free buffer, the next receive would fail at once.
+            Err(error)
+                if matches!(
+                    Errno::from_io_error(&error),
+                    Some(Errno::NOBUFS | Errno::CANCELED)
+                ) =>
+            {
+                true
+            }
+            Err(error) => {
+                input.error = Some(error);
+                false
+            }
         };
         if ended.is_some() {
             (input.pending, input.is_drained) = (None, false);
@@ -376,7 +383,7 @@ impl Owner for Connection {
             ) => self.complete_output(operation, completion.result),
             // The result of a poll is a set of events, and the next read reports any error.
             Some(Operation::Poll(_)) => {
-                self.complete_read(Completion { result: Ok(0), ..completion })
+                self.complete_read(Completion { result: Ok(0), ..completion });
             }
             _ => self.complete_read(completion),
         }

@@ -333,8 +333,7 @@ fn bytes_stay_in_order_when_small_and_large_transfers_alternate_and_calls_are_dr
             });
             let (mut received, mut buffer) = (Vec::new(), vec![0; 300_000]);
             loop {
-                match server.read(&mut buffer[..size(&mut random) * 4 % 299_999 + 1]).now_or_never()
-                {
+                match server.read(&mut buffer[..=size(&mut random) * 4 % 299_999]).now_or_never() {
                     Some(Ok(0)) => break,
                     Some(count) => received.extend_from_slice(&buffer[..count.unwrap()]),
                     None => yield_now().await,
