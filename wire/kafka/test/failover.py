@@ -156,7 +156,8 @@ def transact(cluster: Cluster, history: History) -> None:
                 producer.commit_transaction(DEADLINE)
                 history.committed.append(value)
                 continue
-            producer.flush(0.2)
+            # librdkafka does not resend during an abort, so a record in flight to a killed node would block the abort.
+            producer.flush(DEADLINE)
         except KafkaException as error:
             if not error.args[0].txn_requires_abort():
                 raise

@@ -108,7 +108,7 @@ keys! {
     "encryption.command" = "", Kind::File;
     /// Name of the master key for all new logs. Empty = encrypt only logs created with --encrypt.
     "encryption.default" = "", Kind::File;
-    /// Budget of the buffers for direct I/O, which grow with the load. They also hold the tail caches.
+    /// Budget of the buffers for direct I/O. They also hold the tail caches.
     "memory.io_bytes" = "256MiB", Kind::Size { min: 1 << 20, max: 64 << 30 };
     /// Budget for appends in progress. When it is full, the server returns `busy`; clients wait.
     "memory.in_flight_bytes_max" = "128MiB",
