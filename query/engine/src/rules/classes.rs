@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
-use datafusion::datasource::source_as_provider;
+use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
@@ -190,13 +190,27 @@ fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
     // An iteration can move a value to another column, so repeat until the classes stop growing. A value passes through
     // each column at most once before that.
     for _ in 0..=known.len() {
-        let marked = (*unmarked).clone().transform_up_with_subqueries(|node| match &node {
-            LogicalPlan::TableScan(scan)
-                if scan.table_name.table() == query.name && is_work_table(scan) =>
+        let first = mark_columns((*query.static_term).clone(), &known)?;
+        let fields = first.schema().fields().iter().map(|it| (**it).clone().with_nullable(true));
+        let schema = Arc::new(Schema::new_with_metadata(
+            fields.collect::<Vec<_>>(),
+            first.schema().metadata().clone(),
+        ));
+        let source = provider_as_source(Arc::new(CteWorkTable::new(&query.name, schema)));
+        let marked = (*unmarked).clone().transform_up_with_subqueries(|node| match node {
+            LogicalPlan::TableScan(it)
+                if it.table_name.table() == query.name && is_work_table(&it) =>
             {
-                mark_columns(node, &known).map(Transformed::yes)
+                let scan = LogicalPlanBuilder::scan_with_filters_fetch(
+                    it.table_name,
+                    Arc::clone(&source),
+                    it.projection,
+                    it.filters,
+                    it.fetch,
+                );
+                scan?.build().map(Transformed::yes)
             }
-            _ => Ok(Transformed::no(node)),
+            node => Ok(Transformed::no(node)),
         });
         query.recursive_term = Arc::new(marked?.data);
         let widen = |(index, old): (usize, &Classes)| {
@@ -206,6 +220,10 @@ fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
         if std::mem::replace(&mut known, wider) == known {
             break;
         }
+    }
+    // `DataFusion` requires the same field metadata in both terms.
+    for term in [&mut query.static_term, &mut query.recursive_term] {
+        *term = Arc::new(mark_columns((**term).clone(), &known)?);
     }
     Ok(())
 }
