@@ -4,7 +4,10 @@ mod asof;
 mod classes;
 mod comparison;
 mod overflow;
+mod parameters;
 mod regex;
+mod sets;
+mod subquery;
 mod sum;
 mod unnest;
 
@@ -23,12 +26,15 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::mark_table_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
+pub(crate) use parameters::mixed_bounds;
+pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};
 pub(crate) use sum::sum_placeholders;
 
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
+        Arc::new(Rule("correlated_subquery", subquery::rewrite_correlated)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
@@ -37,6 +43,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
+        Arc::new(Rule("three_valued_in", subquery::rewrite_in)),
     ]
 }
 

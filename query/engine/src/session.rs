@@ -44,7 +44,7 @@ use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
+use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
 use crate::stores::Stores;
 pub use crate::syntax::parse;
 use crate::usage::{Ambiguous, Extent, Usage};
@@ -114,6 +114,8 @@ pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> +
 pub struct Description {
     /// The type of each parameter by name (`$1`), or `None` if the type cannot be inferred.
     pub arguments: BTreeMap<String, Option<DataType>>,
+    /// The parameters that are only bounds of mixed values, as in `status > $1`. They can be numbers or text.
+    pub mixed_bounds: BTreeSet<String>,
     /// The columns of the result.
     pub schema: SchemaRef,
 }
@@ -280,7 +282,9 @@ impl Session {
             for name in limits(plan) {
                 arguments.insert(name, Some(DataType::Int64));
             }
-            described = Some(Description { arguments, schema: Arc::clone(plan.schema().inner()) });
+            let mixed_bounds = rules::mixed_bounds(plan).map_err(|error| explain(&error))?;
+            let schema = Arc::clone(plan.schema().inner());
+            described = Some(Description { arguments, mixed_bounds, schema });
             Ok(false)
         };
         self.run_on(&statement, &mut tables, &mut inspect, &mut CollectedRows::default()).await?;
@@ -509,9 +513,10 @@ impl Session {
     /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
     pub(crate) async fn plan(&self, mut statement: Statement) -> Result<LogicalPlan> {
         let state = self.context.state();
+        visit(&mut statement, &mut rules::SeparateImplicitCasts);
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {
-                Ok(plan) => return Ok(plan),
+                Ok(plan) => return rules::correct_set_operations(plan),
                 Err(error) => error,
             };
             let DataFusionError::SchemaError(missing, _) = error.find_root() else {
@@ -546,7 +551,7 @@ impl Session {
                 return Err(error); // The name was quoted, so it is case-sensitive.
             }
         }
-        state.statement_to_plan(statement).await
+        rules::correct_set_operations(state.statement_to_plan(statement).await?)
     }
 
     pub(crate) fn settings(&self) -> &Settings {

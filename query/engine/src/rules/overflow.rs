@@ -129,11 +129,18 @@ impl ScalarUDFImpl for CheckedArithmetic {
 /// Returns the function `lossless(converted, original)`. It returns `converted`, but fails if that is a different number
 /// than `original`.
 pub(crate) fn lossless() -> ScalarUDF {
-    Lossless(Signature::any(2, Volatility::Immutable)).into()
+    lossless_with_hint(
+        "declare a wider type, or convert the value explicitly: n BIGINT AS (round(n))",
+    )
+}
+
+/// Returns [`lossless`] with a different hint in its error.
+pub(super) fn lossless_with_hint(hint: &'static str) -> ScalarUDF {
+    Lossless(Signature::any(2, Volatility::Immutable), hint).into()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Lossless(Signature);
+struct Lossless(Signature, &'static str);
 
 impl ScalarUDFImpl for Lossless {
     fn name(&self) -> &'static str {
@@ -172,8 +179,8 @@ impl ScalarUDFImpl for Lossless {
             let (value, data_type) =
                 (array_value_to_string(&original, row)?, converted.data_type());
             return exec_err!(
-                "the value {value} does not fit a column of the type {data_type}\n\
-                 declare a wider type, or convert the value explicitly: n BIGINT AS (round(n))"
+                "the value {value} does not fit a column of the type {data_type}\n{}",
+                self.1
             );
         }
         Ok(ColumnarValue::Array(converted))

@@ -52,7 +52,7 @@ pub(super) enum Output {
     Rows(Forms),
     /// Only the `RowDescription` message of the result.
     Columns(Forms),
-    /// The inferred OIDs of this many parameters, as big-endian integers.
+    /// The inferred OIDs of this many parameters, as big-endian integers. A bound of mixed values has [`oid::UNKNOWN`].
     ParameterTypes(usize),
 }
 
@@ -157,8 +157,10 @@ impl Query {
                 return pipe.write_all(&row_description(&schema, &forms)).map_err(unwritable);
             }
             (Output::ParameterTypes(count), Some(statement)) => {
-                let types = session.describe(statement).await?.arguments;
-                let oids = (1..=count).map(|number| match types.get(&format!("${number}")) {
+                let described = session.describe(statement).await?;
+                let names = (1..=count).map(|number| format!("${number}"));
+                let oids = names.map(|name| match described.arguments.get(&name) {
+                    _ if described.mixed_bounds.contains(&name) => oid::UNKNOWN,
                     Some(Some(data_type)) if !data_type.is_null() => type_of(data_type).0,
                     _ => oid::UNSPECIFIED,
                 });

@@ -104,6 +104,11 @@ fn json_functions_read_text_and_structs() {
 }
 
 #[test]
+fn subqueries_and_set_operations_follow_the_standard() {
+    golden("subqueries.slt");
+}
+
+#[test]
 fn unnest_and_asof_joins_are_planned() {
     golden("joins.slt");
 }

@@ -59,6 +59,22 @@ fn parameters_and_results_use_the_binary_format() {
 }
 
 #[test]
+fn an_untyped_bound_of_a_mixed_column_can_be_a_number() {
+    connected(&[r#"{"st":200}"#, r#"{"st":"timeout"}"#, r#"{"st":1000}"#], async |client| {
+        for (condition, value, expected) in [
+            ("st > $1", "300", "1000"),
+            ("st BETWEEN $1 AND 5000", "200.5", "1000"),
+            ("st > $1", "s", "timeout"),
+            ("st > $1::text", "300", "timeout"),
+        ] {
+            let sql = format!("SELECT st FROM access WHERE {condition}");
+            let row = client.query_one(&sql, &[&value]).await.unwrap();
+            assert_eq!(row.get::<_, &str>(0), expected, "{condition}");
+        }
+    });
+}
+
+#[test]
 fn a_simple_query_can_have_several_statements() {
     connected(&LINES, async |client| {
         client.simple_query("BEGIN; SET statement_timeout = 0").await.unwrap();

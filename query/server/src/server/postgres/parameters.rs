@@ -198,7 +198,7 @@ fn array_elements(text: &str) -> Option<Vec<Option<Bytes>>> {
 }
 
 /// Parses a decimal number into the smallest type that holds it exactly. `NaN` and infinities become floats.
-fn decimal(text: &str) -> Option<ScalarValue> {
+pub(super) fn decimal(text: &str) -> Option<ScalarValue> {
     let float: f64 = text.parse().ok()?;
     if !text.contains(|it: char| it.is_ascii_digit()) {
         return Some(float.into());

@@ -9,7 +9,7 @@ use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::sql::parser::Statement;
 
 use super::fields::Fields;
-use super::parameters::Decoder;
+use super::parameters::{Decoder, decimal};
 use super::statement::{
     Command, Prepared, TypeHints, column_types, needs_inference, stated_types, translate,
 };
@@ -93,6 +93,13 @@ impl Connection {
                 let interval = Decoder { oid: oid::INTERVAL, ..decoder }.decode(value);
                 interval.ok().filter(|_| is_inferred_time).ok_or(failure)
             })?);
+        }
+        for &index in statement.mixed_bounds.get().into_iter().flatten() {
+            let number = parameters[index].try_as_str().flatten().and_then(decimal);
+            // Words such as `nan` and `inf` remain text.
+            if let Some(number) = number.filter(|it| it.data_type().is_decimal()) {
+                parameters[index] = number;
+            }
         }
         Ok(self.add_portal(name, Portal::new(statement, parameters, fields.shorts()?))?)
     }
@@ -241,9 +248,15 @@ impl Connection {
                 }
                 Err(stop) => return Err(stop),
             };
-        let mut floats = Vec::new();
+        let (mut floats, mut mixed_bounds) = (Vec::new(), Vec::new());
         for (index, known) in types.iter_mut().enumerate() {
             let mut oid = inferred.long()?;
+            if oid == oid::UNKNOWN {
+                oid = oid::TEXT;
+                if *known == oid::UNSPECIFIED && !arrays.contains(&index) {
+                    mixed_bounds.push(index);
+                }
+            }
             if matches!(oid, oid::FLOAT4 | oid::FLOAT8)
                 && needs_inference(*known)
                 && *known != oid::UNSPECIFIED
@@ -258,6 +271,7 @@ impl Connection {
             }
         }
         prepared.floats.get_or_init(|| floats);
+        prepared.mixed_bounds.get_or_init(|| mixed_bounds);
         Ok(types)
     }
 

@@ -48,6 +48,8 @@ pub(super) struct Prepared {
     /// The `numeric` parameters that are compared or combined with a float. `PostgreSQL` converts these to floats, whereas the
     /// engine would convert the float to a decimal, which can overflow or lose digits.
     pub(super) floats: OnceLock<Vec<usize>>,
+    /// The untyped parameters that are bounds of mixed values. Their type is text, but a number is compared as a number.
+    pub(super) mixed_bounds: OnceLock<Vec<usize>>,
     /// Set once the client has described the statement itself, instead of only its portals.
     pub(super) is_described: OnceLock<()>,
     /// The column types that the client has last received.
@@ -88,6 +90,7 @@ impl Prepared {
             declared_types,
             types,
             floats: OnceLock::new(),
+            mixed_bounds: OnceLock::new(),
             is_described,
             columns: SharedCell::default(),
         })
