@@ -1,7 +1,7 @@
 //! The `kafka` driver, which sends each arrival as one uncompressed batch with `acks=all` and without a producer id.
 //!
-//! Producer i writes to the leader of partition i modulo the number of partitions. Each request uses one fixed version,
-//! which Pyralog and Apache Kafka 2.1 to 4 support.
+//! Producer i writes to the leader of partition i modulo the number of partitions. Each request uses one fixed version.
+//! Pyralog and Apache Kafka 2.1 to 4 support these versions.
 
 use std::net::TcpStream;
 use std::time::Duration;

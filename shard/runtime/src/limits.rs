@@ -43,7 +43,7 @@ pub const RECEIVE_BUFFERS: u16 = 512;
 /// Size in bytes of a provided buffer. Copying this much out of it costs about as much as a system call.
 pub const RECEIVE_BUFFER_BYTES: usize = 8 << 10;
 
-/// Maximum bytes that a connection queues behind its send in progress. A larger write is not copied, for the reason
+/// Maximum bytes that a connection queues while a send is in progress. A larger write is not copied, for the reason
 /// given at [`RECEIVE_BUFFER_BYTES`].
 pub const QUEUED_SEND_BYTES_MAX: usize = 8 << 10;
 
