@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use pyralog_client::{Client, ClientConfig, ClientError, Security};
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -150,6 +151,17 @@ pub async fn bounded(
                 .hint("this is a bug; include the panic message above when you report it"))
         }),
     }
+}
+
+/// Calls `action` when the process receives SIGTERM, on a thread that no query can block.
+///
+/// # Errors
+/// Fails if the operating system cannot provide the thread or the signal handler.
+pub fn on_terminate(action: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_io().build()?;
+    let mut signals = runtime.block_on(async { signal(SignalKind::terminate()) })?;
+    let wait = move || runtime.block_on(signals.recv()).map(|()| action());
+    std::thread::Builder::new().spawn(wait).map(drop)
 }
 
 /// Sleeps briefly, so that another process can make progress.

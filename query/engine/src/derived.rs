@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use crate::limits::{SPAN_LEVEL_MAX, SPAN_PARTS, SPAN_RECORDS};
 use crate::log::PartitionRange;
+pub use storage::remove_encrypted_files;
 pub(crate) use storage::{DerivedFile, DerivedReader, DerivedRoot, lock, remove_folders};
 
 /// A range of offsets that may have a file.

@@ -54,3 +54,4 @@ mod usage;
 mod views;
 
 pub use copies::parquet_properties;
+pub use derived::remove_encrypted_files;

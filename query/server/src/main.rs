@@ -12,7 +12,9 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use pyralog_auth::tls::Certificate;
+use pyralog_engine::bridge::on_terminate;
 use pyralog_engine::limits::STACK_BYTES;
+use pyralog_engine::remove_encrypted_files;
 use pyralog_query::output::{Format, Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
 use terminal_size::{Width, terminal_size_of};
@@ -21,6 +23,9 @@ use args::Args;
 
 /// The nice value of the process. Queries run at low priority, so that they do not slow a log server on the same host.
 const NICE: i32 = 15;
+
+/// The exit code of an unfinished statement after SIGTERM, which a shell also reports for a process that the signal kills.
+const TERMINATED: i32 = 128 + 15;
 
 fn main() -> ExitCode {
     rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
@@ -31,7 +36,9 @@ fn main() -> ExitCode {
 
 fn run_and_report() -> ExitCode {
     let args = Args::parse();
-    let Err((failure, sql)) = run(&args) else { return ExitCode::SUCCESS };
+    let result = run(&args);
+    remove_encrypted_files();
+    let Err((failure, sql)) = result else { return ExitCode::SUCCESS };
     if failure.status() != Status::Ok {
         report_failure(&args, &failure, &sql);
     }
@@ -42,6 +49,14 @@ fn run_and_report() -> ExitCode {
 fn run(args: &Args) -> Result<(), (Failure, String)> {
     let without_sql = |failure| (failure, String::new());
     let settings = args.settings().map_err(without_sql)?;
+    let code = if args.http.serve { 0 } else { TERMINATED };
+    let handled = on_terminate(move || {
+        remove_encrypted_files();
+        std::process::exit(code);
+    });
+    handled.map_err(|error| {
+        without_sql(Failure::new(Status::Failure, format!("cannot wait for signals: {error}")))
+    })?;
     if args.http.serve {
         return serve(args, settings).map_err(without_sql);
     }
@@ -60,7 +75,7 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     statements(args, &settings, &sql, &mut printer).map_err(|failure| (failure, sql))
 }
 
-/// Serves queries and the console until Ctrl-C.
+/// Serves queries and the console until Ctrl-C or SIGTERM.
 fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
     let (server, bridge) = (args.http.settings()?, bridge(&settings)?);
     let (certificate, name) = (server.certificates.current(), server.names.first().cloned());

@@ -8,13 +8,14 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use datafusion::parquet::errors::ParquetError;
 use datafusion::parquet::file::reader::{ChunkReader, Length};
 use ring::aead::{Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce};
 
+use crate::bridge::SharedCell;
 use crate::limits::COPIES_BYTES_MAX;
 use crate::spill::random_key;
 
@@ -25,6 +26,9 @@ const STORED_FRAME_BYTES: usize = FRAME_BYTES + OVERHEAD_BYTES;
 
 /// The name of the file that the writer of a directory locks.
 pub(super) const LOCK: &str = "lock";
+
+/// The encrypted directories that this process has created. It has one for each cache.
+static ENCRYPTED: LazyLock<SharedCell<Vec<PathBuf>>> = LazyLock::new(SharedCell::default);
 
 /// A directory that has one subdirectory for each kind of derived data.
 #[derive(Debug)]
@@ -51,6 +55,7 @@ impl DerivedRoot {
         let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
         let path = parent.join(format!("{id:016x}"));
         let lock = lock(&path)?.ok_or(io::ErrorKind::WouldBlock)?;
+        ENCRYPTED.change(|paths| paths.push(path.clone()));
         Ok(Arc::new(Self { path, secret: Some((random_key()?, lock)) }))
     }
 
@@ -189,6 +194,13 @@ impl ChunkReader for DerivedReader {
         let mut bytes = vec![0; len];
         Self { position, ..self.clone() }.read_exact(&mut bytes)?;
         Ok(bytes.into())
+    }
+}
+
+/// Removes this process's cache files of encrypted logs. Call it before exiting, because running tasks keep them open.
+pub fn remove_encrypted_files() {
+    for path in ENCRYPTED.read(Clone::clone) {
+        fs::remove_dir_all(path).ok(); // The next process tries again.
     }
 }
 

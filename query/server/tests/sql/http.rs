@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::server::Served;
@@ -63,6 +64,12 @@ impl Program {
             line.strip_prefix("listening console http").unwrap().split_once("://").unwrap().1;
         let address = address.trim_end().trim_end_matches('/').to_owned();
         Self { child, output, address }
+    }
+
+    /// Sends SIGTERM, and returns the exit code.
+    pub(crate) fn terminate(&mut self) -> Option<i32> {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        self.child.wait().unwrap().code()
     }
 
     pub(crate) fn address(&self) -> &str {

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::http::Program;
 use crate::server::Served;
 
 fn program(arguments: &[&str]) -> Command {
@@ -116,4 +117,17 @@ fn the_server_and_limits_come_from_the_settings_of_pyralog() {
     command.env("PYRALOG__QUERY__MAX_MEMORY", "1B");
     let stderr = failed(&command.output().unwrap(), 2);
     assert!(stderr.contains("query.max_memory"), "{stderr}");
+}
+
+#[test]
+fn sigterm_removes_the_cache_files_of_an_encrypted_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = Served::start_encrypting(folder.path(), "a");
+    served.fill("a", 1, ["{\"n\":1}"]);
+    let mut program =
+        Program::start_with(&served, &[], &[("XDG_CACHE_HOME", folder.path().into())]);
+    let response = program.ask("POST /sql", "Content-Type: application/sql\r\n", "SELECT n FROM a");
+    let directories = || folder.path().join("pyralog/encrypted").read_dir().unwrap().count();
+    assert_eq!((response.status, directories()), (200, 1));
+    assert_eq!((program.terminate(), directories()), (Some(0), 0));
 }
