@@ -159,8 +159,10 @@ impl Export {
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
         copy.output_url = url.into();
-        if copy.file_type.get_ext() == "csv" {
-            copy.input = Arc::new(columns::nested_as_json(Arc::clone(&copy.input))?);
+        match &*copy.file_type.get_ext() {
+            "csv" => columns::nested_as_json(copy)?,
+            "json" => columns::rows_as_json(copy)?,
+            _ => {}
         }
         let store = runtime.object_store(&target)?;
         Ok(Self { format, store, is_directory, encoded, finished, local })

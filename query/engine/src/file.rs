@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use datafusion::arrow::datatypes::Schema;
 use datafusion::common::Result;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -30,10 +31,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use crate::bounds::ScanBounds;
 use crate::bridge::blocking;
 use crate::inference::{Progress, infer};
+use crate::mixed::Classes;
 use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::stores::is_url;
 use crate::table::RecordSource;
+pub(crate) use cells::is_json_number;
 use location::{FileLocation, is_pattern};
 pub(crate) use options::Warnings;
 use options::{Needs, ReadOptions};
@@ -115,15 +118,25 @@ impl Files {
         };
         let suffix = binary.rsplit('.').next().unwrap_or_default();
         let format = if extension(&binary).starts_with("parq") { "parquet" } else { "arrow" };
-        let schema = if format == "arrow" { self.locations[0].arrow_schema().await? } else { None };
+        let mut schema =
+            if format == "arrow" { self.locations[0].arrow_schema().await? } else { None };
         let format = state.get_file_format_factory(format).expect("both formats are built in");
-        let options = ListingOptions::new(format.create(state, &HashMap::new())?);
         // DataFusion expands patterns only in local paths.
         let is_expanded = is_url(&self.name) && is_pattern(&self.name);
         let paths = if is_expanded { names().collect() } else { vec![self.name.clone()] };
         let urls = paths.iter().map(ListingTableUrl::parse).collect::<Result<_>>()?;
-        let config = ListingTableConfig::new_with_multi_paths(urls)
-            .with_listing_options(options.with_file_extension(suffix));
+        let config = ListingTableConfig::new_with_multi_paths(urls);
+        let with_options = |options: &HashMap<String, String>| -> Result<_> {
+            let options = ListingOptions::new(format.create(state, options)?);
+            Ok(config.clone().with_listing_options(options.with_file_extension(suffix)))
+        };
+        let config = with_options(&HashMap::new())?;
+        if schema.is_none() && format.get_ext() == "parquet" {
+            // The metadata identifies mixed columns. It is skipped by default, because that of two files can conflict.
+            let options = HashMap::from([("format.skip_metadata".to_owned(), "false".to_owned())]);
+            let inferred = with_options(&options)?.infer_schema(state).await;
+            schema = inferred.ok().and_then(|it| it.file_schema).map(|it| only_classes(&it));
+        }
         ListingTable::try_new(match schema {
             Some(schema) => config.with_schema(Arc::new(schema)),
             None => config.infer_schema(state).await?,
@@ -160,6 +173,12 @@ impl Files {
     fn reading(&self, needs: Needs) -> Self {
         Self { options: ReadOptions { needs, ..self.options.clone() }, ..self.clone() }
     }
+}
+
+/// Removes the metadata of a schema and its columns, except the classes of text.
+fn only_classes(schema: &Schema) -> Schema {
+    let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
+    Schema::new(fields.collect::<Vec<_>>())
 }
 
 #[async_trait]

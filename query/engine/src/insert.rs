@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array as _, ArrayRef, AsArray as _, BinaryArray, RecordBatch, UInt64Array,
+    Array as _, ArrayRef, AsArray as _, BinaryArray, RecordBatch, StructArray, UInt64Array,
 };
 use datafusion::arrow::buffer::Buffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
@@ -17,10 +17,10 @@ use datafusion::arrow::datatypes::{
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::ipc::reader::StreamDecoder;
 use datafusion::arrow::ipc::writer::StreamWriter;
-use datafusion::arrow::json::LineDelimitedWriter;
 use datafusion::common::DataFusionError;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::{SpillFile, SpillWriter};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Insert as Parsed, SetExpr, Statement as SqlStatement, TableObject,
@@ -30,6 +30,9 @@ use pyralog_client::{Client, Permission, Producer, ProducerConfig, Record, Times
 
 use crate::error::external;
 use crate::failure::{Failure, explain};
+use crate::json;
+use crate::mixed::Classes;
+use crate::rules::result_classes;
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
 use crate::statement::dotted;
@@ -123,10 +126,11 @@ impl Spool {
         self,
         client: &Client,
         (log, names): (&str, &[String]),
+        classes: Vec<Classes>,
         sink: &mut impl Sink,
     ) -> Result<(), Failure> {
         let (file, schema) = self.file.as_ref().expect("the result was started");
-        let columns = Columns::new(schema, names)?;
+        let columns = Columns::new(schema, names, classes)?;
         let producer = client.producer(log, ProducerConfig::default()).await;
         let mut producer = producer.map_err(|error| explain(&external(error)))?;
         let sent = columns.send(&**file, &mut producer).await;
@@ -154,8 +158,13 @@ impl Session {
         };
         let mut rows = Spool::new(self.disk());
         let mut tables = self.find_tables(&insert.query).await?;
-        self.run_on(&insert.query, &mut tables, &mut |_| Ok(true), &mut rows).await?;
-        rows.send(&log.client, (&log.name, &insert.columns), sink).await
+        let mut classes = Vec::new();
+        let mut inspect = |plan: &LogicalPlan| {
+            classes = result_classes(plan);
+            Ok(true)
+        };
+        self.run_on(&insert.query, &mut tables, &mut inspect, &mut rows).await?;
+        rows.send(&log.client, (&log.name, &insert.columns), classes, sink).await
     }
 }
 
@@ -176,10 +185,12 @@ struct Columns {
     fields: Vec<usize>,
     /// The JSON field names of `fields`.
     names: Vec<String>,
+    /// The classes of all result columns.
+    classes: Vec<Classes>,
 }
 
 impl Columns {
-    fn new(schema: &SchemaRef, names: &[String]) -> Result<Self, Failure> {
+    fn new(schema: &SchemaRef, names: &[String], classes: Vec<Classes>) -> Result<Self, Failure> {
         let shown: Vec<&str> = if names.is_empty() {
             schema.fields().iter().map(|field| field.name().as_str()).collect()
         } else {
@@ -191,7 +202,8 @@ impl Columns {
                 format!("INSERT has {names} target column(s), but each row has {values} value(s)");
             return Err(Failure::usage(message));
         }
-        let mut columns = Self { system: [None; 6], fields: Vec::new(), names: Vec::new() };
+        let mut columns =
+            Self { system: [None; 6], fields: Vec::new(), names: Vec::new(), classes };
         let mut seen = BTreeSet::new();
         for (index, name) in shown.into_iter().enumerate() {
             if !seen.insert(name) {
@@ -266,19 +278,14 @@ impl Columns {
 
     /// Encodes the field columns as one JSON object per row. Null fields are omitted.
     fn objects(&self, rows: &RecordBatch) -> Result<ArrayRef, ArrowError> {
-        let (count, rows) = (rows.num_rows(), rows.project(&self.fields)?);
-        let schema = rows.schema();
-        let fields = schema.fields().iter().zip(&self.names);
-        let fields: Vec<_> =
-            fields.map(|(field, name)| field.as_ref().clone().with_name(name)).collect();
-        let mut writer = LineDelimitedWriter::new(Vec::new());
-        let schema = Arc::new(Schema::new(fields));
-        writer.write(&RecordBatch::try_new(schema, rows.columns().to_vec())?)?;
-        writer.finish()?;
-        // Each object is one line, because JSON escapes line feeds in strings.
-        let text = writer.into_inner();
-        let lines = text.split(|byte| *byte == b'\n').take(count);
-        Ok(Arc::new(BinaryArray::from_iter_values(lines)))
+        let (mut columns, mut classes) = (Vec::new(), Vec::new());
+        for (&index, name) in self.fields.iter().zip(&self.names) {
+            let values = Arc::clone(rows.column(index));
+            columns.push((Arc::new(Field::new(name, values.data_type().clone(), true)), values));
+            classes.push(self.classes[index].clone().within(name));
+        }
+        let objects: ArrayRef = Arc::new(StructArray::from(columns));
+        Ok(Arc::new(BinaryArray::from(json::encode(&objects, &classes.into_iter().collect())?)))
     }
 }
 

@@ -15,8 +15,10 @@ mod observed;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 pub(crate) use cursor::Cursor;
 pub(crate) use kind::{Kind, free_name};
 pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;
+pub(crate) use writer::encode;

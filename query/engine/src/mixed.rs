@@ -89,6 +89,11 @@ impl Classes {
         self.0.values().any(|class| *class >= TextClass::Times)
     }
 
+    /// Returns whether any part of the value is mixed.
+    pub(crate) fn has_numbers(&self) -> bool {
+        self.0.values().any(|class| *class == TextClass::Mixed)
+    }
+
     /// Returns the classes of a field of this struct.
     pub(crate) fn field(&self, name: &str) -> Self {
         let inner = self.0.iter().filter(|(path, _)| path.first().is_some_and(|it| it == name));

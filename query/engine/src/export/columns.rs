@@ -1,44 +1,90 @@
-//! Converts nested columns to JSON text for CSV files, whose cells cannot be nested.
+//! Converts columns to JSON text, where the encoders of `DataFusion` would reject them or lose their types.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::StringBuilder;
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
-use datafusion::common::{Column, Result};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::datasource::file_format::csv::CsvFormatFactory;
+use datafusion::datasource::file_format::format_as_file_type;
+use datafusion::functions::core::expr_fn::named_struct;
+use datafusion::logical_expr::dml::CopyTo;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, Volatility, create_udf,
+    ColumnarValue, Expr, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature, Volatility, lit,
 };
 
-/// Returns a plan with the same columns as `plan`, in which structs, lists and maps are JSON text.
-pub(super) fn nested_as_json(plan: Arc<LogicalPlan>) -> Result<LogicalPlan> {
-    let columns = plan.schema().iter().map(|(table, field)| {
-        let column = Expr::Column(Column::from((table, field)));
+use crate::json;
+use crate::mixed::Classes;
+use crate::rules::result_classes;
+
+/// Converts structs, lists and maps to JSON text, because the cells of a CSV file cannot be nested.
+pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
+    let columns = copy.input.schema().iter().zip(result_classes(&copy.input));
+    let columns = columns.map(|((table, field), classes)| {
+        let column = Expr::from((table, field));
         if !field.data_type().is_nested() {
             return column;
         }
-        let (input, encode) = (vec![field.data_type().clone()], Arc::new(encode));
-        let function = create_udf("to_json", input, DataType::Utf8, Volatility::Immutable, encode);
-        function.call(vec![column]).alias_qualified(table.cloned(), field.name())
+        to_json(column, classes).alias_qualified(table.cloned(), field.name())
     });
-    let columns: Vec<_> = columns.collect();
-    LogicalPlanBuilder::new_from_arc(plan).project(columns)?.build()
+    project(copy, columns.collect())
 }
 
-fn encode(arguments: &[ColumnarValue]) -> Result<ColumnarValue> {
-    let values = &ColumnarValue::values_to_arrays(arguments)?[0];
-    let field = Arc::new(Field::new("", values.data_type().clone(), true));
-    let options = EncoderOptions::default();
-    let mut encoder = make_encoder(&field, values, &options)?;
-    let (mut texts, mut json) = (StringBuilder::new(), Vec::new());
-    for row in 0..values.len() {
-        if encoder.is_null(row) {
-            texts.append_null();
-        } else {
-            json.clear();
-            encoder.encode(row, &mut json);
-            texts.append_value(String::from_utf8_lossy(&json));
+/// Encodes the rows of a JSON file that has mixed columns, whose numbers `DataFusion` would write as strings. The lines
+/// are then written as the only column of a CSV file without quotes.
+pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
+    const KEEP: &str = "execution.keep_partition_by_columns";
+    let keeps_partitions = copy.options.get(KEEP).is_some_and(|it| it == "true");
+    let (mut columns, mut fields, mut all) = (Vec::new(), Vec::new(), Vec::new());
+    for (column, classes) in copy.input.schema().iter().zip(result_classes(&copy.input)) {
+        let name = column.1.name();
+        let is_partition = copy.partition_by.contains(name);
+        columns.extend(is_partition.then(|| Expr::from(column)));
+        if keeps_partitions || !is_partition {
+            fields.extend([lit(name), column.into()]);
+            all.push(classes.within(name));
         }
     }
-    Ok(ColumnarValue::Array(Arc::new(texts.finish())))
+    let classes: Classes = all.into_iter().collect();
+    if !classes.has_numbers() {
+        return Ok(());
+    }
+    columns.push(to_json(named_struct(fields), classes).alias("__line"));
+    copy.file_type = format_as_file_type(Arc::new(CsvFormatFactory::new()));
+    let options =
+        [("format.has_header", "false"), ("format.quote_style", "never"), (KEEP, "false")];
+    copy.options.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    project(copy, columns)
+}
+
+fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {
+    let input = LogicalPlanBuilder::from(Arc::clone(&copy.input));
+    copy.input = Arc::new(input.project(columns)?.build()?);
+    Ok(())
+}
+
+fn to_json(value: Expr, classes: Classes) -> Expr {
+    ScalarUDF::from(ToJson(classes, Signature::any(1, Volatility::Immutable))).call(vec![value])
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ToJson(Classes, Signature);
+
+impl ScalarUDFImpl for ToJson {
+    fn name(&self) -> &'static str {
+        "to_json"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.1
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Utf8)
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let values = call.args[0].to_array(call.number_rows)?;
+        Ok(ColumnarValue::Array(Arc::new(json::encode(&values, &self.0)?)))
+    }
 }

@@ -131,7 +131,7 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
     is_json_number(&completed).then(|| completed.into())
 }
 
-fn is_json_number(cell: &str) -> bool {
+pub(crate) fn is_json_number(cell: &str) -> bool {
     fn after_digits(text: &[u8]) -> Option<&[u8]> {
         let count = text.iter().take_while(|it| it.is_ascii_digit()).count();
         (count > 0).then(|| &text[count..])

@@ -11,10 +11,12 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::logical_expr::dml::CopyTo;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{
-    DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, TableScan,
+    CreateMemoryTable, DdlStatement, Distinct, Expr, ExprSchemable as _, LogicalPlan,
+    LogicalPlanBuilder, TableScan,
 };
 use datafusion::optimizer::AnalyzerRule;
 
@@ -184,9 +186,7 @@ impl AnalyzerRule for MarkOuterReferences {
 fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
     let LogicalPlan::RecursiveQuery(query) = node else { return Ok(()) };
     let unmarked = Arc::clone(&query.recursive_term);
-    let mut known: Vec<_> = (0..query.static_term.schema().fields().len())
-        .map(|index| output_classes(&query.static_term, index))
-        .collect();
+    let mut known = result_classes(&query.static_term);
     // An iteration can move a value to another column, so repeat until the classes stop growing. A value passes through
     // each column at most once before that.
     for _ in 0..=known.len() {
@@ -228,16 +228,21 @@ fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
     Ok(())
 }
 
-fn is_work_table(scan: &TableScan) -> bool {
+pub(super) fn is_work_table(scan: &TableScan) -> bool {
     source_as_provider(&scan.source).is_ok_and(|it| it.is::<CteWorkTable>())
 }
 
-/// Makes the field metadata of a query's result reliable, if the query creates a table.
+/// Returns the classes of all columns of a query.
+pub(crate) fn result_classes(plan: &LogicalPlan) -> Vec<Classes> {
+    (0..plan.schema().fields().len()).map(|index| output_classes(plan, index)).collect()
+}
+
+/// Makes the field metadata of a query's result reliable, if the query creates a table or a file.
 pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
-    if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan {
-        let columns = 0..table.input.schema().fields().len();
-        let classes: Vec<_> = columns.map(|index| output_classes(&table.input, index)).collect();
-        table.input = Arc::new(mark_columns((*table.input).clone(), &classes)?);
+    if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(CreateMemoryTable { input, .. }))
+    | LogicalPlan::Copy(CopyTo { input, .. }) = &mut plan
+    {
+        *input = Arc::new(mark_columns((**input).clone(), &result_classes(input))?);
     }
     Ok(plan)
 }

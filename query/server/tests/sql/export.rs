@@ -106,3 +106,22 @@ fn a_copy_removes_the_staging_directories_of_killed_processes_only() {
     local.csv("COPY (SELECT 1 AS n) TO '@/a.csv'");
     assert_eq!(names(&local.path("")), [".pyralog-copy-running", "a.csv"]);
 }
+
+#[test]
+fn mixed_values_keep_their_order_in_every_format() {
+    let mut local = Local::new();
+    local.write("a.jsonl", "{\"v\":9}\n{\"v\":10}\n{\"v\":\"a,\\\"\"}\n");
+    let rows = "(SELECT coalesce(v, '') AS v, CAST(v AS TEXT) AS t, 'x' AS k FROM '@/a.jsonl')";
+    for (target, options) in [
+        ("b.parquet", ""),
+        ("b.arrow", ""),
+        ("b.json.gz", ""),
+        ("d/", "STORED AS JSON PARTITIONED BY (k)"),
+    ] {
+        local.csv(&format!("COPY {rows} TO '@/{target}' {options}"));
+        let sql = format!("SELECT max(v) AS v, max(t) AS t FROM '@/{target}' WHERE t < 'a'");
+        assert_eq!(local.csv(&sql), "v,t\n10,9\n", "{target}");
+        let sql = format!("SELECT max(v) AS v FROM '@/{target}'");
+        assert_eq!(local.csv(&sql), "v\n\"a,\"\"\"\n", "{target}");
+    }
+}
