@@ -26,7 +26,7 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub(crate) use overflow::{LOSSLESS, lossless};
-pub(crate) use parameters::mixed_bounds;
+pub(crate) use parameters::mixed_operands;
 pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};
 pub(crate) use sum::sum_placeholders;
 

@@ -114,8 +114,8 @@ pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> +
 pub struct Description {
     /// The type of each parameter by name (`$1`), or `None` if the type cannot be inferred.
     pub arguments: BTreeMap<String, Option<DataType>>,
-    /// The parameters that are only bounds of mixed values, as in `status > $1`. They can be numbers or text.
-    pub mixed_bounds: BTreeSet<String>,
+    /// The parameters that are only compared with mixed values, as in `status > $1`. They can be numbers or text.
+    pub mixed_operands: BTreeSet<String>,
     /// The columns of the result.
     pub schema: SchemaRef,
 }
@@ -282,9 +282,9 @@ impl Session {
             for name in limits(plan) {
                 arguments.insert(name, Some(DataType::Int64));
             }
-            let mixed_bounds = rules::mixed_bounds(plan).map_err(|error| explain(&error))?;
+            let mixed_operands = rules::mixed_operands(plan).map_err(|error| explain(&error))?;
             let schema = Arc::clone(plan.schema().inner());
-            described = Some(Description { arguments, mixed_bounds, schema });
+            described = Some(Description { arguments, mixed_operands, schema });
             Ok(false)
         };
         self.run_on(&statement, &mut tables, &mut inspect, &mut CollectedRows::default()).await?;

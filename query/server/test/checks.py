@@ -1,4 +1,4 @@
-"""Checks with psql, psycopg, asyncpg and SQLAlchemy. Each must pass on both Pyralog and PostgreSQL."""
+"""Checks with psql, psycopg, asyncpg, pg8000 and SQLAlchemy. Each must pass on both Pyralog and PostgreSQL."""
 
 import asyncio
 import subprocess
@@ -11,6 +11,7 @@ from typing import Any
 from uuid import UUID
 
 import asyncpg
+import pg8000.native  # type: ignore[import-untyped]
 import psycopg
 import sqlalchemy
 from psycopg.pq import TransactionStatus
@@ -308,6 +309,31 @@ def check_asyncpg(server: Server) -> None:
         await connection.close()
 
     asyncio.run(run())
+
+
+def check_pg8000_continues_after_an_error(server: Server) -> None:
+    connection = pg8000.native.Connection("ann", "127.0.0.1", "postgres", server.port, PASSWORD, timeout=30)
+    for sql, code in [
+        ("SELEC :n", "42601"),
+        ("SELECT * FROM missing WHERE status = :n", "42P01"),
+        ("SELECT missing FROM access WHERE status = :n", "42703"),
+        ("SELECT path, count(*) FROM access WHERE status = :n", "42803"),
+    ]:
+        for start in ("SELECT 1", "BEGIN"):
+            connection.run(start)
+            try:
+                raise AssertionError(connection.run(sql, n=1))
+            except pg8000.native.DatabaseError as error:
+                assert error.args[0]["C"] == code, error
+            connection.run("ROLLBACK")
+            assert connection.run("SELECT path FROM access WHERE status = :n", n=200) == [["/"]]
+    connection.close()
+
+
+def check_a_cast_column_keeps_its_name(server: Server) -> None:
+    with server.connect() as connection:
+        cursor = connection.execute("SELECT status::text, a.ms::text::float8, ok::text AS b FROM access a")
+        assert [column.name for column in cursor.description or []] == ["status", "ms", "b"]
 
 
 def check_a_changed_result_type_is_never_misread(server: Server) -> None:

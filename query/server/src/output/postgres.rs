@@ -40,23 +40,35 @@ pub(crate) struct Forms {
     pub(crate) codes: Vec<u16>,
     /// The time zone of the session, in which timestamps are shown.
     pub(crate) time_zone: Arc<str>,
-    /// The OIDs that the select list states for the columns before its first `*`.
-    pub(crate) leading_types: Vec<u32>,
-    /// The same for the columns after its last `*`, in reverse order.
-    pub(crate) trailing_types: Vec<u32>,
+    /// The items of the select list before its first `*`.
+    pub(crate) leading: Vec<StatedColumn>,
+    /// The items after its last `*`, in reverse order.
+    pub(crate) trailing: Vec<StatedColumn>,
     /// Whether a list is an array even if the select list does not state an array type.
     pub(crate) are_lists_arrays: bool,
 }
 
+/// The description of a result column that follows from its item in the select list.
+#[derive(Clone, Debug)]
+pub(crate) struct StatedColumn {
+    /// The type, which may be [`oid::UNSPECIFIED`].
+    pub(crate) oid: u32,
+    /// The name, if it differs from the engine's.
+    pub(crate) name: Option<String>,
+}
+
 impl Forms {
+    fn stated(&self, schema: &Schema, index: usize) -> Option<&StatedColumn> {
+        self.leading.get(index).or(self.trailing.get(schema.fields().len() - 1 - index))
+    }
+
     pub(crate) fn is_binary(&self, index: usize) -> bool {
         self.codes.get(if self.codes.len() == 1 { 0 } else { index }) == Some(&1)
     }
 
     /// Returns the OID of a result column, and the length of its values as [`type_of`] does. Only a list of scalars can be an array.
     fn column_type(&self, schema: &Schema, index: usize) -> (u32, i16) {
-        let trailing = self.trailing_types.get(schema.fields().len() - 1 - index);
-        let stated = self.leading_types.get(index).or(trailing).copied();
+        let stated = self.stated(schema, index).map(|it| it.oid);
         let stated_element = stated.and_then(oid::element_of);
         let scalar = |data_type, stated| match type_of(data_type) {
             (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
@@ -361,7 +373,8 @@ pub(crate) fn row_description(schema: &SchemaRef, forms: &Forms) -> Vec<u8> {
         count(out, schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
             let (oid, length) = forms.column_type(schema, index);
-            string(out, field.name());
+            let name = forms.stated(schema, index).and_then(|it| it.name.as_ref());
+            string(out, name.unwrap_or(field.name()));
             out.extend_from_slice(&[0; 6]); // No table OID and no column number.
             out.extend_from_slice(&oid.to_be_bytes());
             out.extend_from_slice(&length.to_be_bytes());

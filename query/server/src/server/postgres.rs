@@ -190,7 +190,7 @@ impl Connection {
     /// Handles one message of the extended query protocol.
     async fn extended_query(&mut self, kind: u8, mut fields: Fields) -> Result<(), Stop> {
         let response = match kind {
-            b'P' => self.prepare(fields).map(|()| b'1')?,
+            b'P' => self.prepare(fields).await.map(|()| b'1')?,
             b'B' => self.bind(fields).await.map(|()| b'2')?,
             b'C' => {
                 match (fields.take(1)?[0], fields.text()?) {
@@ -227,7 +227,7 @@ impl Connection {
     }
 
     /// Handles `Parse`.
-    fn prepare(&mut self, mut fields: Fields) -> Result<(), Failure> {
+    async fn prepare(&mut self, mut fields: Fields) -> Result<(), Stop> {
         let (name, sql) = (fields.text()?, fields.text()?);
         let types = (0..fields.short()?).map(|_| fields.long()).collect::<Result<_, _>>()?;
         self.statements.remove("");
@@ -235,20 +235,22 @@ impl Connection {
         self.check_transaction(&statement)?;
         if self.statements.contains_key(&name) {
             let text = format!("prepared statement {name:?} already exists");
-            return Err(Failure::usage(text).with_sqlstate("42P05"));
+            return Err(Failure::usage(text).with_sqlstate("42P05").into());
         }
         if !name.is_empty() && self.statements.len() >= PREPARED_MAX {
             let text = format!("a connection can have {PREPARED_MAX} prepared statements");
-            return Err(Failure::usage(text).with_sqlstate("54000"));
+            return Err(Failure::usage(text).with_sqlstate("54000").into());
+        }
+        // A client that sends `Sync` or `Flush` next waits for the errors of `Parse`. Otherwise, its next message finds them.
+        if matches!(self.stream.fill_buf().await?.first(), Some(b'S' | b'H')) {
+            self.check_statement(&statement).await?;
         }
         self.statements.insert(name, Arc::new(statement));
         Ok(())
     }
 
     fn prepared(&self, name: &str) -> Result<Arc<Prepared>, Failure> {
-        let statement = self.statements.get(name).ok_or_else(|| missing_statement(name))?;
-        self.check_transaction(statement)?;
-        Ok(Arc::clone(statement))
+        self.statements.get(name).cloned().ok_or_else(|| missing_statement(name))
     }
 
     /// Rejects a statement in a failed transaction, unless the statement ends the transaction or returns to a savepoint.

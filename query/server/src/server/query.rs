@@ -52,7 +52,7 @@ pub(super) enum Output {
     Rows(Forms),
     /// Only the `RowDescription` message of the result.
     Columns(Forms),
-    /// The inferred OIDs of this many parameters, as big-endian integers. A bound of mixed values has [`oid::UNKNOWN`].
+    /// The inferred OIDs of this many parameters, as big-endian integers. One that is compared with mixed values has [`oid::UNKNOWN`].
     ParameterTypes(usize),
 }
 
@@ -160,7 +160,7 @@ impl Query {
                 let described = session.describe(statement).await?;
                 let names = (1..=count).map(|number| format!("${number}"));
                 let oids = names.map(|name| match described.arguments.get(&name) {
-                    _ if described.mixed_bounds.contains(&name) => oid::UNKNOWN,
+                    _ if described.mixed_operands.contains(&name) => oid::UNKNOWN,
                     Some(Some(data_type)) if !data_type.is_null() => type_of(data_type).0,
                     _ => oid::UNSPECIFIED,
                 });

@@ -59,16 +59,30 @@ fn parameters_and_results_use_the_binary_format() {
 }
 
 #[test]
-fn an_untyped_bound_of_a_mixed_column_can_be_a_number() {
+fn an_untyped_parameter_is_compared_with_a_mixed_column_as_a_number() {
     connected(&[r#"{"st":200}"#, r#"{"st":"timeout"}"#, r#"{"st":1000}"#], async |client| {
         for (condition, value, expected) in [
             ("st > $1", "300", "1000"),
             ("st BETWEEN $1 AND 5000", "200.5", "1000"),
             ("st > $1", "s", "timeout"),
+            ("st = $1", "200.0", "200"),
+            ("st IN ($1, 7)", "1e3", "1000"),
+            ("st = $1 OR st = 1000", "0200", "1000"),
             ("st > $1::text", "300", "timeout"),
         ] {
             let sql = format!("SELECT st FROM access WHERE {condition}");
             let row = client.query_one(&sql, &[&value]).await.unwrap();
+            assert_eq!(row.get::<_, &str>(0), expected, "{condition}");
+        }
+        for (condition, values, expected) in [
+            ("st > ANY($1)", &["300", "2000.5"][..], "1000"),
+            ("st < ALL($1)", &["300", "2000.5"], "200"),
+            ("st = ANY($1)", &["200.0", "7"], "200"),
+            ("st = ANY($1)", &["timeout", "7"], "timeout"),
+            ("st = ANY($1) OR st = 200", &[], "200"),
+        ] {
+            let sql = format!("SELECT st FROM access WHERE {condition}");
+            let row = client.query_one(&sql, &[&values]).await.unwrap();
             assert_eq!(row.get::<_, &str>(0), expected, "{condition}");
         }
     });

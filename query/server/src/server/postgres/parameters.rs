@@ -149,19 +149,36 @@ impl Decoder<'_> {
             elements
         };
         let values = elements.into_iter().map(|element| self.decode(element));
-        let values = values.collect::<Result<Vec<_>, _>>()?;
-        // Decimals differ in their scale, but a list has one element type.
-        let scale = values.iter().map(|value| match value {
-            ScalarValue::Decimal128(.., scale) | ScalarValue::Decimal256(.., scale) => *scale,
-            _ => 0,
-        });
-        let data_type = match data_type {
-            DataType::Decimal128(..) => DataType::Decimal128(38, scale.max().unwrap_or(0)),
-            other => other,
-        };
-        let values: Option<Vec<_>> = values.iter().map(|it| it.cast_to(&data_type).ok()).collect();
-        Ok(values.map(|values| ScalarValue::List(ScalarValue::new_list(&values, &data_type, true))))
+        Ok(list(&values.collect::<Result<Vec<_>, _>>()?, data_type))
     }
+}
+
+/// Converts text that is a number, or a list of such texts, to decimals. Codes such as `007` and `+49` are not numbers.
+pub(super) fn as_number(value: &ScalarValue) -> Option<ScalarValue> {
+    if let ScalarValue::List(texts) = value {
+        let texts = ScalarValue::convert_array_to_scalar_vec(&**texts).ok()?.pop()??;
+        let number =
+            |it: &ScalarValue| if it.is_null() { Some(ScalarValue::Null) } else { as_number(it) };
+        let numbers = texts.iter().map(number).collect::<Option<Vec<_>>>()?;
+        return list(&numbers, DataType::Decimal128(38, 0)).filter(|_| !numbers.is_empty());
+    }
+    let text = value.try_as_str()??;
+    let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
+    decimal(text).filter(|it| it.data_type().is_decimal() && !is_code)
+}
+
+/// Returns a list whose elements have `data_type`. Decimals get the largest of their scales.
+fn list(values: &[ScalarValue], data_type: DataType) -> Option<ScalarValue> {
+    let scale = values.iter().map(|value| match value {
+        ScalarValue::Decimal128(.., scale) | ScalarValue::Decimal256(.., scale) => *scale,
+        _ => 0,
+    });
+    let data_type = match data_type {
+        DataType::Decimal128(..) => DataType::Decimal128(38, scale.max().unwrap_or(0)),
+        other => other,
+    };
+    let values: Option<Vec<_>> = values.iter().map(|it| it.cast_to(&data_type).ok()).collect();
+    Some(ScalarValue::List(ScalarValue::new_list(&values?, &data_type, true)))
 }
 
 /// Splits a one-dimensional array literal such as `{1,NULL,"a \"b\""}` into its elements.
@@ -198,7 +215,7 @@ fn array_elements(text: &str) -> Option<Vec<Option<Bytes>>> {
 }
 
 /// Parses a decimal number into the smallest type that holds it exactly. `NaN` and infinities become floats.
-pub(super) fn decimal(text: &str) -> Option<ScalarValue> {
+fn decimal(text: &str) -> Option<ScalarValue> {
     let float: f64 = text.parse().ok()?;
     if !text.contains(|it: char| it.is_ascii_digit()) {
         return Some(float.into());

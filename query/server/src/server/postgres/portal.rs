@@ -9,9 +9,9 @@ use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::sql::parser::Statement;
 
 use super::fields::Fields;
-use super::parameters::{Decoder, decimal};
+use super::parameters::{Decoder, as_number};
 use super::statement::{
-    Command, Prepared, TypeHints, column_types, needs_inference, stated_types, translate,
+    Command, Prepared, TypeHints, column_types, needs_inference, stated_columns, translate,
 };
 use super::{Connection, Stop, missing_portal, unless_disconnected};
 use crate::arguments::prepare_typed;
@@ -68,7 +68,17 @@ impl PortalResult {
 }
 
 impl Connection {
-    /// Handles `Bind`.
+    /// Reports the errors of a statement that do not depend on the values of its parameters.
+    pub(super) async fn check_statement(&mut self, statement: &Prepared) -> Result<(), Stop> {
+        if matches!(statement.command, Command::Query) {
+            self.parse(statement).await?;
+            self.parameter_types(statement).await?;
+        }
+        Ok(())
+    }
+
+    /// Handles `Bind`. In a failed transaction, only the portal's execution fails. pg8000 sends `Bind` before it has read the
+    /// response to `Describe`, and never sends the `Sync` that a second error would require.
     pub(super) async fn bind(&mut self, mut fields: Fields) -> Result<(), Stop> {
         let (name, statement) = (fields.text()?, self.prepared(&fields.text()?)?);
         let time_zone = self.session.variables.read(Variables::time_zone);
@@ -94,10 +104,8 @@ impl Connection {
                 interval.ok().filter(|_| is_inferred_time).ok_or(failure)
             })?);
         }
-        for &index in statement.mixed_bounds.get().into_iter().flatten() {
-            let number = parameters[index].try_as_str().flatten().and_then(decimal);
-            // Words such as `nan` and `inf` remain text.
-            if let Some(number) = number.filter(|it| it.data_type().is_decimal()) {
+        for &index in statement.mixed_operands.get().into_iter().flatten() {
+            if let Some(number) = as_number(&parameters[index]) {
                 parameters[index] = number;
             }
         }
@@ -107,6 +115,7 @@ impl Connection {
     /// Handles `Describe` for a prepared statement.
     pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Stop> {
         let statement = self.prepared(name)?;
+        self.check_transaction(&statement)?;
         statement.is_described.get_or_init(|| ());
         let types = self.parameter_types(&statement).await?;
         let description = match &statement.command {
@@ -240,21 +249,23 @@ impl Connection {
         let mut inferred =
             match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
                 Ok((part, _)) => Fields(part),
-                // Some statements can be planned only with their values. Any other error occurs again when the statement runs.
+                // Some statements can be planned only with their values, but no value corrects an unknown or ambiguous name. Any other
+                // error occurs again when the statement runs.
                 Err(Stop::Failed(failure))
-                    if matches!(failure.status(), Status::Usage | Status::Failure) =>
+                    if matches!(failure.status(), Status::Usage | Status::Failure)
+                        && !matches!(failure.sqlstate(), Some("42P01" | "42702" | "42703")) =>
                 {
                     Fields(vec![0; 4 * types.len()].into())
                 }
                 Err(stop) => return Err(stop),
             };
-        let (mut floats, mut mixed_bounds) = (Vec::new(), Vec::new());
+        let (mut floats, mut mixed_operands) = (Vec::new(), Vec::new());
         for (index, known) in types.iter_mut().enumerate() {
             let mut oid = inferred.long()?;
             if oid == oid::UNKNOWN {
                 oid = oid::TEXT;
-                if *known == oid::UNSPECIFIED && !arrays.contains(&index) {
-                    mixed_bounds.push(index);
+                if *known == oid::UNSPECIFIED {
+                    mixed_operands.push(index);
                 }
             }
             if matches!(oid, oid::FLOAT4 | oid::FLOAT8)
@@ -271,7 +282,7 @@ impl Connection {
             }
         }
         prepared.floats.get_or_init(|| floats);
-        prepared.mixed_bounds.get_or_init(|| mixed_bounds);
+        prepared.mixed_operands.get_or_init(|| mixed_operands);
         Ok(types)
     }
 
@@ -340,12 +351,12 @@ impl Connection {
             values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
         }
         let (user, system, statement) = self.parse(prepared).await?;
-        let stated = stated_types(&statement, &types);
+        let stated = stated_columns(&statement, &types);
         let forms = self.session.variables.read(|variables| Forms {
             codes,
             time_zone: variables.time_zone(),
-            leading_types: stated.iter().map_while(|oid| *oid).collect(),
-            trailing_types: stated.iter().rev().map_while(|oid| *oid).collect(),
+            leading: stated.iter().map_while(Clone::clone).collect(),
+            trailing: stated.iter().rev().map_while(Clone::clone).collect(),
             are_lists_arrays: variables.get("pyralog.lists") == Some("array"),
         });
         let query = self.query(prepared, (system, statement), &types, values);

@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 use super::fields::Fields;
 use super::uuid;
 use crate::arguments::{call, index, placeholder_index};
+use crate::output::postgres::StatedColumn;
 use crate::output::postgres::oid::{self, array_of, type_named};
 use crate::server::query::parse_one;
 use crate::server::session::{parse_command, view_command};
@@ -48,8 +49,8 @@ pub(super) struct Prepared {
     /// The `numeric` parameters that are compared or combined with a float. `PostgreSQL` converts these to floats, whereas the
     /// engine would convert the float to a decimal, which can overflow or lose digits.
     pub(super) floats: OnceLock<Vec<usize>>,
-    /// The untyped parameters that are bounds of mixed values. Their type is text, but a number is compared as a number.
-    pub(super) mixed_bounds: OnceLock<Vec<usize>>,
+    /// The untyped parameters that are compared with mixed values. Their type is text, but a number is compared as a number.
+    pub(super) mixed_operands: OnceLock<Vec<usize>>,
     /// Set once the client has described the statement itself, instead of only its portals.
     pub(super) is_described: OnceLock<()>,
     /// The column types that the client has last received.
@@ -90,7 +91,7 @@ impl Prepared {
             declared_types,
             types,
             floats: OnceLock::new(),
-            mixed_bounds: OnceLock::new(),
+            mixed_operands: OnceLock::new(),
             is_described,
             columns: SharedCell::default(),
         })
@@ -269,8 +270,8 @@ fn stated_type(expr: &Expr, types: &[u32]) -> Option<u32> {
     }
 }
 
-/// Returns the type that each item of the select list states, which may be [`oid::UNSPECIFIED`], or `None` for a `*`.
-pub(super) fn stated_types(statement: &Statement, types: &[u32]) -> Vec<Option<u32>> {
+/// Returns the description that each item of the select list states, or `None` for a `*`.
+pub(super) fn stated_columns(statement: &Statement, types: &[u32]) -> Vec<Option<StatedColumn>> {
     fn items(body: &SetExpr) -> &[SelectItem] {
         match body {
             SetExpr::Select(select) => &select.projection,
@@ -280,13 +281,26 @@ pub(super) fn stated_types(statement: &Statement, types: &[u32]) -> Vec<Option<u
     }
     let Statement::Statement(sql) = statement else { return Vec::new() };
     let Sql::Query(query) = &**sql else { return Vec::new() };
+    let column = |expr: &Expr, name: Option<&Ident>| StatedColumn {
+        oid: stated_type(expr, types).unwrap_or(oid::UNSPECIFIED),
+        name: name.map(|name| name.value.clone()),
+    };
     let stated = items(&query.body).iter().map(|item| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
-            Some(stated_type(expr, types).unwrap_or(oid::UNSPECIFIED))
-        }
+        SelectItem::UnnamedExpr(expr) => Some(column(expr, cast_column(expr))),
+        SelectItem::ExprWithAlias { expr, .. } => Some(column(expr, None)),
         _ => None,
     });
     stated.collect()
+}
+
+/// Returns the column that an expression casts, whose name `PostgreSQL` gives to the result.
+fn cast_column(expr: &Expr) -> Option<&Ident> {
+    let Expr::Cast { expr: operand, .. } = expr else { return None };
+    match &**operand {
+        Expr::Identifier(name) => Some(name),
+        Expr::CompoundIdentifier(names) => names.last(),
+        other => cast_column(other),
+    }
 }
 
 /// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
