@@ -4,6 +4,8 @@ import re
 from collections.abc import Callable
 from random import Random
 
+from subqueries import subquery
+
 NUMBERS = ["id", "small", "score", "late"]
 TEXTS = ["name", "place.city"]
 WORDS = ["alpha", "beta", "Gamma", "delta%", "it's", "", "Zoë"]
@@ -245,5 +247,6 @@ class Questions:
         kinds: list[Callable[[], str]] = [
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
+            lambda: subquery(self.random), lambda: subquery(self.random),
         ]  # fmt: skip
         return self.random.choice(kinds)()

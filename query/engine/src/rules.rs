@@ -3,6 +3,7 @@
 mod asof;
 mod classes;
 mod comparison;
+mod equivalence;
 mod overflow;
 mod parameters;
 mod regex;
@@ -34,7 +35,6 @@ pub(crate) use sum::sum_placeholders;
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
-        Arc::new(Rule("correlated_subquery", subquery::rewrite_correlated)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
@@ -43,7 +43,9 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
-        Arc::new(Rule("three_valued_in", subquery::rewrite_in)),
+        Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
+        Arc::new(Rule("number_duplicates", sets::number_duplicates)),
+        Arc::new(subquery::JoinSubqueries),
     ]
 }
 
@@ -64,16 +66,16 @@ impl AnalyzerRule for Rule {
 /// Rewrites every subexpression of a node, from the leaves up, and preserves the names of the node's columns.
 fn rewrite_expressions(
     node: LogicalPlan,
-    rewrite: impl Fn(Expr) -> Result<Expr>,
+    mut rewrite: impl FnMut(Expr) -> Result<Expr>,
 ) -> Result<LogicalPlan> {
     let names = NamePreserver::new(&node);
-    let rewrite = |expr: Expr| {
+    let mut rewrite = |expr: Expr| {
         let name = names.save(&expr);
         let rewritten = expr.transform_up(|expr| rewrite(expr).map(Transformed::yes))?;
         Ok(rewritten.update_data(|expr| name.restore(expr)))
     };
     let rewritten = node.map_expressions(|expr| match expr {
-        Expr::GroupingSet(_) => expr.map_children(&rewrite),
+        Expr::GroupingSet(_) => expr.map_children(&mut rewrite),
         expr => rewrite(expr),
     });
     Ok(rewritten?.data)

@@ -257,13 +257,6 @@ impl Scope<'_> {
             _ => return Ok(binary_expr(left, operator, right)),
         };
         let operands = [self.operand(&left), self.operand(&right)];
-        // `DataFusion` can decorrelate an aggregate only if it is correlated on a column or on a cast of a column.
-        if is_equality
-            && operands.contains(&Operand::Text(TextClass::Times))
-            && (left.contains_outer() || right.contains_outer())
-        {
-            return Ok(binary_expr(left, operator, right));
-        }
         // Rows and lists are compared in the order of `ORDER BY`.
         if !is_equality && operands == [Operand::Other; 2] {
             let classes: Classes = [&left, &right].into_iter().map(|it| self.classes(it)).collect();
@@ -328,21 +321,10 @@ impl Scope<'_> {
         let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
         let operand = Scope::new(vec![&rows.subquery]).operand(&column);
         let convert = Self::conversion(self.operand(value), operand, is_equality)?;
-        let converted = match &*rows.subquery {
-            // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
-            plan if rows.outer_ref_columns.is_empty() => LogicalPlanBuilder::from(plan.clone())
-                .project([convert(column).alias("__value")])?
-                .alias("__compared")?,
-            _ if convert(value.clone()) == *value => return Ok(()),
-            // Further nodes would prevent the decorrelation.
-            LogicalPlan::Projection(it) => LogicalPlanBuilder::from(Arc::clone(&it.input))
-                .project([convert(it.expr[0].clone().unalias())])?,
-            _ => {
-                return plan_err!(
-                    "cannot compare mixed values with this correlated subquery\ncast both sides to one type"
-                );
-            }
-        };
+        // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
+        let converted = LogicalPlanBuilder::from(Arc::clone(&rows.subquery))
+            .project([convert(column).alias("__value")])?
+            .alias("__compared")?;
         *value = convert(value.clone());
         rows.subquery = Arc::new(converted.build()?);
         Ok(())

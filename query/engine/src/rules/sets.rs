@@ -1,23 +1,27 @@
 //! Corrects `EXCEPT ALL`, `INTERSECT ALL` and the `UNION` of a recursive query.
 //!
-//! These rewrites are not analyzer rules, because they recognize the output of the SQL planner. The analyzer also runs on
+//! These operations are recognized in the output of the SQL planner, not by an analyzer rule. The analyzer also runs on
 //! optimized plans, in which the same nodes can have another meaning.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, JoinType, NullEquality, Result};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, JoinType, NullEquality, Result, plan_err};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
     Distinct, Expr, ExprFunctionExt as _, Join, LogicalPlan, LogicalPlanBuilder, Projection,
-    RecursiveQuery,
+    RecursiveQuery, lit,
 };
 use datafusion::sql::sqlparser::ast::{
     self, LimitClause, Offset, OffsetRows, Query, SetExpr, SetOperator, Value, VisitorMut,
 };
 
+use super::classes::is_work_table;
 use super::overflow::lossless_with_hint;
+
+/// The value on both sides of an extra equality that marks a join for [`number_duplicates`].
+const DUPLICATE_NUMBER: &str = "__duplicate_number";
 
 /// Adds `OFFSET 0` to the recursive term of a recursive query. The planner then puts its implicit casts in a separate
 /// projection, where they cannot be confused with explicit ones. The optimizer removes the offset.
@@ -59,35 +63,56 @@ impl VisitorMut for SeparateImplicitCasts {
 
 /// Corrects the plan of a statement that [`SeparateImplicitCasts`] has visited.
 pub(crate) fn correct_set_operations(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let corrected = plan.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::Join(join) if counts_duplicates(&join) => {
-            number_duplicates(join).map(Transformed::yes)
+    let corrected = plan.transform_up_with_subqueries(|node| {
+        node.apply_subqueries(reject_work_table)?;
+        match node {
+            LogicalPlan::Join(mut join) if counts_duplicates(&join) => {
+                join.on.push((lit(DUPLICATE_NUMBER), lit(DUPLICATE_NUMBER)));
+                Ok(Transformed::yes(LogicalPlan::Join(join)))
+            }
+            LogicalPlan::RecursiveQuery(query) => check_casts(query).map(Transformed::yes),
+            node => Ok(Transformed::no(node)),
         }
-        LogicalPlan::RecursiveQuery(query) => check_casts(query).map(Transformed::yes),
-        node => Ok(Transformed::no(node)),
     });
     Ok(corrected?.data)
 }
 
-/// Returns whether a join is an uncorrelated `EXCEPT ALL` or `INTERSECT ALL` whose left input can have duplicates.
-/// Decorrelation would number the rows before it applies the correlated condition.
+/// Rejects a reference to a recursive query that is outside a subquery, as `PostgreSQL` does.
+fn reject_work_table(subquery: &LogicalPlan) -> Result<TreeNodeRecursion> {
+    subquery.apply(|node| match node {
+        LogicalPlan::RecursiveQuery(_) => Ok(TreeNodeRecursion::Jump),
+        LogicalPlan::TableScan(it) if is_work_table(it) => plan_err!(
+            "a subquery cannot refer to the recursive query `{0}` that contains it\njoin `{0}` in the FROM clause instead",
+            it.table_name
+        ),
+        _ => Ok(TreeNodeRecursion::Continue),
+    })?;
+    Ok(TreeNodeRecursion::Continue)
+}
+
+/// Returns whether a join is an `EXCEPT ALL` or `INTERSECT ALL` whose left input can have duplicates.
 fn counts_duplicates(join: &Join) -> bool {
     matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti)
         && join.null_equality == NullEquality::NullEqualsNull
         && !matches!(*join.left, LogicalPlan::Distinct(Distinct::All(_)))
-        && !super::subquery::is_correlated(&join.left)
 }
 
-/// Numbers the duplicates of each row on both sides and joins on that number too, so that a row matches at most one row.
-fn number_duplicates(mut join: Join) -> Result<LogicalPlan> {
-    let number = |input: &mut Arc<LogicalPlan>, name: &str| -> Result<Expr> {
-        let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
-        let number = row_number().partition_by(columns).build()?.alias(name);
+/// Numbers the duplicates of each row on both sides of a marked join and joins on that number too, so that a row matches
+/// at most one row. Rows are duplicates if their join keys are equal after all conversions, as the mixed 9 and 9.0 are.
+pub(super) fn number_duplicates(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Join(mut join) = node else { return Ok(node) };
+    if join.on.pop_if(|(marker, _)| *marker == lit(DUPLICATE_NUMBER)).is_none() {
+        return Ok(LogicalPlan::Join(join));
+    }
+    let number = |input: &mut Arc<LogicalPlan>, keys, name: &str| -> Result<Expr> {
+        let number = row_number().partition_by(keys).build()?.alias(name);
         *input = Arc::new(LogicalPlanBuilder::from(Arc::clone(input)).window([number])?.build()?);
         Ok(Column::from_name(name).into())
     };
     let columns = join.schema.columns().into_iter().map(Expr::Column).collect();
-    join.on.push((number(&mut join.left, "__left_row")?, number(&mut join.right, "__right_row")?));
+    let (left, right) = join.on.iter().cloned().unzip();
+    let left = number(&mut join.left, left, "__left_row")?;
+    join.on.push((left, number(&mut join.right, right, "__right_row")?));
     let join = LogicalPlan::Join(join).recompute_schema()?;
     Projection::try_new(columns, Arc::new(join)).map(LogicalPlan::Projection)
 }

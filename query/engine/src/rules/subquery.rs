@@ -1,154 +1,454 @@
-//! Rewrites or rejects the subqueries that `DataFusion` would turn into joins with a different result.
+//! Turns subqueries into joins.
+//!
+//! `DataFusion` has rules for this, but they move a correlated condition across nodes that change its meaning, lose the
+//! row that an aggregate returns for an empty input, and make `IN` false instead of null. They are left with the
+//! uncorrelated subqueries that they handle correctly: scalar ones, and `IN` or `EXISTS` as a conjunct of a filter.
+
+mod lift;
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{Column, JoinType, Result, ScalarValue, plan_err};
-use datafusion::logical_expr::expr::{Exists, InSubquery, SetQuantifier};
-use datafusion::logical_expr::utils::find_out_reference_exprs;
+use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, JoinType, Result, ScalarValue, exec_err};
+use datafusion::functions_aggregate::expr_fn::{count, first_value};
+use datafusion::logical_expr::expr::SetQuantifier;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, Join, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, exists,
-    in_subquery, lit, not, scalar_subquery,
+    Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, Join, LogicalPlan, LogicalPlanBuilder,
+    Operator, Projection, Sort, Volatility, WriteOp, binary_expr, create_udf, lit, not, when,
 };
+use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 use super::rewrite_expressions;
+use lift::{Lifted, Lifter, columns, is_correlated, limit_bounds, outer_columns, unsupported};
 
-/// Rewrites or rejects correlated subqueries that would lose rows if their conditions were applied last.
-pub(super) fn rewrite_correlated(node: LogicalPlan) -> Result<LogicalPlan> {
-    match &node {
-        LogicalPlan::Filter(_) => {
-            rewrite_expressions(node, |expr| Ok(test_single_row(&expr)?.unwrap_or(expr)))
+/// The analyzer rule. It needs coerced types, so that both sides of a correlated equality have the same type.
+#[derive(Debug)]
+pub(super) struct JoinSubqueries;
+
+impl AnalyzerRule for JoinSubqueries {
+    fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let names = AliasGenerator::new();
+        let joined = plan.transform_up_with_subqueries(|node| rewrite(node, &names))?;
+        if is_correlated(&joined.data) {
+            return unsupported("it cannot refer to the outer query from this place");
         }
-        LogicalPlan::Join(join) if has_correlated_optional_side(join) => plan_err!(
-            "a subquery cannot refer to the outer query from the optional side of an outer join\n\
-             rewrite the subquery as a join"
-        ),
-        _ => Ok(node),
+        if joined.transformed {
+            return TypeCoercion::new().analyze(joined.data, options);
+        }
+        Ok(joined.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "join_subqueries"
     }
 }
 
-fn has_correlated_optional_side(join: &Join) -> bool {
-    matches!(join.join_type, JoinType::Left | JoinType::Full)
-        && outer_columns(&join.right).iter().any(|it| !join.left.schema().has_column(it))
-        || matches!(join.join_type, JoinType::Right | JoinType::Full) && is_correlated(&join.left)
-}
-
-/// Returns the outer references of a plan, except those that a lateral join within the plan resolves.
-fn outer_columns(plan: &LogicalPlan) -> Vec<Column> {
-    let own = plan.expressions();
-    let own = own.iter().flat_map(find_out_reference_exprs).filter_map(|it| match it {
-        Expr::OuterReferenceColumn(_, column) => Some(column),
-        _ => None,
-    });
-    let mut columns: Vec<_> = own.collect();
-    if let LogicalPlan::Join(join) = plan {
-        let right = outer_columns(&join.right).into_iter();
-        columns.extend(right.filter(|it| !join.left.schema().has_column(it)));
-        columns.extend(outer_columns(&join.left));
-    } else {
-        columns.extend(plan.inputs().into_iter().flat_map(outer_columns));
-    }
-    columns
-}
-
-/// Expresses `EXISTS`, `IN`, `ANY` or `ALL` over a correlated aggregate without `GROUP BY` with scalar subqueries. Such an
-/// aggregate returns a row even for an empty input, which `DataFusion` preserves only in a scalar subquery.
-fn test_single_row(expr: &Expr) -> Result<Option<Expr>> {
-    let (rows, comparison, negated) = match expr {
-        Expr::Exists(Exists { subquery, negated }) => (subquery, None, *negated),
-        Expr::InSubquery(it) => (&it.subquery, Some((&it.expr, Operator::Eq)), it.negated),
-        // `ALL` is the negation of `ANY` with the opposite operator.
-        Expr::SetComparison(it) if it.quantifier == SetQuantifier::All => {
-            let Some(opposite) = it.op.negate() else { return Ok(None) };
-            (&it.subquery, Some((&it.expr, opposite)), true)
-        }
-        Expr::SetComparison(it) => (&it.subquery, Some((&it.expr, it.op)), false),
-        _ => return Ok(None),
+fn rewrite(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
+    // `DataFusion` takes only the filters of such a statement, and would ignore the condition of a join.
+    let is_joined = |it: &LogicalPlan| {
+        Ok(matches!(it, LogicalPlan::Join(_)) || it.expressions().iter().any(has_subquery))
     };
-    let LogicalPlan::Projection(select) = &*rows.subquery else { return Ok(None) };
-    let (input, having) = match &*select.input {
-        LogicalPlan::Filter(it) if !it.predicate.contains_outer() => {
-            (&it.input, Some(&it.predicate))
-        }
-        _ => (&select.input, None),
-    };
-    if !matches!(&**input, LogicalPlan::Aggregate(it) if it.group_expr.is_empty())
-        || !is_correlated(input)
-        || comparison.is_some() && select.expr.len() != 1
+    if matches!(&node, LogicalPlan::Dml(it) if matches!(it.op, WriteOp::Delete | WriteOp::Update))
+        && node.exists(is_joined)?
     {
-        return Ok(None);
+        return unsupported("it is in DELETE or UPDATE");
     }
-    let scalar = |value: &Expr| -> Result<Expr> {
-        let value = value.clone().unalias().alias("__value");
-        let plan = LogicalPlanBuilder::from(Arc::clone(input)).project([value])?;
-        Ok(scalar_subquery(Arc::new(plan.build()?)))
+    let is_lateral = matches!(&node, LogicalPlan::Join(join) if is_lateral(join));
+    if !is_lateral && !node.expressions().iter().any(has_subquery) {
+        return Ok(Transformed::no(node));
+    }
+    let outputs = columns(node.schema());
+    let joined = match node {
+        LogicalPlan::Filter(it) => join_filter(it.input, it.predicate, names)?,
+        LogicalPlan::Join(mut join) if join.join_type == JoinType::Inner => {
+            let condition = join.filter.take().unwrap_or_else(|| lit(true));
+            let join =
+                if is_lateral { join_lateral(&join, names)? } else { LogicalPlan::Join(join) };
+            join_filter(Arc::new(join), condition, names)?
+        }
+        LogicalPlan::Join(join) if is_lateral => join_lateral(&join, names)?,
+        LogicalPlan::Sort(sort) => join_expressions(with_outer_columns(sort)?, names)?,
+        node => join_expressions(node, names)?,
     };
-    let mut test = having.map(scalar).transpose()?.map_or_else(|| lit(true), Expr::is_true);
-    if let Some((value, operator)) = comparison {
-        test = test.and(binary_expr((**value).clone(), operator, scalar(&select.expr[0])?));
-    }
-    Ok(Some(if negated { not(test) } else { test }))
+    LogicalPlanBuilder::from(joined).project(outputs)?.build().map(Transformed::yes)
 }
 
-/// Gives `IN` with a subquery three-valued logic. `DataFusion` returns false instead of null, except in a simple `NOT IN`.
-pub(super) fn rewrite_in(node: LogicalPlan) -> Result<LogicalPlan> {
-    Ok(match node {
-        LogicalPlan::Filter(mut filter) => {
-            filter.predicate = rewrite_condition(filter.predicate, true)?;
-            LogicalPlan::Filter(filter)
-        }
-        LogicalPlan::Join(mut join) => {
-            join.filter = join.filter.map(|it| rewrite_condition(it, true)).transpose()?;
-            LogicalPlan::Join(join)
-        }
-        node => node,
-    })
+fn is_lateral(join: &Join) -> bool {
+    let is_subquery = |it: &LogicalPlan| Ok(matches!(it, LogicalPlan::Subquery(_)));
+    join.right.exists(is_subquery).unwrap_or(false)
+        && outer_columns(&join.right).iter().any(|it| join.left.schema().has_column(it))
 }
 
-/// Rewrites a condition for which null and false are equivalent. `is_conjunct` means that no `OR` contains it.
-fn rewrite_condition(condition: Expr, is_conjunct: bool) -> Result<Expr> {
-    let is_in = |it: &Expr| Ok(matches!(it, Expr::InSubquery(_)));
-    match &condition {
-        Expr::BinaryExpr(BinaryExpr { op: op @ (Operator::And | Operator::Or), .. }) => {
-            let is_conjunct = is_conjunct && *op == Operator::And;
-            let rewrite = |it| rewrite_condition(it, is_conjunct).map(Transformed::yes);
-            return Ok(condition.map_children(rewrite)?.data);
-        }
-        Expr::InSubquery(it) if !it.expr.exists(is_in)? => {
-            let is_null_aware_join =
-                is_conjunct && it.expr.any_column_refs() && !is_correlated(&it.subquery.subquery);
-            if !it.negated || is_null_aware_join {
-                return Ok(condition);
-            }
-        }
-        _ => {}
+/// Returns the plan of an expression that is a subquery and needs a join.
+fn subquery(expr: &Expr) -> Option<Arc<LogicalPlan>> {
+    match expr {
+        Expr::ScalarSubquery(it) => (!it.outer_ref_columns.is_empty()
+            || is_correlated(&it.subquery))
+        .then(|| Arc::clone(&it.subquery)),
+        _ => RowTest::of(expr).map(|it| it.rows),
     }
-    let rewritten = condition.transform_up(|expr| match expr {
-        Expr::InSubquery(it) => three_valued(it).map(Transformed::yes),
-        expr => Ok(Transformed::no(expr)),
+}
+
+fn has_subquery(expr: &Expr) -> bool {
+    expr.exists(|it| Ok(subquery(it).is_some())).unwrap_or(false)
+}
+
+fn join_filter(
+    input: Arc<LogicalPlan>,
+    condition: Expr,
+    names: &AliasGenerator,
+) -> Result<LogicalPlan> {
+    let (plain, tests) = split_conjunction_owned(condition).into_iter().partition(|it| match it {
+        Expr::Exists(it) => !is_correlated(&it.subquery.subquery),
+        Expr::InSubquery(it) => {
+            let is_own_value = it.expr.any_column_refs() && !it.expr.contains_outer();
+            is_own_value && !has_subquery(&it.expr) && !is_correlated(&it.subquery.subquery)
+        }
+        other => !has_subquery(other),
     });
-    Ok(rewritten?.data)
+    let mut outer = OuterQuery::new(filter(Arc::unwrap_or_clone(input), plain)?, names);
+    let tests = tests.into_iter().filter_map(|it| outer.conjunct(it).transpose());
+    let conditions = tests.collect::<Result<_>>()?;
+    filter(outer.plan, conditions)
 }
 
-pub(super) fn is_correlated(plan: &LogicalPlan) -> bool {
-    !outer_columns(plan).is_empty()
+/// Adds the columns that the subqueries of `ORDER BY` use to the select list, which the planner omits to do.
+fn with_outer_columns(mut sort: Sort) -> Result<LogicalPlan> {
+    if let LogicalPlan::Projection(select) = &*sort.input {
+        let mut outputs = select.expr.clone();
+        LogicalPlan::Sort(sort.clone()).apply_subqueries(|rows| {
+            for column in outer_columns(rows) {
+                let is_missing =
+                    !select.schema.has_column(&column) && select.input.schema().has_column(&column);
+                let column = Expr::Column(column);
+                if is_missing && !outputs.contains(&column) {
+                    outputs.push(column);
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let select = Projection::try_new(outputs, Arc::clone(&select.input))?;
+        sort.input = Arc::new(LogicalPlan::Projection(select));
+    }
+    Ok(LogicalPlan::Sort(sort))
 }
 
-/// Without a match, `IN` is null if the subquery returns a null, or if the value is null and the subquery returns a row.
-fn three_valued(test: InSubquery) -> Result<Expr> {
-    let has_row = |rows: LogicalPlanBuilder| -> Result<Expr> {
-        // An uncorrelated `EXISTS` becomes a nested loop join, whose cost the limit bounds.
-        let rows = if is_correlated(rows.plan()) { rows } else { rows.limit(0, Some(1))? };
-        Ok(exists(Arc::new(rows.build()?)))
+/// Joins each subquery of a node with the input whose columns it uses.
+fn join_expressions(node: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
+    let inputs = node.inputs().into_iter().map(|it| OuterQuery::new(it.clone(), names));
+    let mut inputs: Vec<_> = inputs.collect();
+    let node = rewrite_expressions(node, |expr| {
+        let Some(rows) = subquery(&expr) else { return Ok(expr) };
+        let mut used = outer_columns(&rows);
+        used.extend(expr.column_refs().into_iter().cloned());
+        let is_used =
+            |input: &OuterQuery<'_>| used.iter().any(|it| input.plan.schema().has_column(it));
+        match &mut inputs[..] {
+            [left, right] if !is_used(left) => right.evaluate(expr),
+            [left, right] if !is_used(right) => left.evaluate(expr),
+            [input] => input.evaluate(expr),
+            [] => unsupported("it is in VALUES"),
+            _ => unsupported("it uses both sides of an outer join in its condition"),
+        }
+    })?;
+    let mut inputs = inputs.into_iter();
+    let node =
+        node.map_children(|old| Ok(Transformed::yes(inputs.next().map_or(old, |it| it.plan))));
+    node?.data.recompute_schema()
+}
+
+fn join_lateral(join: &Join, names: &AliasGenerator) -> Result<LogicalPlan> {
+    if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
+        return unsupported("LATERAL requires an inner or left join");
+    }
+    let (mut outer, right) = (OuterQuery::new((*join.left).clone(), names), join.right.schema());
+    let equalities = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
+    let on = conjunction(equalities.chain(join.filter.clone())).unwrap_or_else(|| lit(true));
+    let values = if let Some(row) = outer.single_row(&join.right)? {
+        let matches = outer.resolve(row.exists.and(substitute(on, right, &row.values)?))?;
+        if join.join_type == JoinType::Inner {
+            outer.plan = filter(outer.plan, vec![matches.clone()])?;
+        }
+        let value = |it| when(matches.clone(), outer.resolve(it)?).end();
+        row.values.into_iter().map(value).collect::<Result<_>>()?
+    } else {
+        let (mut rows, values) = outer.lifter.select(&join.right, columns(right))?;
+        rows.conditions.push(substitute(on, right, &values)?);
+        outer.join(rows, join.join_type)?;
+        values
     };
-    let rows = LogicalPlanBuilder::from(Arc::clone(&test.subquery.subquery));
-    let column = Expr::Column(rows.schema().qualified_field(0).into());
-    // Without the alias, the decorrelation fails on a column that has no qualifier.
-    let candidates = rows.clone().project([column.clone().alias("__candidate")])?.build()?;
-    let has_null = has_row(rows.clone().filter(column.is_null())?)?;
-    let is_unknown = has_null.or(test.expr.clone().is_null().and(has_row(rows)?));
-    // `IS TRUE` keeps the optimizer from moving a negation into the `IN`.
-    let is_found = in_subquery(*test.expr, Arc::new(candidates)).is_true();
-    let result = is_found.or(is_unknown.and(lit(ScalarValue::Boolean(None))));
-    Ok(if test.negated { not(result) } else { result })
+    let outputs = [columns(join.left.schema()), with_names(values, right)].concat();
+    LogicalPlanBuilder::from(outer.plan).project(outputs)?.build()
+}
+
+/// `EXISTS`, or a comparison of a value with `ANY` row. `IN` and `ALL` are expressed as such a comparison.
+struct RowTest {
+    rows: Arc<LogicalPlan>,
+    comparison: Option<(Expr, Operator)>,
+    is_negated: bool,
+}
+
+impl RowTest {
+    fn of(expr: &Expr) -> Option<Self> {
+        let (rows, comparison, is_negated) = match expr {
+            Expr::Exists(it) => (&it.subquery, None, it.negated),
+            Expr::InSubquery(it) => (&it.subquery, Some((&it.expr, Operator::Eq)), it.negated),
+            Expr::SetComparison(it) if it.quantifier == SetQuantifier::All => {
+                (&it.subquery, Some((&it.expr, it.op.negate()?)), true)
+            }
+            Expr::SetComparison(it) => (&it.subquery, Some((&it.expr, it.op)), false),
+            _ => return None,
+        };
+        let comparison = comparison.map(|(value, operator)| ((**value).clone(), operator));
+        Some(Self { rows: Arc::clone(&rows.subquery), comparison, is_negated })
+    }
+}
+
+/// The result of a subquery that returns at most one row, as expressions of the outer query.
+struct SingleRow {
+    /// Whether there is a row. It is never null.
+    exists: Expr,
+    values: Vec<Expr>,
+}
+
+/// The input of a node that has subqueries.
+struct OuterQuery<'a> {
+    /// The input, joined with the subqueries so far.
+    plan: LogicalPlan,
+    lifter: Lifter<'a>,
+}
+
+impl<'a> OuterQuery<'a> {
+    fn new(plan: LogicalPlan, names: &'a AliasGenerator) -> Self {
+        Self { lifter: Lifter { outer: plan.clone(), names }, plan }
+    }
+
+    /// Applies a conjunct of a filter as a semi or anti join, or returns the condition that remains to be applied.
+    fn conjunct(&mut self, expr: Expr) -> Result<Option<Expr>> {
+        match RowTest::of(&expr) {
+            Some(test)
+                if !is_single_row(&test.rows)
+                    && (test.comparison.is_none() || !test.is_negated) =>
+            {
+                let kind = if test.is_negated { JoinType::LeftAnti } else { JoinType::LeftSemi };
+                let rows = self.matching_rows(test)?;
+                self.join(rows, kind).map(|_| None)
+            }
+            _ => self.condition(expr).map(Some),
+        }
+    }
+
+    /// Works like [`Self::evaluate`] where null and false are equivalent, which saves two joins for each comparison.
+    fn condition(&mut self, expr: Expr) -> Result<Expr> {
+        if let Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. }) = expr {
+            return Ok(expr.map_children(|it| self.condition(it).map(Transformed::yes))?.data);
+        }
+        match RowTest::of(&expr) {
+            Some(test) if !test.is_negated && !is_single_row(&test.rows) => {
+                let rows = self.matching_rows(test)?;
+                self.mark(rows)
+            }
+            _ => self.evaluate(expr),
+        }
+    }
+
+    /// Replaces the subqueries of an expression with columns of new joins.
+    fn evaluate(&mut self, expr: Expr) -> Result<Expr> {
+        let evaluated = expr.transform_up(|expr| {
+            let value = match (RowTest::of(&expr), subquery(&expr)) {
+                (Some(test), _) if test.is_negated => not(self.any_row(test)?),
+                (Some(test), _) => self.any_row(test)?,
+                (None, Some(rows)) => self.scalar(rows)?,
+                (None, None) => return Ok(Transformed::no(expr)),
+            };
+            self.resolve(value).map(Transformed::yes)
+        });
+        Ok(evaluated?.data)
+    }
+
+    /// Returns the result of a test without its negation.
+    fn any_row(&mut self, test: RowTest) -> Result<Expr> {
+        if let Some(SingleRow { exists, mut values }) = self.single_row(&test.rows)? {
+            let Some((value, operator)) = test.comparison else { return Ok(exists) };
+            let matches = binary_expr(value, operator, values.swap_remove(0));
+            return when(exists, matches).otherwise(lit(false));
+        }
+        let Some((value, operator)) = test.comparison else {
+            let rows = self.matching_rows(test)?;
+            return self.mark(rows);
+        };
+        // Without a match, the result is null if the subquery returns a null, or if the value is null and there is a row.
+        let (rows, candidate) = self.lifter.candidates(&test.rows)?;
+        let matches = binary_expr(value.clone(), operator, candidate.clone());
+        let is_found = self.mark(rows.clone().with_condition(matches))?;
+        let nulls =
+            Lifted { plan: filter(rows.plan.clone(), vec![candidate.is_null()])?, ..rows.clone() };
+        let is_unknown = self.mark(nulls)?.or(value.is_null().and(self.mark(rows)?));
+        Ok(is_found.or(is_unknown.and(lit(ScalarValue::Boolean(None)))))
+    }
+
+    /// Returns the rows for which a test without its negation is true.
+    fn matching_rows(&mut self, test: RowTest) -> Result<Lifted> {
+        let Some((value, operator)) = test.comparison else {
+            return self.lifter.witnesses(&test.rows);
+        };
+        let (rows, candidate) = self.lifter.candidates(&test.rows)?;
+        Ok(rows.with_condition(binary_expr(self.evaluate(value)?, operator, candidate)))
+    }
+
+    fn scalar(&mut self, rows: Arc<LogicalPlan>) -> Result<Expr> {
+        if let Some(mut row) = self.single_row(&rows)? {
+            return when(row.exists, row.values.swap_remove(0)).end();
+        }
+        let value = first_value(columns(rows.schema()).swap_remove(0), Vec::new());
+        let calls = vec![value.alias("__first"), count(lit(1)).alias("__rows")];
+        let mut values = self.aggregate(&Aggregate::try_new(rows, Vec::new(), calls)?)?;
+        let (from, check) = (vec![DataType::Int64], Arc::new(check_row_count));
+        let check =
+            create_udf("at_most_one", from, DataType::Boolean, Volatility::Immutable, check);
+        when(check.call(values.split_off(1)), values.swap_remove(0)).end()
+    }
+
+    /// Evaluates the nodes above an aggregate without `GROUP BY` in the outer query, where no row can get lost. Returns
+    /// `None` for other subqueries.
+    fn single_row(&mut self, plan: &LogicalPlan) -> Result<Option<SingleRow>> {
+        let values = match plan {
+            _ if !is_single_row(plan) => return Ok(None),
+            LogicalPlan::Aggregate(it) => self.aggregate(it)?,
+            LogicalPlan::EmptyRelation(_) => Vec::new(),
+            _ => {
+                let input = plan.inputs()[0];
+                let Some(mut row) = self.single_row(input)? else { return Ok(None) };
+                let mut value = |it: &Expr| {
+                    self.evaluate(substitute(
+                        it.clone().unalias_nested().data,
+                        input.schema(),
+                        &row.values,
+                    )?)
+                };
+                match plan {
+                    LogicalPlan::Projection(it) => {
+                        row.values = it.expr.iter().map(value).collect::<Result<_>>()?;
+                    }
+                    LogicalPlan::Filter(it) => {
+                        row.exists = row.exists.and(value(&it.predicate)?.is_true());
+                    }
+                    LogicalPlan::Limit(it)
+                        if matches!(limit_bounds(it)?, (1.., _) | (_, Some(0))) =>
+                    {
+                        row.exists = lit(false);
+                    }
+                    _ => {}
+                }
+                return Ok(Some(row));
+            }
+        };
+        Ok(Some(SingleRow { exists: lit(true), values }))
+    }
+
+    /// Joins an aggregate without `GROUP BY`, and returns its results.
+    fn aggregate(&mut self, aggregate: &Aggregate) -> Result<Vec<Expr>> {
+        let rows = self.lifter.lift_node(&LogicalPlan::Aggregate(aggregate.clone()))?;
+        let (rows, values) = self.lifter.rename(rows, columns(&aggregate.schema))?;
+        self.join(rows, JoinType::Left)?;
+        let calls = aggregate.aggr_expr.iter().zip(aggregate.schema.fields());
+        let results = values.into_iter().zip(calls).map(|(value, (call, field))| {
+            let Expr::AggregateFunction(call) = call.clone().unalias_nested().data else {
+                return unsupported("with this aggregate");
+            };
+            // The join returns null for an empty input, but `count` must be 0.
+            match call.func.default_value(field.data_type())? {
+                empty if empty.is_null() => Ok(value),
+                empty => when(value.clone().is_null(), lit(empty)).otherwise(value),
+            }
+        });
+        results.collect()
+    }
+
+    /// Returns whether the subquery has a row for the current row of the outer query.
+    fn mark(&mut self, mut rows: Lifted) -> Result<Expr> {
+        if rows.conditions.is_empty() {
+            // The join is a nested loop, whose cost the limit bounds.
+            rows.plan = LogicalPlanBuilder::from(rows.plan).limit(0, Some(1))?.build()?;
+        }
+        Ok(Column::new(Some(self.join(rows, JoinType::LeftMark)?), "mark").into())
+    }
+
+    /// Joins a subquery, and returns its alias.
+    fn join(&mut self, rows: Lifted, kind: JoinType) -> Result<String> {
+        let alias = self.lifter.names.next("__subquery");
+        let right = LogicalPlanBuilder::from(rows.plan).alias(&alias)?.build()?;
+        let on = self.resolve(conjunction(rows.conditions).unwrap_or_else(|| lit(true)))?;
+        let left = LogicalPlanBuilder::from(std::mem::take(&mut self.plan));
+        self.plan = left.join_on(right, kind, [on])?.build()?;
+        Ok(alias)
+    }
+
+    /// Turns references to this query into columns, and qualifies the columns of joined subqueries. References to a query
+    /// further out remain, and make this query correlated.
+    fn resolve(&self, expr: Expr) -> Result<Expr> {
+        let schema = self.plan.schema();
+        let resolved = expr.transform_up(|expr| {
+            let (Expr::OuterReferenceColumn(_, column) | Expr::Column(column)) = &expr else {
+                return Ok(Transformed::no(expr));
+            };
+            let own = schema.qualified_field_from_column(column).map(Expr::from);
+            Ok(Transformed::yes(own.unwrap_or(expr)))
+        });
+        Ok(resolved?.data)
+    }
+}
+
+/// Returns whether a plan only transforms the one row of an aggregate without `GROUP BY`, or of a `SELECT` without `FROM`.
+fn is_single_row(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(it) => it.group_expr.is_empty(),
+        LogicalPlan::EmptyRelation(it) => it.produce_one_row,
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Distinct(Distinct::All(_))
+        | LogicalPlan::Subquery(_)
+        | LogicalPlan::SubqueryAlias(_) => is_single_row(plan.inputs()[0]),
+        _ => false,
+    }
+}
+
+/// Replaces the columns of `schema` in an expression with their values.
+fn substitute(expr: Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
+    let substituted = expr.transform_up(|expr| {
+        let index = expr.try_as_col().and_then(|it| schema.maybe_index_of_column(it));
+        Ok(index.map_or(Transformed::no(expr), |index| Transformed::yes(values[index].clone())))
+    });
+    Ok(substituted?.data)
+}
+
+/// Gives values the names of the columns of `schema`.
+fn with_names(values: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
+    let pairs = values.into_iter().zip(schema.iter());
+    pairs
+        .map(|(value, (table, field))| value.alias_qualified(table.cloned(), field.name()))
+        .collect()
+}
+
+fn filter(input: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
+    let Some(condition) = conjunction(conditions) else { return Ok(input) };
+    LogicalPlanBuilder::from(input).filter(condition)?.build()
+}
+
+fn check_row_count(arguments: &[ColumnarValue]) -> Result<ColumnarValue> {
+    let counts = &ColumnarValue::values_to_arrays(arguments)?[0];
+    if counts.as_primitive::<Int64Type>().iter().any(|count| count > Some(1)) {
+        return exec_err!(
+            "a subquery that is used as a value returned more than one row\nuse an aggregate, or ORDER BY with LIMIT 1"
+        );
+    }
+    Ok(ColumnarValue::Scalar(true.into()))
 }
