@@ -4,7 +4,9 @@ use datafusion::common::{DataFusionError, SchemaError};
 
 /// Message fragments and their codes. `DataFusion` and Arrow report these conditions only as text. The first match wins, so
 /// messages that quote a user's value come before fragments that such a value could contain.
-const FRAGMENTS: [(&str, &str); 23] = [
+const FRAGMENTS: [(&str, &str); 27] = [
+    ("cannot convert the value", "22P02"),
+    ("cannot add the value", "22P02"),
     ("to value of Date", "22007"),
     ("Cannot cast string", "22P02"),
     ("Error parsing timestamp", "22007"),
@@ -27,6 +29,8 @@ const FRAGMENTS: [(&str, &str); 23] = [
     ("Cannot infer common", "42883"),
     ("must appear in the GROUP BY", "42803"),
     ("is not a variable", "42704"),
+    ("the subquery is not supported", "0A000"),
+    ("cannot refer to the recursive query", "42P19"),
     ("more than one row", "21000"),
 ];
 

@@ -4,19 +4,22 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, JoinConstraint, Result, plan_err};
+use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
 use datafusion::logical_expr::expr::{
     AggregateFunction, Between, Case, InList, ScalarFunction, Sort,
 };
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Operator,
-    Subquery, WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not,
+    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
+    Operator, Subquery, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr,
+    cast, lit, not,
 };
 
 use super::classes::{Scope, output_classes};
-use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions, sum};
+use super::{
+    LOSSLESS, ResultConversion, call_parts, convert_aggregates, overflow, rewrite_expressions, sum,
+};
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -165,6 +168,17 @@ impl Scope<'_> {
                 }
                 self.sort_by_keys(&mut call.params.order_by)?;
             }
+            Expr::Cast(Cast { expr: value, field })
+            | Expr::TryCast(TryCast { expr: value, field })
+                if field.data_type().is_integer()
+                    && self.operand(value) == Operand::Text(TextClass::Mixed) =>
+            {
+                **value = overflow::round_mixed(std::mem::take(&mut **value));
+            }
+            Expr::Case(case) => keep_null_in_all(case),
+            Expr::ScalarFunction(call) if call.name() == LOSSLESS => {
+                overflow::undo_rounding(&mut call.args[0]);
+            }
             Expr::SetComparison(it) => {
                 let is_equality = matches!(it.op, Operator::Eq | Operator::NotEq);
                 self.compare_with_rows(&mut it.expr, &mut it.subquery, is_equality)?;
@@ -222,6 +236,15 @@ impl Scope<'_> {
     /// Makes a function that orders or searches values use their keys.
     fn rewrite_call(&self, mut call: ScalarFunction) -> Result<Expr> {
         let function = Arc::clone(&call.func);
+        if matches!(function.name(), "coalesce" | "nvl" | "nullif" | "greatest" | "least")
+            && let Ok(result) = Expr::ScalarFunction(call.clone()).get_type(&self.schema)
+            && result.is_numeric()
+        {
+            let is_mixed = |it: &&mut Expr| self.operand(it) == Operand::Text(TextClass::Mixed);
+            for value in call.args.iter_mut().filter(is_mixed) {
+                *value = overflow::mixed_as_number(value.clone(), function.name(), &result);
+            }
+        }
         let ordered = match (function.name(), &mut call.args[..]) {
             ("greatest" | "least", all) if all.iter().all(|it| self.may_have_keys(it)) => all,
             ("array_min" | "array_max" | "array_sort", [list, ..]) => std::slice::from_mut(list),
@@ -269,10 +292,11 @@ impl Scope<'_> {
         // `ANY` and `ALL` of a list are planned with its extremes, but text in the list would hide the largest number.
         let is_extreme =
             |it: &Expr| Ok(matches!(it, Expr::ScalarFunction(it) if it.name() == "array_max"));
+        let mixed = if operands[0] == Operand::Number { &right } else { &left };
         if !is_equality
             && operands.contains(&Operand::Text(TextClass::Mixed))
             && operands.contains(&Operand::Number)
-            && (left.exists(is_extreme)? || right.exists(is_extreme)?)
+            && mixed.exists(is_extreme)?
         {
             return plan_err!(
                 "cannot compare a number with a list of mixed values\nuse unnest, or cast the list"
@@ -377,6 +401,18 @@ impl Scope<'_> {
             Ok(other) if other.is_string() => Operand::Text(self.classes(expr).own()),
             _ => Operand::Other,
         }
+    }
+}
+
+/// Makes `ALL` of a list null if its comparison is null, as for mixed text and a number. The planner expresses `ALL` as a
+/// `CASE` whose last branches test the comparison and search for a null element, and which is otherwise true.
+fn keep_null_in_all(case: &mut Case) {
+    if let [_, _, _, (fails, _), (has_null, _)] = &mut case.when_then_expr[..]
+        && let (Expr::Not(comparison), Expr::IsNotNull(position)) = (&**fails, &**has_null)
+        && matches!(&**position, Expr::ScalarFunction(it) if it.name() == "array_position" && it.args.get(1) == Some(&lit(ScalarValue::Null)))
+        && case.else_expr.as_deref() == Some(&lit(true))
+    {
+        **has_null = (**has_null).clone().or((**comparison).clone().is_null());
     }
 }
 

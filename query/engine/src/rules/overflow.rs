@@ -1,9 +1,10 @@
 //! Makes integer overflow and lossy implicit conversions errors, and rounds in explicit casts to integers. `DataFusion`
 //! wraps around or truncates instead.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
-use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::compute::kernels::{cmp, numeric};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
@@ -23,6 +24,8 @@ use super::{call_parts, convert_aggregates, rewrite_expressions};
 
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
+
+const ROUND_MIXED: &str = "round_mixed";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -80,6 +83,55 @@ fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
     let (from, to) = (vec![DataType::Float64], DataType::Float64);
     let function = create_udf("round_ties_even", from, to, Volatility::Immutable, to_even);
     function.call(vec![cast(value, DataType::Float64)])
+}
+
+/// Rounds the numbers of a mixed value like doubles, so that one stray string in a column does not change its casts.
+pub(super) fn round_mixed(value: Expr) -> Expr {
+    fn round(text: &str) -> Cow<'_, str> {
+        // A double cannot hold all digits of a long number.
+        let is_exact =
+            |it: &f64| text.contains(['e', 'E']) || text.contains('.') && it.abs() < 1e15;
+        let number = text.parse().ok().filter(is_exact);
+        number.map_or(text.into(), |it| format!("{:.0}", it.round_ties_even()).into())
+    }
+    let round = Arc::new(|arguments: &[ColumnarValue]| {
+        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+        let texts = arrays[0].as_string_view().iter().map(|text| text.map(round));
+        Ok(ColumnarValue::Array(Arc::new(texts.collect::<StringViewArray>())))
+    });
+    let text = DataType::Utf8View;
+    create_udf(ROUND_MIXED, vec![text.clone()], text, Volatility::Immutable, round)
+        .call(vec![value])
+}
+
+/// Makes a cast of a mixed value fail on a fraction again. The value becomes plain text, because a plan can be analyzed twice.
+pub(super) fn undo_rounding(converted: &mut Expr) {
+    if let Expr::Cast(Cast { expr, .. }) = converted
+        && let Expr::ScalarFunction(call) = &mut **expr
+        && call.name() == ROUND_MIXED
+    {
+        **expr = cast(call.args.swap_remove(0), DataType::Utf8);
+    }
+}
+
+/// Casts a mixed argument of `function` to the type of a numeric argument, with an error that explains the cast.
+pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Expr {
+    let (name, target) = (format!("{function}_argument_as_{to}"), to.clone());
+    let function = function.to_owned();
+    let convert = Arc::new(move |arguments: &[ColumnarValue]| {
+        let texts = &ColumnarValue::values_to_arrays(arguments)?[0];
+        let numbers = cast_with_options(texts, &target, &CastOptions::default())?;
+        let mut rows = texts.as_string_view().iter().enumerate();
+        if let Some(text) = rows.find_map(|(row, text)| text.filter(|_| numbers.is_null(row))) {
+            return exec_err!(
+                "cannot convert the value '{text}' to {target}, the type of the other argument of {function}\n\
+                 put the number in quotes to get a mixed result, as in {function}(status, '0'), or use TRY_CAST(status AS DOUBLE)"
+            );
+        }
+        Ok(ColumnarValue::Array(numbers))
+    });
+    create_udf(&name, vec![DataType::Utf8View], to.clone(), Volatility::Immutable, convert)
+        .call(vec![value])
 }
 
 fn checked(operator: Operator, left: Expr, right: Expr) -> Expr {
