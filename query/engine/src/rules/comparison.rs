@@ -409,7 +409,9 @@ impl Scope<'_> {
 fn keep_null_in_all(case: &mut Case) {
     if let [_, _, _, (fails, _), (has_null, _)] = &mut case.when_then_expr[..]
         && let (Expr::Not(comparison), Expr::IsNotNull(position)) = (&**fails, &**has_null)
-        && matches!(&**position, Expr::ScalarFunction(it) if it.name() == "array_position" && it.args.get(1) == Some(&lit(ScalarValue::Null)))
+        && let Expr::ScalarFunction(search) = &**position
+        && search.name() == "array_position"
+        && search.args.get(1) == Some(&lit(ScalarValue::Null))
         && case.else_expr.as_deref() == Some(&lit(true))
     {
         **has_null = (**has_null).clone().or((**comparison).clone().is_null());

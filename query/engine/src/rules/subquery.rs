@@ -73,7 +73,9 @@ fn rewrite(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<Logi
             join_filter(Arc::new(join), condition, names)?
         }
         LogicalPlan::Join(join) if is_lateral => join_lateral(&join, names)?,
-        LogicalPlan::Sort(sort) => join_expressions(with_outer_columns(sort)?, names)?,
+        LogicalPlan::Sort(sort) => {
+            sort_by_columns(join_expressions(with_outer_columns(sort)?, names)?, names)?
+        }
         node => join_expressions(node, names)?,
     };
     LogicalPlanBuilder::from(joined).project(outputs)?.build().map(Transformed::yes)
@@ -136,6 +138,19 @@ fn with_outer_columns(mut sort: Sort) -> Result<LogicalPlan> {
         let select = Projection::try_new(outputs, Arc::clone(&select.input))?;
         sort.input = Arc::new(LogicalPlan::Projection(select));
     }
+    Ok(LogicalPlan::Sort(sort))
+}
+
+/// Computes sort keys below the sort, because `DataFusion` can fail to recognize an order by nested `CASE` expressions.
+fn sort_by_columns(node: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
+    let LogicalPlan::Sort(mut sort) = node else { return Ok(node) };
+    let mut outputs = columns(sort.input.schema());
+    for key in &mut sort.expr {
+        let name = names.next("__order");
+        let value = std::mem::replace(&mut key.expr, Column::from_name(&name).into());
+        outputs.push(value.unalias().alias(name));
+    }
+    sort.input = Arc::new(LogicalPlan::Projection(Projection::try_new(outputs, sort.input)?));
     Ok(LogicalPlan::Sort(sort))
 }
 
@@ -355,7 +370,15 @@ impl<'a> OuterQuery<'a> {
     /// Joins an aggregate without `GROUP BY`, and returns its results.
     fn aggregate(&mut self, aggregate: &Aggregate) -> Result<Vec<Expr>> {
         let rows = self.lifter.lift_node(&LogicalPlan::Aggregate(aggregate.clone()))?;
-        let (rows, values) = self.lifter.rename(rows, columns(&aggregate.schema))?;
+        let (mut rows, mut values) = self.lifter.rename(rows, columns(&aggregate.schema))?;
+        // `DataFusion` treats the only row of an aggregate as constant even where an outer join replaces it with nulls, and
+        // does not sort by it. Without keys, the join therefore has no condition.
+        if rows.keys.is_empty()
+            && let Some(condition) = conjunction(std::mem::take(&mut rows.conditions))
+        {
+            let values_if_met = values.into_iter().map(|it| when(condition.clone(), it).end());
+            values = values_if_met.collect::<Result<_>>()?;
+        }
         self.join(rows, JoinType::Left)?;
         let calls = aggregate.aggr_expr.iter().zip(aggregate.schema.fields());
         let results = values.into_iter().zip(calls).map(|(value, (call, field))| {
