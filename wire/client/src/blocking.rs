@@ -310,6 +310,14 @@ impl Producer {
         records.into_iter().try_for_each(|record| self.send_detached(record))
     }
 
+    /// See [`crate::Producer::send_many`].
+    ///
+    /// # Errors
+    /// Fails if the async method fails.
+    pub fn send_many(&mut self, records: &[Record<'_>]) -> Result<(), ClientError> {
+        self.engine.wait(self.inner.send_many(records))
+    }
+
     /// See [`crate::Producer::flush`]. Waits for at most `after`. After a timeout, the next call resumes the flush.
     ///
     /// # Errors

@@ -59,6 +59,7 @@ pub(crate) struct ProducerCounters {
 impl ProducerCounters {
     /// Returns the number of bytes that are charged to the buffer and not yet released. Both counters use wrapping
     /// arithmetic, so their difference stays correct after an overflow.
+    #[inline]
     pub(crate) fn buffered(&self, charged: usize) -> usize {
         if self.ended.load(Ordering::Relaxed) {
             return 0;

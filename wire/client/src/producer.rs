@@ -1,9 +1,12 @@
 //! The producer, which fills batches. Its background task (`driver`) sends them and tracks their outcomes.
 //!
 //! Sending a record costs the choice of its partition, one copy of its bytes into the columns of the open batch, and
-//! one relaxed atomic load for the buffer limit. Taking the open batch out of its slot and putting it back adds about
-//! 30 ns. A record needs no allocation and no message. A batch costs two messages to the task, and a yield so that the
-//! task can run on a single-threaded runtime.
+//! one relaxed atomic load for the buffer limit. A record needs no allocation and no message. Each call also reads the
+//! clock and takes the open batch out of its slot, which costs more than a small record. [`Producer::send_many`]
+//! does that once per batch. A batch costs two messages to the task, and a yield so that the task can run on a
+//! single-threaded runtime.
+
+mod filler;
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,30 +14,31 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
-use pyralog_formats::batch::{BuilderConfig, PushError, Record as Row, RowsBuilder};
+use pyralog_formats::batch::BuilderConfig;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::PARTITIONS_MAX;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::{Client, Clock};
 use crate::config::ProducerConfig;
-use crate::delivery::{Delivery, Promise};
+use crate::delivery::Delivery;
 use crate::dispatch::{Dispatcher, Ordinal};
 use crate::driver::{self, Handoff};
 use crate::error::ClientError;
 use crate::host::Host;
 use crate::ledger::{ProducerCounters, ProducerStats};
 use crate::limits::SPARE_BUILDERS_MAX;
-use crate::partitioner::{Partitioner, partition_of_key};
+use crate::partitioner::Partitioner;
 use crate::record::Record;
 use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use crate::slot::{OpenBatchBuilder, Slot};
+use filler::BatchFiller;
 
-/// The maximum number of messages that adding one record can send to the task. Two messages hand over full batches: one
-/// from the record's partition, and one from the partition that the record then moves to. The third announces the next
-/// open batch. The fourth hands over that batch, if the task has already requested it.
-const HANDOFFS_PER_RECORD: usize = 4;
+/// The maximum number of messages that adding one record can send to the task. One hands over the batch of the previous
+/// record, if the task has requested it. Two hand over full batches: one from the record's partition, and one from the
+/// partition that the record then moves to. One announces the next open batch, and the last hands that batch over.
+const HANDOFFS_PER_RECORD: usize = 5;
 
 /// The state that a producer shares with its task.
 pub(crate) struct ProducerShared {
@@ -93,7 +97,7 @@ pub struct Producer {
     sticky: u32,
     /// Whether a record that can go to any partition has opened a batch in the `sticky` partition.
     has_sticky_batch: bool,
-    /// Whether the last `send` sealed a batch and the producer has not yet yielded to the background task.
+    /// Whether a record has sealed a batch and the producer has not yet yielded to the background task.
     must_yield: bool,
     /// The total number of bytes charged to the buffer since the producer was created.
     charged: usize,
@@ -107,13 +111,6 @@ pub struct Producer {
 // pending, and the next flush reports its outcome.
 impl UnwindSafe for Producer {}
 impl RefUnwindSafe for Producer {}
-
-/// The result of adding a record to a batch.
-struct Pushed {
-    delivery: Option<Delivery>,
-    /// Whether a batch was sealed, in which case the caller should yield to the task.
-    sealed: bool,
-}
 
 impl Producer {
     /// Creates a producer and starts its task.
@@ -169,20 +166,17 @@ impl Producer {
     /// record is not sent.
     pub async fn send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
         self.ready().await?;
-        let pushed = self.push(record, true)?;
-        self.must_yield = pushed.sealed;
-        pushed.delivery.ok_or(ClientError::Closed)
+        BatchFiller::new(self).push_tracked(&record)
     }
 
-    /// Adds a record to a batch without tracking it individually, which is the fastest way to send. [`Producer::flush`]
-    /// and [`Producer::stats`] account for its outcome. Waits only while the buffer is full.
+    /// Adds a record to a batch without tracking it individually. [`Producer::flush`] and [`Producer::stats`]
+    /// account for its outcome. Waits only while the buffer is full.
     ///
     /// # Errors
     /// Fails like [`Producer::send`].
     pub async fn send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         self.ready().await?;
-        self.must_yield = self.push(record, false)?.sealed;
-        Ok(())
+        BatchFiller::new(self).push(&record)
     }
 
     /// Waits until there is room for a record. If the previous record sealed a batch, first yields to the task. The
@@ -201,13 +195,8 @@ impl Producer {
     /// # Errors
     /// Returns the errors of [`Producer::send`], or [`ClientError::BufferFull`] if the buffer is full.
     pub fn try_send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
-        if self.handoff.is_closed() {
-            return Err(ClientError::Closed);
-        }
-        if !self.has_room() {
-            return Err(ClientError::BufferFull);
-        }
-        self.push(record, false).map(|_| ())
+        self.check_room()?;
+        BatchFiller::new(self).push(&record)
     }
 
     /// Adds a record like [`Producer::send`], but never waits.
@@ -215,13 +204,8 @@ impl Producer {
     /// # Errors
     /// Returns the errors of [`Producer::send`], or [`ClientError::BufferFull`] if the buffer is full.
     pub fn try_send(&mut self, record: Record<'_>) -> Result<Delivery, ClientError> {
-        if self.handoff.is_closed() {
-            return Err(ClientError::Closed);
-        }
-        if !self.has_room() {
-            return Err(ClientError::BufferFull);
-        }
-        self.push(record, true)?.delivery.ok_or(ClientError::Closed)
+        self.check_room()?;
+        BatchFiller::new(self).push_tracked(&record)
     }
 
     /// Calls [`Producer::send_detached`] for each record, in order.
@@ -234,6 +218,19 @@ impl Producer {
     ) -> Result<(), ClientError> {
         for record in records {
             self.send_detached(record).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends records like [`Producer::send_all`], and is the fastest way to send small ones. Records that are added to
+    /// their batches without a wait in between get the same default create time.
+    ///
+    /// # Errors
+    /// Fails like [`Producer::send_all`].
+    pub async fn send_many(&mut self, mut records: &[Record<'_>]) -> Result<(), ClientError> {
+        while !records.is_empty() {
+            self.ready().await?;
+            records = &records[BatchFiller::new(self).push_many(records)?..];
         }
         Ok(())
     }
@@ -311,9 +308,21 @@ impl Producer {
         self.shared.ledger.payload_delivered()
     }
 
-    fn has_room(&self) -> bool {
-        let buffered = self.shared.ledger.buffered(self.charged);
-        buffered < self.shared.config.buffer_bytes && self.handoff.capacity() >= HANDOFFS_PER_RECORD
+    fn check_room(&self) -> Result<(), ClientError> {
+        if self.handoff.is_closed() {
+            return Err(ClientError::Closed);
+        }
+        let has_room = self.has_buffer_room() && self.has_queue_room();
+        if has_room { Ok(()) } else { Err(ClientError::BufferFull) }
+    }
+
+    #[inline]
+    fn has_buffer_room(&self) -> bool {
+        self.shared.ledger.buffered(self.charged) < self.shared.config.buffer_bytes
+    }
+
+    fn has_queue_room(&self) -> bool {
+        self.handoff.capacity() >= HANDOFFS_PER_RECORD
     }
 
     /// Waits until the buffer and the queue to the task have room for a record.
@@ -322,145 +331,13 @@ impl Producer {
             if self.handoff.is_closed() {
                 return Err(ClientError::Closed);
             }
-            let (ledger, max) = (&self.shared.ledger, self.shared.config.buffer_bytes);
-            if ledger.buffered(self.charged) >= max {
-                ledger.released().await;
-            } else if self.handoff.capacity() < HANDOFFS_PER_RECORD {
+            if !self.has_buffer_room() {
+                self.shared.ledger.released().await;
+            } else if !self.has_queue_room() {
                 let room = self.handoff.reserve_many(HANDOFFS_PER_RECORD).await;
                 drop(room.map_err(|_| ClientError::Closed)?);
             } else {
                 return Ok(());
-            }
-        }
-    }
-
-    /// Adds a record to the open batch of its partition. The queue to the task must have room for the resulting
-    /// messages.
-    fn push(&mut self, record: Record<'_>, tracked: bool) -> Result<Pushed, ClientError> {
-        let partitions = self.shared.partitions.load(Ordering::Relaxed);
-        if partitions > self.partitions {
-            self.partitions = partitions;
-            self.ordinals.resize(partitions as usize, Ordinal::default());
-        }
-        let (mut partition, sticks) = self.choose_partition(&record)?;
-        let row = Row {
-            key: record.key,
-            value: record.value,
-            create_time: record.create_time.unwrap_or_else(|| self.clock.now()),
-            headers: record.headers,
-        };
-        let mut sealed = false;
-        loop {
-            let (mut batch, fresh) = match self.slot(partition).take() {
-                Some(batch) => (batch, false),
-                None if sticks && self.has_sticky_batch => {
-                    partition = self.advance_sticky_partition();
-                    continue;
-                }
-                None => (self.fresh(partition), true),
-            };
-            let before = batch.builder.bytes();
-            match batch.builder.push(&row) {
-                Ok(()) => {
-                    let charge = batch.builder.bytes() - before;
-                    batch.charged += charge;
-                    let payload =
-                        record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
-                    batch.payload += payload as u64;
-                    self.charged = self.charged.wrapping_add(charge);
-                    self.has_sticky_batch |= sticks;
-                    let delivery = tracked.then(|| track(&mut batch, partition));
-                    self.put(partition, batch, fresh);
-                    return Ok(Pushed { delivery, sealed });
-                }
-                Err(PushError::Full) => {
-                    assert!(!fresh, "an empty builder is never full");
-                    self.send_to_task(Handoff::Sealed(partition, batch));
-                    if sticks && !sealed {
-                        partition = self.advance_sticky_partition();
-                    }
-                    sealed = true;
-                }
-                Err(error) => {
-                    if fresh {
-                        // An error means that the pool of spare builders is full.
-                        self.shared.spares.push(batch).ok();
-                    } else {
-                        self.put(partition, batch, false);
-                    }
-                    return Err(ClientError::Record(error));
-                }
-            }
-        }
-    }
-
-    /// Returns the partition for a record, and whether it was chosen only because it is the current sticky partition.
-    fn choose_partition(&self, record: &Record<'_>) -> Result<(u32, bool), ClientError> {
-        let partitions = self.partitions();
-        let named = record.partition.map(|partition| (partition, false));
-        let (partition, sticks) =
-            named.unwrap_or_else(|| match (self.shared.config.partitioner, record.key) {
-                (Partitioner::Fixed(partition), _) => (partition, false),
-                (Partitioner::KeyHash, Some(key)) => (partition_of_key(key, partitions), false),
-                _ => (PartitionId::new(self.sticky), true),
-            });
-        if partition.get() >= partitions {
-            return Err(ClientError::Partition { partition, partitions });
-        }
-        Ok((partition.get(), sticks))
-    }
-
-    /// Advances the sticky partition and returns the new one.
-    fn advance_sticky_partition(&mut self) -> u32 {
-        self.sticky = (self.sticky + 1) % self.partitions();
-        self.has_sticky_batch = false;
-        self.sticky
-    }
-
-    fn slot(&self, partition: u32) -> &Slot {
-        self.shared.slot(partition)
-    }
-
-    /// Returns an empty batch that has not been announced to the task.
-    fn fresh(&self, partition: u32) -> Box<OpenBatchBuilder> {
-        let (ordinal, opened) = (self.ordinals[partition as usize], self.shared.now());
-        if let Some(mut open) = self.shared.spares.pop() {
-            (open.ordinal, open.opened) = (ordinal, opened);
-            return open;
-        }
-        let builder = RowsBuilder::new(self.shared.builder);
-        Box::new(OpenBatchBuilder {
-            builder,
-            ordinal,
-            opened,
-            charged: 0,
-            payload: 0,
-            promise: None,
-        })
-    }
-
-    /// Puts a batch back into its slot. If the task has requested the batch in the meantime, hands the batch over
-    /// instead.
-    fn put(&mut self, partition: u32, batch: Box<OpenBatchBuilder>, fresh: bool) {
-        if fresh {
-            let (ordinal, since) = (batch.ordinal, batch.opened);
-            self.ordinals[partition as usize] = ordinal.next();
-            self.send_to_task(Handoff::Opened(partition, ordinal, since));
-        }
-        if let Some(batch) = self.slot(partition).put(batch) {
-            self.send_to_task(Handoff::Sealed(partition, batch));
-        }
-    }
-
-    fn send_to_task(&self, handoff: Handoff) {
-        match self.handoff.try_send(handoff) {
-            // If the channel is closed, the task has stopped with its runtime, and the batch fails with `Closed`.
-            Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                panic!(
-                    "the queue had room for {HANDOFFS_PER_RECORD} messages, and it has no other \
-                     sender"
-                )
             }
         }
     }
@@ -485,11 +362,4 @@ impl std::fmt::Debug for Producer {
         let mut debug = formatter.debug_struct("Producer");
         debug.field("log", &self.log.name()).field("stats", &self.stats()).finish_non_exhaustive()
     }
-}
-
-/// Returns the delivery future for the last record added to `batch`.
-fn track(batch: &mut OpenBatchBuilder, partition: u32) -> Delivery {
-    let index = u32::try_from(batch.builder.len() - 1).expect("a batch has at most 2^20 records");
-    let promise = batch.promise.get_or_insert_with(Promise::default);
-    promise.delivery(PartitionId::new(partition), index)
 }

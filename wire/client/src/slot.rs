@@ -4,13 +4,13 @@
 //! The slot holds at most one batch. The producer takes the batch out to add a record, and then puts it back. The task
 //! takes the batch permanently. The batch is never shared, and neither side waits. If the task finds the slot empty
 //! because a record is being added, it leaves a request, and the producer hands over the batch after adding the record.
-//! Each record costs two uncontended compare-and-swaps and a fence, about 30 ns. Rejected alternatives: a channel of
-//! records (a handoff and a copy per record), and a lock.
+//! This costs two uncontended atomic swaps. Rejected alternatives: a channel of records (a handoff and a copy per
+//! record), and a lock.
 
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crossbeam_queue::ArrayQueue;
+use crossbeam_utils::atomic::AtomicCell;
 use pyralog_formats::batch::RowsBuilder;
 use pyralog_formats::ids::Offset;
 
@@ -33,7 +33,7 @@ pub(crate) struct OpenBatchBuilder {
 
 /// The slot that holds the open batch of one partition.
 pub(crate) struct Slot {
-    place: ArrayQueue<Box<OpenBatchBuilder>>,
+    place: AtomicCell<Option<Box<OpenBatchBuilder>>>,
     /// The ordinal of the batch that the task has requested, plus one.
     requested: AtomicU64,
     /// The offset after the partition's last acknowledged record.
@@ -42,7 +42,7 @@ pub(crate) struct Slot {
 
 impl Slot {
     pub(crate) fn new() -> Self {
-        Self { place: ArrayQueue::new(1), requested: AtomicU64::new(0), end: AtomicU64::new(0) }
+        Self { place: AtomicCell::new(None), requested: AtomicU64::new(0), end: AtomicU64::new(0) }
     }
 
     /// Records that the records up to `end` were acknowledged. Called by the task.
@@ -57,17 +57,17 @@ impl Slot {
 
     /// Takes the batch out of the slot, if there is one. Called by the producer.
     pub(crate) fn take(&self) -> Option<Box<OpenBatchBuilder>> {
-        self.place.pop()
+        self.place.take()
     }
 
     /// Puts the batch back into the slot, or returns it if the task has requested it. Called by the producer.
     pub(crate) fn put(&self, open: Box<OpenBatchBuilder>) -> Option<Box<OpenBatchBuilder>> {
         let ordinal = open.ordinal;
-        assert!(self.place.push(open).is_ok(), "a partition has at most one open batch");
-        // Both sides write, fence and then read, so either the producer sees the request or the task sees the batch.
-        fence(Ordering::SeqCst);
+        assert!(self.place.swap(Some(open)).is_none(), "a partition has at most one open batch");
+        // Every swap acquires and releases. If the task's swap came first, its request is therefore visible here.
+        // Otherwise that swap takes the batch.
         let wanted = self.requested.load(Ordering::Relaxed) == ordinal.next().0;
-        if wanted { self.place.pop() } else { None }
+        if wanted { self.place.take() } else { None }
     }
 
     /// Takes the batch permanently. Called by the task. If the producer is using the batch, returns `None`, and the
@@ -75,8 +75,7 @@ impl Slot {
     /// and is sent slightly early.
     pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<OpenBatchBuilder>> {
         self.requested.store(ordinal.next().0, Ordering::Relaxed);
-        fence(Ordering::SeqCst);
-        self.place.pop()
+        self.place.take()
     }
 }
 

@@ -15,22 +15,28 @@ pub(super) struct Bitmap {
 
 impl Bitmap {
     /// Adds an entry.
+    #[inline]
     pub(super) fn push(&mut self, valid: bool) {
-        if !valid && !self.nulls {
-            self.nulls = true;
+        if self.nulls || !valid {
+            self.store(valid);
+        }
+        self.len += 1;
+    }
+
+    /// Stores the bit of the next entry, and the bits of the earlier entries if this is the first null.
+    #[cold]
+    fn store(&mut self, valid: bool) {
+        if !std::mem::replace(&mut self.nulls, true) {
             self.bits.resize(self.len / 8, u8::MAX);
             if !self.len.is_multiple_of(8) {
                 self.bits.push((1 << (self.len % 8)) - 1);
             }
         }
-        if self.nulls {
-            if self.len.is_multiple_of(8) {
-                self.bits.push(0);
-            }
-            let last = self.bits.last_mut().expect("a byte is pushed for every eight entries");
-            *last |= u8::from(valid) << (self.len % 8);
+        if self.len.is_multiple_of(8) {
+            self.bits.push(0);
         }
-        self.len += 1;
+        let last = self.bits.last_mut().expect("a byte is pushed for every eight entries");
+        *last |= u8::from(valid) << (self.len % 8);
     }
 
     /// Adds `len` null entries. Must be called before any entry is pushed.
@@ -66,6 +72,8 @@ pub(super) struct BinaryColumn {
 
 impl BinaryColumn {
     /// Adds an entry. A null entry occupies no bytes.
+    #[expect(clippy::inline_always, reason = "the call costs as much as adding a small record")]
+    #[inline(always)]
     pub(super) fn push(&mut self, entry: Option<&[u8]>) {
         self.bytes.extend_from_slice(entry.unwrap_or_default());
         push_i32(&mut self.offsets, self.bytes.len() - self.start);
@@ -173,9 +181,8 @@ pub(super) struct CreateTimes {
 impl CreateTimes {
     /// Returns whether the span stays below 2^32 us when `time` is added.
     pub(super) fn fits_in_span(&self, time: Timestamp) -> bool {
-        let with =
-            self.span.map_or(CreateTimeSpan { min: time, max: time }, |span| span.with(time));
-        u32::try_from(with.max.since_us(with.min)).is_ok()
+        let wider = self.span.filter(|span| span.max != time).map(|span| span.with(time));
+        wider.is_none_or(|span| u32::try_from(span.max.since_us(span.min)).is_ok())
     }
 
     /// Adds a create time.
@@ -184,11 +191,11 @@ impl CreateTimes {
             self.fits_in_span(time),
             "the caller must check that the create time fits in the batch's time span"
         );
-        if self.span.is_none() {
-            self.first = time;
+        match &mut self.span {
+            Some(span) if span.max == time => {}
+            Some(span) => *span = span.with(time),
+            None => (self.first, self.span) = (time, Some(CreateTimeSpan { min: time, max: time })),
         }
-        let span = self.span.unwrap_or(CreateTimeSpan { min: time, max: time });
-        self.span = Some(span.with(time));
         self.deltas.extend_from_slice(&modular(time, self.first).to_le_bytes());
     }
 

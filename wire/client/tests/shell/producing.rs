@@ -453,3 +453,40 @@ fn compressed_batches_and_headers_arrive_as_they_were() {
         assert_eq!(rows, 6);
     });
 }
+
+#[test]
+fn many_records_at_once_keep_their_partitions_and_order_within_a_small_buffer() {
+    run(async {
+        let (fake, client) = start(FakeConfig::default(), 3).await;
+        let config = ProducerConfig { batch_bytes: 2048, buffer_bytes: 8192, ..eager(7) };
+        let mut producer = client.producer("events", config).await.unwrap();
+        let values: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
+        // The runs of one partition have 1 to 20 records, so some end inside a batch and some span several.
+        let partition_of = |number: u32| number / (1 + number / 150) % 3;
+        let records: Vec<_> = (0..)
+            .zip(&values)
+            .map(|(number, value)| Record::from(value).to_partition(partition_of(number).into()))
+            .collect();
+        producer.send_many(&records).await.unwrap();
+        assert!(producer.stats().buffered_bytes < 8192 + 100, "{:?}", producer.stats());
+        producer.flush().await.unwrap();
+        for partition in 0..3 {
+            let own = (0..3000).filter(|number| partition_of(*number) == partition);
+            let expected: Vec<_> = own.map(|number| number.to_string()).collect();
+            assert_eq!(fake.values(partition).await, expected);
+        }
+    });
+}
+
+#[test]
+fn the_records_before_a_rejected_one_are_sent_without_a_flush() {
+    run(async {
+        let (fake, client) = start(FakeConfig::default(), 1).await;
+        let mut producer = client.producer("events", ProducerConfig::default()).await.unwrap();
+        let stray = Record::from("stray").to_partition(PartitionId::new(1));
+        let sent = producer.send_many(&["one".into(), "two".into(), stray, "never".into()]).await;
+        assert!(matches!(sent, Err(ClientError::Partition { .. })), "{sent:?}");
+        producer.send("three".into()).await.unwrap().await.unwrap();
+        assert_eq!(fake.values(0).await, ["one", "two", "three"]);
+    });
+}
