@@ -15,6 +15,7 @@ use std::sync::mpsc;
 use pyralog_log::batch::{BatchError, BodyKind, Items, SecretKey, has_body};
 use pyralog_log::ids::LogId;
 use pyralog_log::partition::ReadError;
+use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::channel::FairLock;
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::time::{self, Monotonic};
@@ -215,12 +216,19 @@ pub(crate) fn encrypt_for_append(
 /// If no batch remains, the fetch fails with a corruption error.
 pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreReply) -> Outcome {
     let partition = owned.partition()?;
-    let Some(key) = &partition.config().key else { return Ok(reply) };
-    let mut decrypted = Vec::new();
+    let Some(key) = partition.config().key.as_ref().filter(|_| reply.payload.len() > 0) else {
+        return Ok(reply);
+    };
+    // The stored bytes are shared with other readers, so they are copied, into memory that the core reuses.
+    let mut decrypted = BufferMut::with_capacity(reply.payload.len());
     for batch in reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten()) {
-        let offsets = batch.header().covered_from()..batch.header().next_offset();
-        match (key.decrypt(&batch), &mut reply.response) {
-            (Ok(plain), _) => decrypted.push(plain.into()),
+        let (header, start) = (batch.header(), decrypted.len());
+        let offsets = header.covered_from()..header.next_offset();
+        decrypted.extend_from_slice(batch.bytes());
+        let len = key.decrypt_in_place(header, &mut decrypted.as_mut_slice()[start..]);
+        decrypted.truncate(start + len.unwrap_or(0));
+        match (len, &mut reply.response) {
+            (Ok(_), _) => {}
             (Err(_), Response::Fetch(fetched)) if !decrypted.is_empty() => {
                 fetched.next_offset = offsets.start;
                 break;
@@ -229,5 +237,5 @@ pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreR
         }
         yield_if_needed().await;
     }
-    Ok(CoreReply { payload: Payload::Bytes(decrypted), ..reply })
+    Ok(CoreReply { payload: Payload::Slices(vec![decrypted.freeze().into()]), ..reply })
 }

@@ -93,7 +93,8 @@ impl SecretKey {
         let (codec, body_kind) = (Codec::None, BodyKind::Encrypted);
         let header =
             BatchHeader { codec, body_kind, body_len: len, uncompressed_len: len, ..*plain };
-        complete(&header, out, start)
+        out.resize(start + header.total_len(), 0);
+        complete(&header, &mut out[start..])
     }
 
     /// Decrypts a batch and returns its original bytes. An unencrypted batch is copied unchanged.
@@ -101,11 +102,25 @@ impl SecretKey {
     /// # Errors
     /// Returns [`BatchError::CodecFailed`] if the batch was encrypted with a different key or has been modified.
     pub fn decrypt(&self, batch: &Batch<'_>) -> Result<Vec<u8>, BatchError> {
-        let (stored, mut out) = (batch.header(), batch.bytes().to_vec());
+        let mut out = batch.bytes().to_vec();
+        let len = self.decrypt_in_place(batch.header(), &mut out)?;
+        out.truncate(len);
+        Ok(out)
+    }
+
+    /// Decrypts `batch`, which has the header `stored`, and returns its new length.
+    ///
+    /// # Errors
+    /// Fails like [`SecretKey::decrypt`]. The body of `batch` is then overwritten.
+    pub fn decrypt_in_place(
+        &self,
+        stored: &BatchHeader,
+        batch: &mut [u8],
+    ) -> Result<usize, BatchError> {
         if stored.body_kind != BodyKind::Encrypted {
-            return Ok(out);
+            return Ok(stored.total_len());
         }
-        let body = &mut out[HEADER_BYTES..][..stored.body_len as usize];
+        let body = &mut batch[HEADER_BYTES..][..stored.body_len as usize];
         let header = self.open(body, &associated_data(stored)).and_then(|opened| {
             let (body, [codec, kind, len @ ..]) = opened.split_last_chunk::<TRAILER_BYTES>()?;
             Some(BatchHeader {
@@ -117,8 +132,7 @@ impl SecretKey {
             })
         });
         let header = header.ok_or(BatchError::CodecFailed { codec: "AES-256-GCM" })?;
-        out.truncate(HEADER_BYTES + header.body_len as usize);
-        complete(&header, &mut out, 0).map(|()| out)
+        complete(&header, batch).map(|()| header.total_len())
     }
 
     /// Encrypts `bytes[start..]` in place, and appends the tag and the salt.
@@ -159,17 +173,17 @@ fn associated_data(header: &BatchHeader) -> [u8; 16] {
         .to_le_bytes()
 }
 
-/// Writes `header`, the checksums and the padding for the batch that begins at `start`. The body of the batch must
-/// extend to the end of `out`.
-fn complete(header: &BatchHeader, out: &mut Vec<u8>, start: usize) -> Result<(), BatchError> {
+/// Writes `header`, the checksums and the padding of the batch whose body is in `batch`.
+fn complete(header: &BatchHeader, batch: &mut [u8]) -> Result<(), BatchError> {
     header.check_producer()?;
-    let batch = &mut out[start..];
+    let (batch, padding) =
+        batch[..header.total_len()].split_at_mut(HEADER_BYTES + header.body_len as usize);
     header.write(header_bytes_mut(batch));
     write_body_crc(batch);
     if header.is_sealed() {
         seal_after_gap(batch, header.owner, header.gap_before);
     }
-    out.resize(start + header.total_len(), 0);
+    padding.fill(0);
     Ok(())
 }
 
