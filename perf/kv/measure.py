@@ -49,24 +49,28 @@ class Server:
 
 
 @contextmanager
-def start(is_ours: bool, level: str = "memory", evict: str = "lru", memory: int = 2**32) -> Iterator[Server]:
-    """`memory` is what keys may take, beside what the empty server does."""
+def start(
+    is_ours: bool, level: str = "memory", evict: str = "lru", memory: int = 2**32, layout: tuple[int, int] = (1, 1)
+) -> Iterator[Server]:
+    """`memory` is the limit for the keys alone. `layout` has the numbers of shards and of partitions."""
+    shards, partitions = layout
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with tempfile.TemporaryDirectory() as home:
-        ours = [PROGRAM, "serve", "--json", "--data-dir", home, "--shards", "1", "--log-level", "error"]
+        ours = [PROGRAM, "serve", "--json", "--data-dir", home, "--shards", str(shards), "--log-level", "error"]
         ours += ["--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", f"127.0.0.1:{port}"]
         ours += ["--set", "server.spin=0s"]
         theirs = [PEER, "--bind", "127.0.0.1", "--port", str(port), "--dir", home, "--logfile", "log", "--save", ""]
         theirs += ["--appendonly", *LEVELS[level], "--maxmemory-policy", f"allkeys-{evict}"]
         with subprocess.Popen(
-            ["taskset", "-c", "0", *(ours if is_ours else theirs)], stdout=subprocess.PIPE
+            ["taskset", "-c", f"0-{shards - 1}", *(ours if is_ours else theirs)], stdout=subprocess.PIPE
         ) as process:
             try:
                 client: Any = redis.Redis(port=port, protocol=2)
                 if is_ours and process.stdout:
                     create = [PROGRAM, "kv", "create", "s", "--server", json.loads(process.stdout.readline())["listen"]]
                     create += ["--database", "0", "--durability", level, "--evict", evict, "--memory", f"{memory}B"]
+                    create += ["--partitions", str(partitions)]
                     subprocess.run(create, check=True, stdout=subprocess.DEVNULL)
                 while not is_ours and process.poll() is None:
                     with suppress(redis.ConnectionError):
@@ -85,26 +89,44 @@ def compare(what: str, units: list[str], measure: Callable[[bool], list[float]],
         print(f"{what:<32} {unit:<16} {ours:>11,.2f} {theirs:>11,.2f} {ours / theirs:>6.2f}", flush=True)
 
 
-def load(level: str, command: str, depth: int, count: int) -> None:
-    def measure(is_ours: bool) -> list[float]:
-        with start(is_ours, level) as server:
-            run = ["redis-benchmark", "-p", str(server.port), "-c", "50", "-d", "100", "-r", "100000", "--csv"]
-            subprocess.run([*run, "-t", "set", "-P", "64", "-n", "400000"], check=True, capture_output=True)
-            before = server.cpu_us()
-            told = subprocess.check_output([*run, "-t", command, "-P", str(depth), "-n", str(count)], text=True)
-            return [float(told.splitlines()[-1].split('"')[3]), (server.cpu_us() - before) / count]
+def benchmark(server: Server, command: str, depth: int, count: int) -> list[float]:
+    """Returns the rate, and the server's CPU time per command."""
+    run = ["redis-benchmark", "-p", str(server.port), "-c", "50", "-d", "100", "-r", "100000", "--csv", "-t", command]
+    before = server.cpu_us()
+    report = subprocess.check_output([*run, "-P", str(depth), "-n", str(count)], text=True, stderr=subprocess.DEVNULL)
+    return [float(report.splitlines()[-1].split('"')[3]), (server.cpu_us() - before) / count]
 
-    compare(f"{level}, {command.upper()}, {depth} at a time", ["a second", "us of CPU each"], measure)
+
+def load(what: str, first: Server, second: Server, command: str, depth: int) -> None:
+    """Alternates between two servers in short rounds, so that both meet the same interference from other guests."""
+    for server in (first, second):
+        benchmark(server, "set", 64, 300_000)
+    count = 40_000 if depth == 1 else 400_000
+    compare(
+        f"{what}, {command.upper()}, depth {depth}",
+        ["a second", "us of CPU each"],
+        lambda is_first: benchmark(first if is_first else second, command, depth, count),
+        rounds=7,
+    )
 
 
 def rates() -> None:
-    for (depth, count), command in itertools.product([(1, 150_000), (16, 1_500_000)], ["set", "get"]):
-        load("memory", command, depth, count)
+    for depth, command in itertools.product([1, 16], ["set", "get"]):
+        with start(True) as ours, start(False) as theirs:
+            load("memory", ours, theirs, command, depth)
 
 
 def durable() -> None:
-    for level, (depth, count) in itertools.product(["written", "synced"], [(1, 100_000), (16, 800_000)]):
-        load(level, "set", depth, count)
+    for level, depth in itertools.product(["written", "synced"], [1, 16]):
+        with start(True, level) as ours, start(False, level) as theirs:
+            load(level, ours, theirs, "set", depth)
+
+
+def shards() -> None:
+    """Compares two shards with one, instead of Pyralog with Redis."""
+    for partitions in (1, 2):
+        with start(True, layout=(2, partitions)) as two, start(True) as one:
+            load(f"{partitions} partitions", two, one, "get", 1)
 
 
 def latency() -> None:
@@ -212,6 +234,6 @@ def steps() -> None:
 
 
 print(f"{'':<49} {'pyralog':>11} {Path(PEER).name[:11]:>11}  ratio")
-for part in (rates, durable, latency, memory, budget, hits, steps):
+for part in (rates, durable, shards, latency, memory, budget, hits, steps):
     if part.__name__ in sys.argv[2:] or (not sys.argv[2:] and part != latency):
         part()

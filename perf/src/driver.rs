@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
+use crate::payload::Records;
 use crate::recorder::{LatencyKind, Recorder};
 
 /// A borrowed record that is about to be sent.
@@ -86,6 +87,25 @@ pub(crate) trait Target {
         &mut self,
         record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection>;
+
+    /// Sends `count` untracked records together, if the target has a way to do that. Returns what it has sent.
+    async fn send_many(
+        &mut self,
+        _: &mut Records,
+        _count: u32,
+        _partition: Option<u32>,
+    ) -> SentRecords {
+        SentRecords::default()
+    }
+}
+
+/// The records that [`Target::send_many`] has sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SentRecords {
+    pub(crate) records: u32,
+    pub(crate) bytes: u64,
+    /// Whether the target had no room for them at first.
+    pub(crate) waited: bool,
 }
 
 /// The state shared by all tasks of a run.

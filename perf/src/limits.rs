@@ -82,6 +82,9 @@ pub const KEPT_UP_MIN: f64 = 0.95;
 /// not always in the L1 cache.
 pub const POOL_BYTES: usize = 4 << 20;
 
+/// The number of records that are passed to the client in one call. Their descriptions fit in a core's L1 cache.
+pub const RECORDS_PER_CALL: u32 = 256;
+
 /// The number of bytes that a producer sends before it yields to the client's tasks.
 pub const BYTES_PER_YIELD: u64 = 256 << 10;
 

@@ -1,5 +1,7 @@
 //! Generates record keys and values from a seed. Values are slices of one pool, so generating one is almost free.
 
+use std::ops::Range;
+
 use fastrand::Rng;
 use pyralog_formats::quantity::to_f64;
 
@@ -15,12 +17,19 @@ const BLOCK_BYTES: usize = 512;
 /// The record generator of one producer.
 pub(crate) struct Records {
     pool: Vec<u8>,
-    cursor: usize,
-    sizes: Sizes,
+    values: ValueRanges,
     keys: Sampler,
     key: [u8; KEY_BYTES],
     stamped: bool,
     rng: Rng,
+}
+
+/// The sequence of the pool's ranges that become values.
+struct ValueRanges {
+    sizes: Sizes,
+    size_min: usize,
+    pool_bytes: usize,
+    cursor: usize,
 }
 
 /// A generated record, borrowed from [`Records`].
@@ -46,18 +55,20 @@ impl Records {
         let largest = usize::try_from(scenario.record_size.max()).unwrap_or(usize::MAX);
         let mut pool = vec![0; POOL_BYTES.max(largest.saturating_mul(2))];
         fill(&mut pool, scenario.payload, &mut rng);
+        // A lookup sends only a key.
+        let sizes = if scenario.workload == Workload::Lookup {
+            Sizes::Fixed(0)
+        } else {
+            scenario.record_size
+        };
+        let stamped = scenario.tailers() > 0;
+        let size_min = if stamped { STAMP_BYTES } else { 0 };
         Self {
+            values: ValueRanges { sizes, size_min, pool_bytes: pool.len(), cursor: 0 },
             pool,
-            cursor: 0,
-            // A lookup sends only a key.
-            sizes: if scenario.workload == Workload::Lookup {
-                Sizes::Fixed(0)
-            } else {
-                scenario.record_size
-            },
             keys: Sampler::new(scenario.keys),
             key: [b'0'; KEY_BYTES],
-            stamped: scenario.tailers() > 0,
+            stamped,
             rng,
         }
     }
@@ -69,15 +80,7 @@ impl Records {
 
     /// Returns the next record. If the scenario has tailing consumers, the value starts with `due_ns`.
     pub(crate) fn next(&mut self, due_ns: u64) -> GeneratedRecord<'_> {
-        let mut size = self.size();
-        if self.stamped {
-            size = size.max(STAMP_BYTES);
-        }
-        if self.cursor + size > self.pool.len() {
-            self.cursor = 0;
-        }
-        let value = self.cursor..self.cursor + size;
-        self.cursor = value.end;
+        let value = self.values.next(&mut self.rng);
         if self.stamped {
             self.pool[value.start..value.start + STAMP_BYTES]
                 .copy_from_slice(&due_ns.to_le_bytes());
@@ -89,17 +92,32 @@ impl Records {
         GeneratedRecord { key: keyed.map(|_| &self.key[..]), value: &self.pool[value] }
     }
 
+    /// Returns the values of the next records, or `None` if each record needs its own key or scheduled time.
+    pub(crate) fn plain_values(&mut self) -> Option<impl Iterator<Item = &[u8]>> {
+        let Self { pool, values, keys: Sampler::None, stamped: false, rng, .. } = self else {
+            return None;
+        };
+        let pool = &pool[..];
+        Some(std::iter::repeat_with(move || &pool[values.next(rng)]))
+    }
+}
+
+impl ValueRanges {
     #[expect(clippy::cast_possible_truncation, reason = "sizes are at most 8 MiB")]
-    fn size(&mut self) -> usize {
+    #[inline]
+    fn next(&mut self, rng: &mut Rng) -> Range<usize> {
         let size = match self.sizes {
             Sizes::Fixed(size) => size,
-            Sizes::Uniform { min, max } => self.rng.u64(min..=max),
+            Sizes::Uniform { min, max } => rng.u64(min..=max),
             Sizes::LogNormal { median, sigma, max } => {
-                let value = to_f64(median) * (sigma * normal(&mut self.rng)).exp();
+                let value = to_f64(median) * (sigma * normal(rng)).exp();
                 whole(value).clamp(1, max)
             }
         };
-        size as usize
+        let size = (size as usize).max(self.size_min);
+        let start = if self.cursor + size > self.pool_bytes { 0 } else { self.cursor };
+        self.cursor = start + size;
+        start..self.cursor
     }
 }
 

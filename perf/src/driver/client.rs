@@ -10,14 +10,21 @@ use pyralog_client::{
 use pyralog_formats::quantity::{duration_exact, size_exact};
 use pyralog_text::exit::{Failure, Status};
 
-use super::{AcceptedRecord, Counters, DeliveryOutcome, OutgoingRecord, SendRejection, Target};
+use super::{
+    AcceptedRecord, Counters, DeliveryOutcome, OutgoingRecord, SendRejection, SentRecords, Target,
+};
+use crate::limits::RECORDS_PER_CALL;
+use crate::payload::Records;
 use crate::recorder::LatencyKind;
 use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 
 use super::producer::Route;
 
 /// A producer from the client library.
-pub(crate) struct ClientTarget(Producer);
+pub(crate) struct ClientTarget {
+    producer: Producer,
+    buffer_bytes: u64,
+}
 
 impl ClientTarget {
     /// Creates producer number `index` of a scenario, and returns it with the route of its arrivals.
@@ -29,7 +36,7 @@ impl ClientTarget {
     ) -> Result<(Self, Route), Failure> {
         let (config, route) = producer_config(scenario, index);
         let producer = client.producer(log, config).await.map_err(|error| to_failure(&error))?;
-        Ok((Self(producer), route))
+        Ok((Self { producer, buffer_bytes: scenario.buffer_bytes }, route))
     }
 }
 
@@ -57,15 +64,15 @@ impl Target for ClientTarget {
         record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Ack>, SendRejection> {
         let sent = if record.tracked {
-            self.0.try_send(record.into()).map(|delivery| Some(taken(delivery)))
+            self.producer.try_send(record.into()).map(|delivery| Some(taken(delivery)))
         } else {
-            self.0.try_send_detached(record.into()).map(|()| None)
+            self.producer.try_send_detached(record.into()).map(|()| None)
         };
         sent.map_err(|error| not_taken(&error))
     }
 
     fn counters(&self) -> Counters {
-        let stats = self.0.stats();
+        let stats = self.producer.stats();
         Counters {
             batches: stats.batches_delivered,
             retries: stats.retries,
@@ -78,11 +85,36 @@ impl Target for ClientTarget {
         record: OutgoingRecord<'_>,
     ) -> Result<AcceptedRecord<Ack>, SendRejection> {
         let sent = if record.tracked {
-            self.0.send(record.into()).await.map(|delivery| Some(taken(delivery)))
+            self.producer.send(record.into()).await.map(|delivery| Some(taken(delivery)))
         } else {
-            self.0.send_detached(record.into()).await.map(|()| None)
+            self.producer.send_detached(record.into()).await.map(|()| None)
         };
         sent.map_err(|error| not_taken(&error))
+    }
+
+    async fn send_many(
+        &mut self,
+        records: &mut Records,
+        count: u32,
+        partition: Option<u32>,
+    ) -> SentRecords {
+        let (mut sent, mut chunk) = (SentRecords::default(), Vec::new());
+        let Some(mut values) = records.plain_values() else { return sent };
+        let partition = partition.map(PartitionId::new);
+        while sent.records < count {
+            let (len, mut bytes) = (RECORDS_PER_CALL.min(count - sent.records), 0);
+            chunk.clear();
+            chunk.extend((0..len).zip(&mut values).map(|(_, value)| {
+                bytes += value.len() as u64;
+                Record { partition, ..Record::new(value) }
+            }));
+            sent.waited |= self.producer.stats().buffered_bytes + bytes >= self.buffer_bytes;
+            if self.producer.send_many(&chunk).await.is_err() {
+                break; // The caller sends the rest one by one, and counts their errors.
+            }
+            (sent.records, sent.bytes) = (sent.records + len, sent.bytes + bytes);
+        }
+        sent
     }
 }
 

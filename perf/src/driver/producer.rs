@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::acks::{Acks, CompletedCounts, SentArrival};
-use super::{Counters, OutgoingRecord, SendRejection, Target, ThreadState};
+use super::{Counters, OutgoingRecord, SendRejection, SentRecords, Target, ThreadState};
 use crate::clock::Pacer;
 use crate::limits::{ARRIVALS_PER_YIELD, BYTES_PER_YIELD};
 use crate::payload::Records;
@@ -199,9 +199,11 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 (Some(partition), false)
             }
         };
-        let mut sent = SentArrival { due_ns, submitted_ns, records: 0, bytes: 0 };
-        let mut waited = false;
-        for index in 0..records {
+        let untracked = if all_tracked { 0 } else { records.saturating_sub(1) };
+        let SentRecords { records: first, bytes, mut waited } =
+            self.target.send_many(&mut self.records, untracked, partition).await;
+        let mut sent = SentArrival { due_ns, submitted_ns, records: first.into(), bytes };
+        for index in first..records {
             let made = self.records.next(due_ns);
             let (key, value, bytes) = (made.key, made.value, made.bytes());
             let tracked = all_tracked || index + 1 == records;

@@ -6,7 +6,7 @@ use super::outcome::Outcome;
 use crate::driver::client::client_facts;
 use crate::scenario::{Driver, DurabilityLevel, Proofs, Scenario, Storage, Workload};
 
-pub(crate) const CPU_PER_RECORD: &str = "server CPU time per record";
+pub(crate) const CPU_PER_RECORD: &str = "CPU time per record";
 
 /// Returns the descriptions as pairs of a name and a text.
 pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, String)> {
@@ -48,7 +48,9 @@ pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, Stri
         ),
     );
     if let (Some(server), records @ 1..) = (&outcome.server, outcome.recorded.totals.records) {
-        fact(CPU_PER_RECORD, format!("{:.3} µs", server.cpu_seconds * 1e6 / to_f64(records)));
+        let [server, generator] =
+            [server, &outcome.generator].map(|used| used.cpu_seconds * 1e6 / to_f64(records));
+        fact(CPU_PER_RECORD, format!("server {server:.3} µs, load generator {generator:.3} µs"));
     }
     if scenario.workload == Workload::Mixed {
         let rate = to_f64(outcome.recorded.read.1) / outcome.measured_seconds;

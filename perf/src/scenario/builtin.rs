@@ -27,6 +27,7 @@ scenarios! {
     "ingest-1k-synced",
     "ingest-1k-retained",
     "ingest-1k-memory",
+    "ingest-1k-memory-only",
     "burst-1k-memory",
     "ingest-100b-synced",
     "ingest-1k-signed",

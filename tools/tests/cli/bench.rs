@@ -109,7 +109,7 @@ fn the_kafka_and_redis_drivers_complete_every_request() {
         let (done, file) = bench(&flags, &tempfile::tempdir().unwrap());
         let totals = &file.runs[0].totals;
         assert!(totals.records > 0 && totals.errors.is_empty(), "{scenario}: {totals:?}");
-        assert!(done.text().contains("server CPU time per record"));
+        assert!(done.text().contains("CPU time per record: server"));
     }
 }
 
