@@ -331,3 +331,38 @@ impl Drop for Received {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::event::{EventfdFlags, eventfd};
+    use std::os::fd::{BorrowedFd, OwnedFd};
+
+    /// An eventfd that is always writable and never readable, with the number of its completions.
+    struct Counted(OwnedFd, Cell<usize>);
+
+    impl AsFd for Counted {
+        fn as_fd(&self) -> BorrowedFd<'_> {
+            self.0.as_fd()
+        }
+    }
+
+    impl Owner for Counted {
+        fn complete(self: Rc<Self>, _: Completion) {
+            self.1.update(|count| count + 1);
+        }
+    }
+
+    #[test]
+    fn a_turn_with_more_entries_than_the_queue_holds_does_not_sleep_after_a_completion() {
+        let ring = Ring::new(RingFeatures::Detected).unwrap();
+        let owner = Rc::new(Counted(eventfd(0, EventfdFlags::CLOEXEC).unwrap(), Cell::new(0)));
+        for events in std::iter::repeat_n(PollFlags::OUT, RING_DEPTH).chain([PollFlags::IN]) {
+            ring.start(Operation::Poll(events), Rc::<Counted>::clone(&owner));
+        }
+        ring.enter(Duration::from_hours(1));
+        assert_eq!(owner.1.get(), RING_DEPTH);
+        ring.drain();
+        assert_eq!((owner.1.get(), Rc::strong_count(&owner)), (RING_DEPTH + 1, 1));
+    }
+}

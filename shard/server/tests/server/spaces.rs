@@ -231,6 +231,19 @@ fn a_near_cache_answers_alone_until_the_log_tells_of_a_change() {
 }
 
 #[test]
+fn connections_are_served_by_the_core_that_owns_the_only_partition() {
+    let (server, client) = serve(memory_config(3));
+    let config = SpaceConfig { database: Some(0), ..SpaceConfig::default() };
+    client.create_space(CreateSpace { partitions: 1, ..CreateSpace::new("one", config) }).unwrap();
+    let forwarded = || client.stats().unwrap().shards.iter().map(|it| it.forwarded).sum::<u64>();
+    let before = forwarded();
+    for count in 1..=24 {
+        assert_eq!(Redis::connect(&server).ask("INCR n"), count.to_string());
+    }
+    assert_eq!(forwarded(), before);
+}
+
+#[test]
 fn a_plain_client_of_redis_reaches_all_partitions() {
     let (server, client) = serve(memory_config(2));
     create(&client, "s", Durability::Memory);
