@@ -144,6 +144,8 @@ pub(crate) struct Shard {
     /// forward.
     overflow: RefCell<VecDeque<(usize, Message)>>,
     overflow_added: Event,
+    /// The number of excess connections that are being sent an error.
+    pub(crate) refusing: Cell<usize>,
     /// Fires when an operation completes that may have freed budget or buffer space.
     pub(crate) capacity_freed: Event,
     phase: Cell<Phase>,
@@ -205,6 +207,7 @@ impl Shard {
             calls: RefCell::default(),
             overflow: RefCell::default(),
             overflow_added: Event::new(),
+            refusing: Cell::new(0),
             capacity_freed: Event::new(),
             phase: Cell::new(Phase::Booting),
             phase_changed: Event::new(),

@@ -1,6 +1,5 @@
 //! Accepts connections on a core, and runs each one from its handshake to its close.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use pyralog_runtime::net::{Accepted, Listener, Peers, Shutdown, Stream};
@@ -23,7 +22,6 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
     if port != ListenerKind::Nodes {
         shard.until_caught_up().await;
     }
-    let refusing = Rc::new(Cell::new(0_usize));
     let number = listener.local_addr().map_or(0, |address| address.port());
     loop {
         let changed = shard.phase_changed();
@@ -32,14 +30,16 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
         }
         match run_until_interrupted(changed, listener.accept_unattached()).await {
             None => {}
-            Some(Ok(accepted)) => {
-                let is_redis = port == ListenerKind::Redis;
-                if let Some(to) = is_redis.then(|| redis::better_core(&shard, number)).flatten() {
-                    shard.post(to, Message::RedisClient { accepted, may_return: true });
-                } else if let Ok(stream) = accepted.attach() {
-                    admit(&shard, stream, port, &refusing);
+            Some(Ok(accepted))
+                if port == ListenerKind::Redis && redis::may_move(&shard, number) =>
+            {
+                let cores_left = shard.shards - 1;
+                match redis::better_core(&shard) {
+                    Some(to) => shard.post(to, Message::RedisClient { accepted, cores_left }),
+                    None => adopt(&shard, accepted, cores_left),
                 }
             }
+            Some(Ok(accepted)) => admit(&shard, accepted, port),
             Some(Err(error)) if error.kind() == IoErrorKind::ConnectionReset => {}
             Some(Err(error)) => {
                 tracing::warn!(shard = shard.index, %error, "cannot accept connections for now");
@@ -49,18 +49,20 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind
     }
 }
 
-/// Admits a Redis client that the core `from` has accepted. If this core is full, it may return the client to that core.
-pub(crate) fn adopt(shard: &Rc<Shard>, from: usize, accepted: Accepted, may_return: bool) {
-    if may_return && shard.spaces.connections.get() >= shard.config.limits.connections_max {
-        shard.post(from, Message::RedisClient { accepted, may_return: false });
-    } else if shard.phase() < Phase::Quiesced
-        && let Ok(stream) = accepted.attach()
-    {
-        admit(shard, stream, ListenerKind::Redis, &Rc::default());
+/// Admits a Redis client. A full core passes the client on to the next of the `cores_left` that have not seen it, because
+/// the core that owns the data fills up first.
+pub(crate) fn adopt(shard: &Rc<Shard>, accepted: Accepted, cores_left: usize) {
+    let is_full = shard.spaces.connections.get() >= shard.config.limits.connections_max;
+    if is_full && cores_left > 0 && !shard.has_full_lane() {
+        let message = Message::RedisClient { accepted, cores_left: cores_left - 1 };
+        shard.post((shard.index + 1) % shard.shards, message);
+    } else if shard.phase() < Phase::Quiesced {
+        admit(shard, accepted, ListenerKind::Redis);
     }
 }
 
-fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Cell<usize>>) {
+fn admit(shard: &Rc<Shard>, accepted: Accepted, port: ListenerKind) {
+    let Ok(stream) = accepted.attach() else { return }; // The client has disconnected.
     let most = shard.config.limits.connections_max
         + match port {
             ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => 0,
@@ -68,42 +70,46 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
             // connecting to each other.
             ListenerKind::Nodes => NODE_CONNECTIONS_MAX,
         };
-    if matches!(port, ListenerKind::Kafka | ListenerKind::Redis) {
-        let open = if port == ListenerKind::Kafka {
-            &shard.coordinator.connections
-        } else {
-            &shard.spaces.connections
-        };
-        if open.get() >= most || is_closed(shard, port) {
-            shard.metrics.add(Counter::ConnectionsRefused, 1);
-        } else if port == ListenerKind::Kafka {
-            spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
-        } else {
-            spawn(redis::serve(shard, stream)).detach(); // The task counts as a connection until it ends.
+    let open = match port {
+        ListenerKind::Kafka | ListenerKind::Redis if is_closed(shard, port) => {
+            return shard.metrics.add(Counter::ConnectionsRefused, 1);
         }
-        return;
+        ListenerKind::Kafka => shard.coordinator.connections.get(),
+        ListenerKind::Redis => shard.spaces.connections.get(),
+        ListenerKind::Clients | ListenerKind::Nodes => shard.connections.borrow().len(),
+    };
+    // Each task counts as a connection until it ends.
+    match port {
+        _ if open >= most => refuse_excess(shard, stream, port, most),
+        ListenerKind::Kafka => spawn(kafka::serve(Rc::clone(shard), stream)).detach(),
+        ListenerKind::Redis => spawn(redis::serve(shard, stream)).detach(),
+        ListenerKind::Clients | ListenerKind::Nodes => {
+            shard.metrics.add(Counter::Connections, 1);
+            spawn(serve(Rc::clone(shard), stream, port)).detach();
+        }
     }
-    if shard.connections.borrow().len() < most {
-        shard.metrics.add(Counter::Connections, 1);
-        spawn(serve(Rc::clone(shard), stream, port)).detach(); // The task is tracked in the slab of connections.
-        return;
-    }
+}
+
+/// Closes a connection that exceeds the limit of `most`, with an error if its protocol has one.
+fn refuse_excess(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, most: usize) {
     shard.metrics.add(Counter::ConnectionsRefused, 1);
     shard.metrics.failed(None, ErrorCode::TooManyConnections.number());
-    if refusing.get() >= REFUSING_AT_ONCE {
-        return; // Too many rejections are in progress, so close the connection without sending an error.
+    if port == ListenerKind::Kafka || shard.refusing.get() >= REFUSING_AT_ONCE {
+        return;
     }
-    refusing.set(refusing.get() + 1);
-    let (shard, refusing) = (Rc::clone(shard), Rc::clone(refusing));
+    shard.refusing.update(|count| count + 1);
+    let shard = Rc::clone(shard);
     spawn(async move {
-        let text = format!(
-            "this shard has reached its limit of {most} connections: wait, or share \
-                 connections"
-        );
-        if let Some(stream) = tls::accept(&shard, stream, port).await {
+        if port == ListenerKind::Redis {
+            // Like Redis, do not spend a TLS handshake on this error.
+            send_and_close(stream, b"-ERR max number of clients reached\r\n").await;
+        } else if let Some(stream) = tls::accept(&shard, stream, port).await {
+            let text = format!(
+                "this shard has reached its limit of {most} connections: wait, or share connections"
+            );
             refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
         }
-        refusing.set(refusing.get() - 1);
+        shard.refusing.update(|count| count - 1);
     })
     .detach(); // Ends within the handshake timeout plus `LINGER`.
 }

@@ -117,10 +117,14 @@ async fn finish_connections(shard: &Shard) {
             connection.finish();
         }
     };
+    let open = || {
+        let (kafka, redis) = (shard.coordinator.connections.get(), shard.spaces.connections.get());
+        shard.connections.borrow().len() + kafka + redis
+    };
     let emptied = || async {
         loop {
             let relief = shard.capacity_released();
-            if shard.connections.borrow().len() == 0 {
+            if open() == 0 {
                 return;
             }
             relief.await;
@@ -130,7 +134,7 @@ async fn finish_connections(shard: &Shard) {
     if time::timeout(shard.config.limits.shutdown_grace, emptied()).await.is_ok() {
         return;
     }
-    let left = shard.connections.borrow().len();
+    let left = open();
     tracing::warn!(
         shard = shard.index,
         left,

@@ -151,6 +151,7 @@ impl Drop for KafkaConnectionGuard {
     fn drop(&mut self) {
         let open = &self.0.coordinator.connections;
         open.set(open.get() - 1);
+        self.0.notify_capacity_released();
     }
 }
 

@@ -233,22 +233,26 @@ impl Core for RedisCore {
 impl Drop for RedisCore {
     fn drop(&mut self) {
         self.shard.spaces.connections.update(|open| open - 1);
+        self.shard.notify_capacity_released();
     }
 }
 
-/// Returns the core that should serve a client who has connected to `port`, if that is another core.
+/// Returns whether another core may serve a client who has connected to `port`.
+pub(crate) fn may_move(shard: &Shard, port: u16) -> bool {
+    // A connection that waits for room in a lane counts against no limit.
+    !shard.listening.borrow().for_redis.contains(&port) && !shard.has_full_lane()
+}
+
+/// Returns the core that should serve a new client, if that is another core.
 ///
 /// A node with a single key-value partition executes every command on one core, so serving the connection there saves
 /// two messages per request. TLS stays on the accepting core, because it costs more than those messages.
-pub(crate) fn better_core(shard: &Shard, port: u16) -> Option<usize> {
+pub(crate) fn better_core(shard: &Shard) -> Option<usize> {
     let catalog = shard.catalog.borrow();
     let mut spaces = catalog.spaces();
     let only = spaces.next().filter(|it| it.partitions == 1 && spaces.next().is_none())?;
-    let is_fixed = shard.certificates.current().is_some()
-        || shard.listening.borrow().for_redis.contains(&port);
     let owner = ownership::owner(only.log, PartitionId::ZERO, shard.shards);
-    // A connection that waits for room in a lane counts against no limit.
-    (!is_fixed && owner != shard.index && !shard.has_full_lane()).then_some(owner)
+    (shard.certificates.current().is_none() && owner != shard.index).then_some(owner)
 }
 
 /// Returns the task that serves one connection until it closes. The connection counts as open from this call on.

@@ -61,8 +61,8 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         (Message::QuotaUsage(used), Origin::Shard(from)) => {
             shard.access.meters.apply_usage_report(from, used);
         }
-        (Message::RedisClient { accepted, may_return }, Origin::Shard(from)) => {
-            crate::connection::accept::adopt(shard, from, accepted, may_return);
+        (Message::RedisClient { accepted, cores_left }, Origin::Shard(_)) => {
+            crate::connection::accept::adopt(shard, accepted, cores_left);
         }
         (
             Message::Forward(_)

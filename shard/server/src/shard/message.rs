@@ -67,8 +67,8 @@ pub(crate) enum Message {
     RedisClient {
         /// The connection.
         accepted: Accepted,
-        /// Whether the receiver may send it back, if it has no room.
-        may_return: bool,
+        /// The number of further cores to try, if the receiver has no room.
+        cores_left: usize,
     },
 }
 

@@ -244,6 +244,38 @@ fn connections_are_served_by_the_core_that_owns_the_only_partition() {
 }
 
 #[test]
+fn a_client_is_refused_only_when_all_cores_are_full() {
+    let mut config = memory_config(3);
+    config.limits.connections_max = 8;
+    let (server, _) = serve(config);
+    let mut open = Vec::new();
+    for count in 1..=24 {
+        let mut redis = Redis::connect(&server);
+        assert_eq!(redis.ask("INCR n"), count.to_string());
+        open.push(redis);
+    }
+    assert_eq!(Redis::connect(&server).ask("PING"), "ERR max number of clients reached");
+}
+
+#[test]
+fn a_stop_waits_for_a_client_that_is_still_reading_a_reply() {
+    let mut config = memory_config(1);
+    config.limits.shutdown_grace = HOUR;
+    let (server, _) = serve(config);
+    let (mut reading, mut idle) = (Redis::connect(&server), Redis::connect(&server));
+    // The reply is larger than the socket buffers.
+    reading.expect("SETRANGE large 31999999 x -> 32000000");
+    idle.expect("PING -> PONG");
+    reading.send("GET large");
+    reading.0.peek(&mut [0]).unwrap();
+    server.stopper().stop();
+    assert_eq!(idle.receive(), "closed");
+    let received = std::io::copy(&mut reading.0, &mut std::io::sink()).unwrap();
+    assert_eq!(received, 32_000_000 + "$32000000\r\n\r\n".len() as u64);
+    server.join().unwrap();
+}
+
+#[test]
 fn a_plain_client_of_redis_reaches_all_partitions() {
     let (server, client) = serve(memory_config(2));
     create(&client, "s", Durability::Memory);
