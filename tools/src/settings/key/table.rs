@@ -132,11 +132,11 @@ keys! {
     "limits.credit_bytes" = "32MiB", Kind::Size { min: FRAME_BYTES, max: 1 << 32 };
     /// Bytes of responses that may be queued for one connection before its requests must wait.
     "limits.outbox_bytes_max" = "36MiB", Kind::Size { min: OUTBOX_BYTES_MIN, max: 1 << 32 };
-    /// Time allowed for the handshake after a connection is accepted.
+    /// Time allowed for the native or TLS handshake, and for the login if there are accounts.
     "limits.handshake_timeout" = "10s", Kind::Duration { min_ns: 1, max_ns: DAY_NS };
-    /// Idle time after which a connection is closed.
+    /// Idle time after which a native connection is closed. Kafka: 10min. Redis: never.
     "limits.idle_timeout" = "5min", Kind::Duration { min_ns: 1, max_ns: DAY_NS };
-    /// Time allowed to receive the rest of a request after its first bytes arrive.
+    /// Time allowed to receive the rest of a native request after its first bytes arrive.
     "limits.frame_timeout" = "1min", Kind::Duration { min_ns: 1, max_ns: DAY_NS };
     /// Time that a shutdown waits for clients to read their last responses.
     "limits.shutdown_grace" = "5s", Kind::Duration { min_ns: 1, max_ns: DAY_NS };
