@@ -178,6 +178,11 @@ fn run_scenario_command(args: &RunArgs, form: OutputFormat) -> Result<(), Failur
     if args.print {
         return summary::print(&scenario.to_toml());
     }
+    if let Some(pid) =
+        args.server_pid.iter().find(|pid| !Path::new(&format!("/proc/{pid}")).exists())
+    {
+        return Err(Failure::usage(format!("--server-pid: there is no process {pid}")));
+    }
     let grounds = BenchHost::new(&args.place, scenario.shards)?;
     let mut live = ProgressDisplay::new(form == OutputFormat::Json);
     live.title(&scenario.name);

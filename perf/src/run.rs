@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use pyralog_client::{Client, Security};
 use pyralog_formats::quantity::{bytes, many, nanoseconds, ns_human, to_f64};
-use pyralog_text::exit::Failure;
+use pyralog_text::exit::{Failure, Status};
 
 use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
@@ -114,37 +114,45 @@ pub(crate) fn scenario_then<T>(
         _ if setting.native_address.is_none() => kafka::prepare(setting, scenario)?,
         _ => block_on_calls(async { recreate(&setting.connect().await?, log, scenario).await })?,
     }
-    if scenario.workload == Workload::Lookup && scenario.driver.is_native() {
-        live.note(&format!("writing {} keys", many(to_f64(scenario.keys.count()))));
-        block_on_calls(async {
-            let client = setting.connect().await?;
-            write_keys(&client, log, scenario, &setting.interrupted).await
-        })?;
-    }
-    if scenario.readers() > 0 {
-        live.note(&format!("filling the log with {}", bytes(to_f64(scenario.fill))));
-        fill(scenario, setting)?;
-    }
-    let mut outcome = match scenario.arrivals {
-        Arrivals::Search { .. } if scenario.sends() => search(scenario, setting, live)?,
-        _ => drive(&job(scenario, setting), live)?,
-    };
-    setting.check()?;
-    outcome.decide_validity(scenario);
-    let seen = after(log)?;
-    // Ignore errors: a server that has exited has no log to delete, and the result already reports the exit.
-    match scenario.driver {
+    let measured = measure(scenario, setting, live).and_then(|outcome| Ok((outcome, after(log)?)));
+    let removed = match scenario.driver {
         Driver::Redis => redis::remove(setting, scenario),
         _ if setting.native_address.is_none() => kafka::remove(setting),
         _ => block_on_calls(async { remove(&setting.connect().await?, log).await }),
-    }
-    .ok();
+    };
+    let (mut outcome, seen) = measured?;
+    outcome.server_ended |= removed.is_err_and(|failure| failure.status() == Status::Unavailable);
+    outcome.decide_validity(scenario);
     let mut run = outcome.into_run(scenario, repetition);
     if setting.native_address.is_none() {
         // The scenario's storage and server settings were not applied.
         run.facts.retain(|(name, _)| name != "log" && name != "server");
     }
     Ok((run, seen))
+}
+
+/// Writes the data that the scenario reads, and applies its load.
+fn measure(
+    scenario: &Scenario,
+    setting: &RunTarget,
+    live: &mut ProgressDisplay,
+) -> Result<Outcome, Failure> {
+    if scenario.workload == Workload::Lookup && scenario.driver.is_native() {
+        live.note(&format!("writing {} keys", many(to_f64(scenario.keys.count()))));
+        block_on_calls(async {
+            let client = setting.connect().await?;
+            write_keys(&client, &setting.log(), scenario, &setting.interrupted).await
+        })?;
+    }
+    if scenario.readers() > 0 {
+        live.note(&format!("filling the log with {}", bytes(to_f64(scenario.fill))));
+        fill(scenario, setting)?;
+    }
+    let outcome = match scenario.arrivals {
+        Arrivals::Search { .. } if scenario.sends() => search(scenario, setting, live)?,
+        _ => drive(&job(scenario, setting), live)?,
+    };
+    setting.check().map(|()| outcome)
 }
 
 fn job(scenario: &Scenario, setting: &RunTarget) -> Job {

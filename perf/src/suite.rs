@@ -69,7 +69,13 @@ pub(crate) fn run(place: &PlacementArgs, form: OutputFormat) -> Result<(), Failu
         })?);
     }
     let file = file(began_us, ceilings, runs, &grounds, &grounds.server_cpus(1));
-    summary::write(&file, place, form)
+    summary::save(&file, place, form)?;
+    // At these rates, only the machine's scheduling can make the generator late. The summary marks such a run.
+    summary::require_valid(file.runs.iter().filter(|run| !is_late(run)))
+}
+
+fn is_late(run: &Run) -> bool {
+    run.invalid.as_deref().is_some_and(blames_generator)
 }
 
 /// Runs a scenario, and repeats it at half the rate for as long as the load generator is late.
@@ -79,7 +85,7 @@ fn at_feasible_rate(
 ) -> Result<Vec<Run>, Failure> {
     let (planned, mut runs) = (scenario.arrivals, run(&scenario)?);
     for _ in 0..RATE_HALVINGS_MAX {
-        let is_late = runs.iter().any(|run| run.invalid.as_deref().is_some_and(blames_generator));
+        let is_late = runs.iter().any(is_late);
         let (true, Arrivals::Poisson { rate }) = (is_late, &mut scenario.arrivals) else { break };
         *rate = (*rate / 2.0).round().max(RATE_MIN);
         runs = run(&scenario)?;

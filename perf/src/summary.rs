@@ -37,6 +37,16 @@ pub(crate) fn write(
     place: &PlacementArgs,
     form: OutputFormat,
 ) -> Result<(), Failure> {
+    save(file, place, form)?;
+    require_valid(file.runs.iter())
+}
+
+/// Writes and prints a result like [`write()`], even if some runs are invalid.
+pub(crate) fn save(
+    file: &ResultFile,
+    place: &PlacementArgs,
+    form: OutputFormat,
+) -> Result<(), Failure> {
     let folder = place.out.clone().unwrap_or_else(|| default_directory(file.began_us));
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create the directory {}", folder.display()))?;
@@ -57,9 +67,12 @@ pub(crate) fn write(
         let names: Vec<_> = written.iter().map(|path| path.display().to_string()).collect();
         print(&format!("{}\n\n{}", text(file), names.join("\n")))?;
     }
-    let invalid: Vec<String> = file
-        .runs
-        .iter()
+    Ok(())
+}
+
+/// Fails with the reasons of the invalid runs, if there are any.
+pub(crate) fn require_valid<'r>(runs: impl Iterator<Item = &'r Run>) -> Result<(), Failure> {
+    let invalid: Vec<String> = runs
         .filter_map(|run| run.invalid.as_ref().map(|why| format!("{}: {why}", run.scenario)))
         .collect();
     if invalid.is_empty() {
@@ -126,14 +139,17 @@ fn text(file: &ResultFile) -> String {
 /// Describes the build and the machine in one line.
 pub(crate) fn describe_build_and_host(file: &ResultFile) -> String {
     let environment = &file.environment;
+    let server = match &environment.server_cpus[..] {
+        [] => "external server".to_owned(),
+        cpus => format!("server on CPUs {cpus:?}"),
+    };
     format!(
-        "pyralog {} ({} build) on {}, {}, {}; server on CPUs {:?}, load on {:?}",
+        "pyralog {} ({} build) on {}, {}, {}; {server}, load on {:?}",
         environment.version,
         environment.profile,
         environment.cpu,
         environment.kernel,
         environment.filesystem,
-        environment.server_cpus,
         environment.load_cpus
     )
 }

@@ -25,6 +25,7 @@ const CREATE_TOPICS: [i16; 2] = [19, 4];
 const DELETE_TOPICS: [i16; 2] = [20, 1];
 const UNKNOWN_TOPIC: i16 = 3;
 const TOPIC_EXISTS: i16 = 36;
+const INVALID_REPLICATION_FACTOR: i16 = 38;
 const TIMEOUT_MS: [u8; 4] = 30_000_i32.to_be_bytes();
 /// The length of an array with one element.
 const ONE: [u8; 4] = 1_i32.to_be_bytes();
@@ -139,7 +140,7 @@ pub(crate) fn prepare(target: &RunTarget, scenario: &Scenario) -> Result<(), Fai
         match change_topic(target, CREATE_TOPICS, &body)? {
             0 => return Ok(()),
             TOPIC_EXISTS => wait(target, clock, "the previous topic was not deleted")?,
-            code => return Err(refused("create", code)),
+            code => return Err(refused(target, "create", code)),
         }
     }
 }
@@ -148,12 +149,21 @@ pub(crate) fn prepare(target: &RunTarget, scenario: &Scenario) -> Result<(), Fai
 pub(crate) fn remove(target: &RunTarget) -> Result<(), Failure> {
     match change_topic(target, DELETE_TOPICS, &[&ONE, &string(&target.log()), &TIMEOUT_MS])? {
         0 | UNKNOWN_TOPIC => Ok(()),
-        code => Err(refused("delete", code)),
+        code => Err(refused(target, "delete", code)),
     }
 }
 
-fn refused(verb: &str, code: i16) -> Failure {
-    Failure::failed(format!("cannot {verb} the topic: {}", SourceError::Refused(code)))
+fn refused(target: &RunTarget, verb: &str, code: i16) -> Failure {
+    let hint = if code == INVALID_REPLICATION_FACTOR {
+        "; --replicas exceeds the number of nodes"
+    } else {
+        ""
+    };
+    Failure::failed(format!(
+        "cannot {verb} the topic {}: {}{hint}",
+        target.log(),
+        SourceError::Refused(code)
+    ))
 }
 
 fn wait(target: &RunTarget, since: Clock, problem: &str) -> Result<(), Failure> {

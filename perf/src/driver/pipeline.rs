@@ -8,7 +8,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::rc::Rc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::FutureExt as _;
 use futures_util::future::Map;
 use pyralog_text::exit::{Failure, Status};
@@ -89,7 +89,9 @@ pub(super) fn exchange<T>(
     stream.write_all(requests).context("cannot send a request")?;
     let (mut received, mut part) = (Vec::new(), vec![0; RECEIVE_BYTES]);
     loop {
-        let len = stream.read(&mut part).context("the server did not respond")?;
+        let len = stream
+            .read(&mut part)
+            .map_err(|_| anyhow!("the server did not respond: check the port and --driver"))?;
         ensure!(len > 0, "the server closed the connection: check the port, --driver and --user");
         received.extend_from_slice(&part[..len]);
         ensure!(received.len() <= RESPONSE_BYTES_MAX, "the server's response is too long");

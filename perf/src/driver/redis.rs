@@ -106,7 +106,10 @@ fn each_key(target: &RunTarget, scenario: &Scenario, name: &[u8]) -> Result<(), 
         commands.write(&mut out, name, record.key, (name == b"SET").then_some(record.value));
         count += 1;
         if left == 0 || out.len() >= SETUP_BYTES {
-            target.check()?;
+            // An interrupted run still deletes its keys.
+            if name == b"SET" {
+                target.check()?;
+            }
             call(&stream, &std::mem::take(&mut out), std::mem::take(&mut count))?;
         }
     }

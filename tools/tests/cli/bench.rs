@@ -136,6 +136,7 @@ fn what_is_wrong_is_said_before_anything_is_started() {
     assert!(message.contains("single-synced"), "{message}");
     run(&["bench", "run", "--producers", "0"]).failed(2);
     run(&["bench", "run", "--record-size"]).failed(2);
+    run(&["bench", "run", "--address", "127.0.0.1:1", "--server-pid", "4294967295"]).failed(2);
     run(&["bench", "run", "--server-cpus", "99999"]).failed(2);
     let message = run(&["bench", "run", "--server-set", "server.spun=1us"]).failed(2);
     assert!(message.contains("did not start: --set: unknown setting"), "{message}");
