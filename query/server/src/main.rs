@@ -22,6 +22,10 @@ use args::Args;
 /// The nice value of the process. Queries run at low priority, so that they do not slow a log server on the same host.
 const NICE: i32 = 15;
 
+/// The system's allocator returns large buffers to the kernel, so that each batch of a query would cause page faults.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
