@@ -6,7 +6,9 @@ use std::sync::Arc;
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute::kernels::{cmp, numeric};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, Decimal256Type, Field, FieldRef, Float64Type, Int64Type, i256,
+};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, exec_err};
 use datafusion::functions::math::expr_fn::round;
@@ -57,10 +59,27 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
             _ => return Ok(None),
         };
-        *argument = cast(argument.clone(), wide);
+        *argument = widen(argument.clone(), argument.get_type(&schema)?, wide);
         let result = result.clone();
         Ok(Some(Box::new(move |sum| cast(sum, result))))
     })
+}
+
+/// Casts a summand to a wider type with the same scale. Arrow's cast would rescale and validate each value, which takes
+/// longer than the sum.
+fn widen(value: Expr, from: DataType, to: DataType) -> Expr {
+    let wide = to.clone();
+    let convert = Arc::new(move |arguments: &[ColumnarValue]| {
+        let (values, wide) = (&ColumnarValue::values_to_arrays(arguments)?[0], wide.clone());
+        Ok(ColumnarValue::Array(if let Some(values) = values.as_primitive_opt::<Int64Type>() {
+            Arc::new(values.unary::<_, Decimal128Type>(i128::from).with_data_type(wide))
+        } else if let Some(values) = values.as_primitive_opt::<Decimal128Type>() {
+            Arc::new(values.unary::<_, Decimal256Type>(i256::from_i128).with_data_type(wide))
+        } else {
+            cast_with_options(values, &wide, &CastOptions::default())?
+        }))
+    });
+    create_udf("widen", vec![from], to, Volatility::Immutable, convert).call(vec![value])
 }
 
 /// Rounds as `PostgreSQL` and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
