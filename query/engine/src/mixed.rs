@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use chrono::{Offset as _, TimeDelta, TimeZone as _, Utc};
+use chrono::{DateTime, Offset as _, TimeDelta, TimeZone as _, Utc};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewBuilder, StructArray};
 use datafusion::arrow::compute::cast;
@@ -277,17 +277,22 @@ pub(crate) fn is_timestamp(text: &[u8]) -> bool {
         && std::str::from_utf8(text).is_ok_and(|text| string_to_datetime(&Utc, text).is_ok())
 }
 
-/// Writes the key of a timestamp, which is in `zone` unless it has an offset. Writes nothing for other text.
-fn write_timestamp(text: &str, zone: Tz, out: &mut String) -> Option<()> {
+/// Parses a timestamp, which is in `zone` unless it has an offset.
+pub(crate) fn parse_timestamp(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     if !starts_with_date(text.as_bytes()) {
         return None;
     }
-    let time = string_to_datetime(&zone, text).map(|time| time.to_utc()).ok().or_else(|| {
+    string_to_datetime(&zone, text).map(|time| time.to_utc()).ok().or_else(|| {
         // Arrow rejects a local time that a change of the offset skips or repeats.
         let local = string_to_datetime(&Utc, text).ok()?;
         let offset = zone.offset_from_utc_datetime(&local.naive_utc()).fix().local_minus_utc();
         local.checked_sub_signed(TimeDelta::seconds(offset.into()))
-    })?;
+    })
+}
+
+/// Writes the key of a timestamp. Writes nothing for other text.
+fn write_timestamp(text: &str, zone: Tz, out: &mut String) -> Option<()> {
+    let time = parse_timestamp(text, zone)?;
     // This equals `write!(out, "5{key:019x}")`, which would take longer than parsing the text.
     let seconds = u128::try_from(time.timestamp() + (1 << 42)).ok()?;
     let key = 5 << 76 | seconds << 32 | u128::from(time.timestamp_subsec_nanos());

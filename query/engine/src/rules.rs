@@ -3,6 +3,7 @@
 mod asof;
 mod classes;
 mod comparison;
+mod instants;
 mod overflow;
 mod parameters;
 mod regex;
@@ -44,6 +45,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("three_valued_in", subquery::rewrite_in)),
+        Arc::new(Rule("compare_instants", instants::rewrite)),
     ]
 }
 
