@@ -26,6 +26,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 
 use crate::bridge::run_blocking;
+use crate::joins::add_key_filters;
 
 /// The number of batches after which a join lets another thread take over the other tasks of its thread.
 const HANDOVER_BATCHES: u64 = 256;
@@ -36,7 +37,7 @@ pub(crate) fn execute(
     context: Arc<TaskContext>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let running = Arc::new(AtomicU64::new(0));
-    let plan = plan.transform_up(|node| interruptible(node, &running))?.data;
+    let plan = add_key_filters(plan)?.transform_up(|node| interruptible(node, &running))?.data;
     let mut builder = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);
     let (sender, mut batches) = (builder.tx(), execute_stream(plan, context)?);
     builder.spawn(async move {

@@ -32,6 +32,7 @@ mod found;
 mod gather;
 mod inference;
 mod insert;
+mod joins;
 mod json;
 mod log;
 mod materialized;

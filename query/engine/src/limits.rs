@@ -46,6 +46,21 @@ pub const OPERATORS_MAX: usize = 8192;
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;
 
+/// The estimated number of rows up to which all streams of a join share one hash table. One thread builds it, in about
+/// 0.1 s. Larger inputs are partitioned among the streams, and get no key filter.
+pub const SHARED_JOIN_ROWS_MAX: usize = 1 << 21;
+
+/// The size of a join's key filter in bits: 512 KiB, which fits a core's cache. With 100,000 keys, it lets 2.4 % of the
+/// other rows pass.
+pub const KEY_FILTER_BITS: usize = 1 << 22;
+
+/// The maximum number of key filters in a query. Together they take 32 MiB.
+pub const KEY_FILTERS_MAX: usize = 64;
+
+/// The number of batches that pass a key filter unchecked after it has kept most rows of a batch. A useless filter then
+/// checks 6 % of the rows.
+pub const KEY_FILTER_PAUSE_BATCHES: usize = 15;
+
 /// The stack size of a thread. Syntax trees and plans are processed recursively, so it must suffice for
 /// [`OPERATORS_MAX`] in an unoptimized build. Only the pages in use take memory.
 pub const STACK_BYTES: usize = 256 << 20;

@@ -38,6 +38,7 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
+use crate::joins::with_join_estimates;
 use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::{NAMES_MAX, RUNS_MAX};
 use crate::rules;
@@ -174,7 +175,7 @@ impl Session {
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
-        let context = SessionContext::new_with_state(state.build());
+        let context = SessionContext::new_with_state(with_join_estimates(state).build());
         let cache = QueryCache::default();
         Ok(Self {
             context,

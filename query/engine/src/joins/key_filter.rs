@@ -1,0 +1,294 @@
+//! Drops the rows that cannot match in a hash join, as close to their scan as possible.
+//!
+//! A hash join reads all of its left input, the build side, before it reads its right input, the probe side. The keys of
+//! the build side go into a Bloom filter, which is applied far down in the probe side:
+//!
+//! ```text
+//! HashJoinExec: id = user           HashJoinExec: id = user
+//!   Records: users             =>     CollectKeys: id, Records: users
+//!   AggregateExec: by user            AwaitKeys, AggregateExec: by user
+//!     Records: events                   FilterKeys: user, Records: events
+//! ```
+//!
+//! `DataFusion`'s dynamic filters only prune row groups of Parquet files. Its option to apply them to rows makes TPC-H
+//! slower, because it applies all other filters while decoding too.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use datafusion::arrow::array::{BooleanArray, RecordBatch};
+use datafusion::arrow::buffer::BooleanBuffer;
+use datafusion::arrow::compute::filter_record_batch;
+use datafusion::common::hash_utils::{RandomState, with_hashes};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{JoinType, Result};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::coop::CooperativeExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, replace_children_if_necessary,
+};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+
+use crate::limits::{KEY_FILTER_BITS, KEY_FILTER_PAUSE_BATCHES, KEY_FILTERS_MAX};
+
+type Plan = Arc<dyn ExecutionPlan>;
+type Batches = BoxStream<'static, Result<RecordBatch>>;
+
+/// Adds key filters to the hash joins of a plan that is about to run once.
+pub(crate) fn add_key_filters(plan: Plan) -> Result<Plan> {
+    let mut room = KEY_FILTERS_MAX;
+    let filtered = plan.transform_down(|node| {
+        if node.is::<RecursiveQueryExec>() {
+            // Each iteration has other keys.
+            return Ok(Transformed::new(node, false, TreeNodeRecursion::Jump));
+        }
+        let mut keys = node.downcast_ref().map(filterable_keys).unwrap_or_default();
+        keys.truncate(room);
+        room -= keys.len();
+        let (&[build, probe], false) = (&node.children()[..], keys.is_empty()) else {
+            return Ok(Transformed::no(node));
+        };
+        let (mut build, mut probe) = (Arc::clone(build), Arc::clone(probe));
+        for (build_column, column) in keys {
+            let keys = SharedKeys::default();
+            build = Step::Collect(build_column, Arc::clone(&keys)).above(build);
+            probe = KeyFilter { column, keys, may_pause: true }.push_into(probe)?;
+        }
+        replace_children_if_necessary(node, vec![build, Step::Await.above(probe)])
+            .map(Transformed::yes)
+    });
+    Ok(filtered?.data)
+}
+
+/// Returns the indexes of the key columns in both inputs, if the join ignores the probe rows without a match.
+fn filterable_keys(join: &HashJoinExec) -> Vec<(usize, usize)> {
+    use JoinType::{Inner, Left, LeftAnti, LeftMark, LeftSemi, RightSemi};
+    // In the other modes, a probe stream starts before all keys are known. `NOT IN` depends on nulls without a match.
+    if join.mode != PartitionMode::CollectLeft
+        || join.null_aware
+        || !matches!(join.join_type, Inner | Left | LeftAnti | LeftMark | LeftSemi | RightSemi)
+    {
+        return Vec::new();
+    }
+    let (left, right) = (join.left.schema(), join.right.schema());
+    let keys = join.on.iter().filter_map(|(a, b)| column_index(a).zip(column_index(b)));
+    let hashes_alike = |&(a, b): &(usize, usize)| {
+        let key = left.field(a).data_type();
+        key == right.field(b).data_type() && (key.is_integer() || key.is_string())
+    };
+    keys.filter(hashes_alike).collect()
+}
+
+fn column_index(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
+    expr.downcast_ref::<Column>().map(Column::index)
+}
+
+/// Returns the input from which a node copies a column, and the column's index there. Removing the rows with some values
+/// from that input must remove exactly the rows with these values from the output.
+fn column_source(node: &Plan, column: usize) -> Option<(usize, usize)> {
+    let unprojected = |projection: Option<&[usize]>| projection.map_or(column, |it| it[column]);
+    if node.fetch().is_some() {
+        None
+    } else if let Some(projection) = node.downcast_ref::<ProjectionExec>() {
+        Some((0, column_index(&projection.expr()[column].expr)?))
+    } else if let Some(filter) = node.downcast_ref::<FilterExec>() {
+        Some((0, unprojected(filter.projection().as_deref())))
+    } else if let Some(aggregate) = node.downcast_ref::<AggregateExec>() {
+        let groups = aggregate.group_expr();
+        let is_plain = groups.is_single() && aggregate.limit_options().is_none();
+        Some((0, column_index(&groups.expr().get(column).filter(|_| is_plain)?.0)?))
+    } else if let Some(join) = node.downcast_ref::<HashJoinExec>() {
+        use JoinType::{Inner, Left, LeftAnti, LeftSemi, Right, RightAnti, RightSemi};
+        let column = unprojected(join.projection.as_deref());
+        match (join.join_type, column.checked_sub(join.left.schema().fields().len())) {
+            (Inner | Left | LeftSemi | LeftAnti, None) => Some((0, column)),
+            (Inner | Right, Some(right)) => Some((1, right)),
+            (RightSemi | RightAnti, _) => Some((1, column)),
+            _ => None,
+        }
+    } else {
+        let keeps_columns = node.is::<RepartitionExec>()
+            || node.is::<CoalescePartitionsExec>()
+            || node.is::<CooperativeExec>()
+            || node.is::<StepExec>();
+        keeps_columns.then_some((0, column))
+    }
+}
+
+/// The keys of a build side, which are set when it has ended.
+type SharedKeys = Arc<OnceLock<KeySet>>;
+
+/// A Bloom filter with one hash function. It treats null like any other key.
+struct KeySet(Vec<u64>);
+
+impl KeySet {
+    /// Returns the index of the word and the mask of the bit for a hash.
+    fn position(hash: u64) -> (usize, u64) {
+        let bit = usize::try_from(hash % KEY_FILTER_BITS as u64).expect("it is below a usize");
+        (bit / 64, 1 << (bit % 64))
+    }
+
+    fn insert(&mut self, rows: &RecordBatch, column: usize) -> Result<()> {
+        with_hashes([rows.column(column)], &RandomState::default(), |hashes| {
+            for (word, mask) in hashes.iter().copied().map(Self::position) {
+                self.0[word] |= mask;
+            }
+            Ok(())
+        })
+    }
+
+    fn may_contain(&self, rows: &RecordBatch, column: usize) -> Result<BooleanBuffer> {
+        with_hashes([rows.column(column)], &RandomState::default(), |hashes| {
+            Ok(BooleanBuffer::collect_bool(hashes.len(), |row| {
+                let (word, mask) = Self::position(hashes[row]);
+                self.0[word] & mask != 0
+            }))
+        })
+    }
+}
+
+#[derive(Clone)]
+struct KeyFilter {
+    column: usize,
+    keys: SharedKeys,
+    /// Whether the filter may let batches pass while it removes few rows. Below an aggregate it must not, because an
+    /// expression could fail on the result for an incomplete group.
+    may_pause: bool,
+}
+
+impl KeyFilter {
+    fn push_into(self, node: Plan) -> Result<Plan> {
+        let Some((input, column)) = column_source(&node, self.column) else {
+            return Ok(Step::Filter(self).above(node));
+        };
+        let may_pause = self.may_pause && !node.is::<AggregateExec>();
+        let mut inputs: Vec<Plan> = node.children().into_iter().cloned().collect();
+        inputs[input] = Self { column, may_pause, ..self }.push_into(Arc::clone(&inputs[input]))?;
+        replace_children_if_necessary(node, inputs)
+    }
+
+    fn apply(self, batches: Batches) -> Batches {
+        let mut paused = 0;
+        let filter = move |rows: Result<RecordBatch>| -> Result<RecordBatch> {
+            let rows = rows?;
+            let Some(keys) = self.keys.get().filter(|_| paused == 0) else {
+                paused = usize::saturating_sub(paused, 1);
+                return Ok(rows);
+            };
+            let kept = keys.may_contain(&rows, self.column)?;
+            if self.may_pause && kept.count_set_bits() > rows.num_rows() / 2 {
+                paused = KEY_FILTER_PAUSE_BATCHES;
+                return Ok(rows);
+            }
+            Ok(filter_record_batch(&rows, &BooleanArray::new(kept, None))?)
+        };
+        batches.map(filter).boxed()
+    }
+}
+
+/// Passes on the batches of a build side, and sets `shared` to the keys in `column` after the last one.
+fn collect_keys(batches: Batches, column: usize, shared: SharedKeys) -> Batches {
+    let state = (batches, KeySet(vec![0; KEY_FILTER_BITS / 64]), shared);
+    let batches = stream::try_unfold(state, move |(mut batches, mut keys, shared)| async move {
+        let Some(rows) = batches.try_next().await? else {
+            shared.get_or_init(|| keys);
+            return Ok(None);
+        };
+        keys.insert(&rows, column).map(|()| Some((rows, (batches, keys, shared))))
+    });
+    batches.boxed()
+}
+
+#[derive(Clone)]
+enum Step {
+    /// Collects the keys in the column with this index.
+    Collect(usize, SharedKeys),
+    /// Only delays the start of a probe side, whose tasks would otherwise run ahead of the keys.
+    Await,
+    Filter(KeyFilter),
+}
+
+impl Step {
+    fn above(self, input: Plan) -> Plan {
+        Arc::new(StepExec { step: self, input })
+    }
+}
+
+/// A plan node that starts its input when it is first polled, and applies a step to it.
+struct StepExec {
+    step: Step,
+    input: Plan,
+}
+
+impl fmt::Debug for StepExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fmt_as(DisplayFormatType::Default, f)
+    }
+}
+
+impl DisplayAs for StepExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.step {
+            Step::Collect(column, _) | Step::Filter(KeyFilter { column, .. }) => {
+                write!(f, "{}: {}", self.name(), self.schema().field(column).name())
+            }
+            Step::Await => f.write_str(self.name()),
+        }
+    }
+}
+
+impl ExecutionPlan for StepExec {
+    fn name(&self) -> &'static str {
+        match self.step {
+            Step::Collect(..) => "CollectKeys",
+            Step::Await => "AwaitKeys",
+            Step::Filter(_) => "FilterKeys",
+        }
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        vec![&self.input]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
+        Ok(self.step.clone().above(children.swap_remove(0)))
+    }
+
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let input = Arc::clone(&self.input);
+        let batches = stream::once(async move { input.execute(partition, context) });
+        let batches = batches.try_flatten().boxed();
+        let batches = match self.step.clone() {
+            Step::Collect(column, keys) => collect_keys(batches, column, keys),
+            Step::Await => batches,
+            Step::Filter(filter) => filter.apply(batches),
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}
