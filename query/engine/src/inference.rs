@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bridge::give_way;
 use crate::error::external;
+use crate::json::Layouts;
 use crate::log::PartitionRange;
 use crate::records::ScanTask;
 use crate::schema::RecordSchema;
@@ -144,13 +145,13 @@ async fn observe(
     left: &mut u64,
     progress: &Progress,
 ) -> Result<()> {
-    let mut batches = task.start();
+    let (mut batches, mut layouts) = (task.start(), Layouts::default());
     while *left > 0
         && let Some(batch) = batches.try_next().await?
     {
         let before = *left;
         batch.each(|record| {
-            schema.observe(record);
+            schema.observe(record, &mut layouts);
             *left -= 1;
             *left > 0
         });

@@ -11,6 +11,7 @@ mod column;
 mod cursor;
 pub(crate) mod functions;
 mod kind;
+mod layouts;
 mod observed;
 mod reader;
 #[cfg(test)]
@@ -18,5 +19,6 @@ mod tests;
 
 pub(crate) use cursor::Cursor;
 pub(crate) use kind::{Kind, free_name};
+pub(crate) use layouts::Layouts;
 pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;

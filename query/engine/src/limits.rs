@@ -17,6 +17,15 @@ pub const COLUMNS_MAX: usize = 4096;
 /// become text.
 pub const SCHEMA_FIELDS_MAX: usize = 16_384;
 
+/// The maximum number of values in all record layouts that one stream of an inference remembers: 50 layouts of 20 fields.
+pub const LAYOUT_STEPS_MAX: usize = 1024;
+
+/// The maximum number of ways in which layouts continue after a value. They are tried in turn.
+pub const LAYOUT_CHOICES_MAX: usize = 8;
+
+/// The maximum number of bytes between two values of a layout. With it, the layouts of a stream have at most 1 MiB.
+pub const LAYOUT_TEXT_BYTES_MAX: usize = 1024;
+
 /// The number of records without known types above which a query infers only those that it reads. Inferring this many
 /// takes about a second.
 pub const LARGE_LOG_RECORDS: u64 = 1 << 20;

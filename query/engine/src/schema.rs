@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields as ArrowFields, TimeUnit};
 use serde::{Deserialize, Serialize};
 
-use crate::json::{Kind, ObservedFields, free_name};
+use crate::json::{Kind, Layouts, ObservedFields, free_name};
 use crate::mixed::TextClass;
 use crate::records::Record;
 
@@ -53,13 +53,13 @@ fn is_text(bytes: Option<&[u8]>) -> bool {
 }
 
 impl RecordSchema {
-    /// Widens the schema so that it holds `record`.
-    pub(crate) fn observe(&mut self, record: &Record<'_>) {
+    /// Widens the schema so that it holds `record`. `layouts` must not have been used with another schema.
+    pub(crate) fn observe(&mut self, record: &Record<'_>, layouts: &mut Layouts) {
         self.binary_keys |= !is_text(record.key);
         self.binary_headers |= !record.headers.iter().all(|(_, value)| is_text(value));
         self.binary_values |= !is_text(record.value);
         self.has_other_values |=
-            record.document().is_some_and(|it| !self.fields.observe_record(it));
+            record.document().is_some_and(|it| !layouts.observe_record(&mut self.fields, it));
     }
 
     /// Widens the schema so that it holds the records of `other`.
@@ -143,7 +143,10 @@ mod tests {
         let mut all = RecordSchema::default();
         for value in values {
             let mut one = RecordSchema::default();
-            one.observe(&Record { value: Some(value.as_bytes()), ..Record::default() });
+            one.observe(
+                &Record { value: Some(value.as_bytes()), ..Record::default() },
+                &mut Layouts::default(),
+            );
             all.widen(one);
         }
         all
@@ -183,7 +186,10 @@ mod tests {
     #[test]
     fn bytes_that_are_not_utf8_are_binary() {
         let mut schema = RecordSchema::default();
-        schema.observe(&Record { key: Some(b"\xff"), value: Some(b"a"), ..Record::default() });
+        schema.observe(
+            &Record { key: Some(b"\xff"), value: Some(b"a"), ..Record::default() },
+            &mut Layouts::default(),
+        );
         let columns = schema.log_columns(&|_| true, "UTC");
         assert_eq!(*columns[3].field.data_type(), DataType::BinaryView);
         assert_eq!(*columns[5].field.data_type(), DataType::Utf8View);

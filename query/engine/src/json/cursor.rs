@@ -220,10 +220,7 @@ impl<'a> Cursor<'a> {
                 return Ok(&start[..text.raw.len() + 2]);
             }
             b'{' | b'[' => container(start)?,
-            _ => {
-                let end = start.iter().position(|byte| ENDS[usize::from(*byte)]);
-                end.unwrap_or(start.len())
-            }
+            _ => token_len(start),
         };
         if length == 0 || matches!(start[0], b':') {
             return Err(Malformed);
@@ -246,23 +243,31 @@ const ENDS: [bool; 256] = {
     ends
 };
 
+/// Returns the length of the number or word at the start of `text`.
+pub(super) fn token_len(text: &[u8]) -> usize {
+    text.iter().position(|byte| ENDS[usize::from(*byte)]).unwrap_or(text.len())
+}
+
+/// Returns the position of the closing quote in the text after an opening quote.
+#[inline]
+pub(super) fn string_len(text: &[u8]) -> Option<usize> {
+    let mut at = 0;
+    loop {
+        at += quote_or_backslash(text.get(at..)?);
+        if *text.get(at)? == b'"' {
+            return Some(at);
+        }
+        at += 2;
+    }
+}
+
 /// Returns the length of the object or array at the start of `text`, by counting the brackets outside strings.
 fn container(text: &[u8]) -> Result<usize, Malformed> {
     let (mut at, mut depth) = (0, 0_usize);
     while let Some(byte) = text.get(at) {
         at += 1;
         match byte {
-            b'"' => loop {
-                at += quote_or_backslash(text.get(at..).ok_or(Malformed)?);
-                match text.get(at) {
-                    Some(b'"') => {
-                        at += 1;
-                        break;
-                    }
-                    Some(_) => at += 2,
-                    None => return Err(Malformed),
-                }
-            },
+            b'"' => at += string_len(&text[at..]).ok_or(Malformed)? + 1,
             b'{' | b'[' => depth += 1,
             b'}' | b']' => {
                 // This cannot underflow: the first byte is an opening bracket, and the loop ends at zero.

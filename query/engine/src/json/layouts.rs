@@ -1,0 +1,170 @@
+//! Recognizes the records that cannot widen a schema, because they differ from an earlier record only in their values.
+//!
+//! The *layout* of a record is the text between its scalar values, and the types of these values. Most logs have few
+//! layouts, and comparing with them takes about half as long as parsing. The layouts form a prefix tree:
+//!
+//! ```text
+//! {"id":  Small --> ,"name":"  Text --> "}
+//!                   ,"tags":[  Bool --> ]}
+//! ```
+
+use super::cursor::{string_len, token_len};
+use super::kind::Kind;
+use super::observed::ObservedFields;
+use crate::limits::{LAYOUT_CHOICES_MAX, LAYOUT_STEPS_MAX, LAYOUT_TEXT_BYTES_MAX};
+use crate::mixed::is_timestamp;
+
+/// The layouts of records that a schema already holds.
+#[derive(Debug, Default)]
+pub(crate) struct Layouts {
+    first: Vec<Step>,
+    /// The number of steps and of insertions. Records that never fit the tree must not be inserted for ever.
+    effort: usize,
+}
+
+/// Some text and the value after it.
+#[derive(Debug)]
+struct Step {
+    text: Box<[u8]>,
+    value: Value,
+    next: Vec<Step>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Value {
+    /// The content of a string that is not a timestamp.
+    Text,
+    /// The content of any string. It was a timestamp, and no other string widens that type.
+    Time,
+    Token(Kind),
+    /// The end of the record.
+    End,
+}
+
+impl Step {
+    /// Returns the rest of a record after this step, or `None` if the record continues differently.
+    #[inline]
+    fn skip<'a>(&self, record: &'a [u8]) -> Option<&'a [u8]> {
+        let rest = record.strip_prefix(&*self.text)?;
+        let len = match &self.value {
+            Value::Text => string_len(rest).filter(|len| !is_timestamp(&rest[..*len]))?,
+            Value::Time => string_len(rest)?,
+            Value::Token(kind) => Some(token_len(rest)).filter(|len| {
+                *len > 0 && rest[0] != b':' && Kind::of_token(&rest[..*len]) == *kind
+            })?,
+            Value::End => rest.is_empty().then_some(0)?,
+        };
+        Some(&rest[len..])
+    }
+}
+
+impl Layouts {
+    /// Works like [`ObservedFields::observe_record`]. `fields` must be the same in every call.
+    pub(crate) fn observe_record(&mut self, fields: &mut ObservedFields, record: &[u8]) -> bool {
+        if self.contains(record) {
+            return true;
+        }
+        let is_covered = fields.observe_record(record);
+        // A byte order mark would be taken for a value.
+        if is_covered && record.starts_with(b"{") {
+            self.insert(record);
+        }
+        is_covered
+    }
+
+    fn contains(&self, mut record: &[u8]) -> bool {
+        let mut choices = &self.first;
+        'steps: loop {
+            for step in choices {
+                if let Some(rest) = step.skip(record) {
+                    if step.next.is_empty() {
+                        return matches!(step.value, Value::End);
+                    }
+                    (record, choices) = (rest, &step.next);
+                    continue 'steps;
+                }
+            }
+            return false;
+        }
+    }
+
+    /// Adds as much of the layout of an object as the limits allow.
+    fn insert(&mut self, mut record: &[u8]) {
+        let (mut choices, mut is_in_string) = (&mut self.first, false);
+        self.effort = self.effort.saturating_add(1);
+        while !record.is_empty() && self.effort < LAYOUT_STEPS_MAX {
+            // The closing quote of a string is part of the following text.
+            let (start, value) = next_value(record, usize::from(is_in_string));
+            is_in_string = matches!(value, Value::Text | Value::Time);
+            let text = &record[..start];
+            let known = choices.iter().position(|it| *it.text == *text && it.value == value);
+            let index = known.unwrap_or(choices.len());
+            if index == LAYOUT_CHOICES_MAX || start > LAYOUT_TEXT_BYTES_MAX {
+                return;
+            }
+            if known.is_none() {
+                choices.push(Step { text: text.into(), value, next: Vec::new() });
+                self.effort += 1;
+            }
+            let Some(rest) = choices[index].skip(record) else { return };
+            (record, choices) = (rest, &mut choices[index].next);
+        }
+    }
+}
+
+/// Returns the position and the type of the first scalar value at or after `at`, which must be outside a string.
+fn next_value(rest: &[u8], mut at: usize) -> (usize, Value) {
+    while let Some(byte) = rest.get(at) {
+        at += 1;
+        if *byte == b'"' {
+            let end = string_len(&rest[at..]).map_or(rest.len(), |len| at + len);
+            let after = rest.get(end + 1..).unwrap_or_default();
+            if !after.trim_ascii_start().starts_with(b":") {
+                return (at, if is_timestamp(&rest[at..end]) { Value::Time } else { Value::Text });
+            }
+            at = end + 1;
+        } else if let (false, len @ 1..) = (*byte == b':', token_len(&rest[at - 1..])) {
+            return (at - 1, Value::Token(Kind::of_token(&rest[at - 1..][..len])));
+        }
+    }
+    (rest.len(), Value::End)
+}
+
+#[cfg(test)]
+mod tests {
+    use quickcheck::quickcheck;
+
+    use super::*;
+
+    #[test]
+    fn only_other_values_of_the_same_types_have_the_same_layout() {
+        let mut layouts = Layouts::default();
+        layouts.insert(br#"{"a": 1, "b":{"c":["x",true]},"t":"2026-01-01"}"#);
+        assert!(layouts.contains(br#"{"a": -25, "b":{"c":["\"y\\",false]},"t":""}"#));
+        for other in [
+            r#"{"a": 1.5, "b":{"c":["x",true]},"t":""}"#,
+            r#"{"a": 1, "b":{"d":["x",true]},"t":""}"#,
+            r#"{"a": 1, "b":{"c":["2026-01-01",true]},"t":""}"#,
+            r#"{"a": 1, "b":{"c":["x",true]},"t":""} x"#,
+            r#"{"a": 1, "b":{"c":["x",true]},"t":""#,
+        ] {
+            assert!(!layouts.contains(other.as_bytes()), "{other}");
+        }
+    }
+
+    quickcheck! {
+        fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
+            let values: Vec<&str> = r#"1|9007199254740993|1.5|null|None|:x||"a"|"\""|"\"|"2026-01-01"|[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#
+                .split('|')
+                .collect();
+            let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());
+            let mut plain = ObservedFields::default();
+            records.into_iter().all(|(start, a, b)| {
+                let start = ["", "", "", " ", "\u{feff}", "x"][usize::from(start) % 6];
+                let [a, b] = [a, b % 3].map(|it| values[usize::from(it) % values.len()]);
+                let record = format!(r#"{start}{{"a":{a},"b":{b}}}"#).into_bytes();
+                layouts.observe_record(&mut fast, &record) == plain.observe_record(&record) && fast == plain
+            })
+        }
+    }
+}
