@@ -37,13 +37,15 @@ use crate::failure::{Failure, explain};
 use crate::found::{ResolvedTable, Tables};
 use crate::inference::{Progress, infer};
 use crate::insert::write_count;
-use crate::limits::{CHUNK_RECORDS, COPY_DICTIONARY_BYTES, COPY_GROUP_BYTES};
+use crate::limits::{
+    CHUNK_RECORDS, COPY_DICTIONARY_BYTES, COPY_FLOAT_DICTIONARY_BYTES, COPY_GROUP_BYTES,
+};
 use crate::log::{Log, PartitionRange, identity};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::session::{Session, Sink};
 use crate::settings::Settings;
 use crate::table::RecordTable;
-use datafusion::parquet::basic::{Compression, ZstdLevel};
+use datafusion::parquet::basic::{Compression, Encoding, ZstdLevel};
 
 /// The key of the metadata in which a copy stores the schema of its records.
 pub(crate) const SCHEMA_KEY: &str = "pyralog.schema.1";
@@ -274,27 +276,37 @@ pub fn parquet_properties() -> WriterPropertiesBuilder {
     WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()))
 }
 
-/// Returns the settings for writing copies, which include a Bloom filter for each string column.
+/// Returns the settings for writing copies. They favour the speed of decoding over the size.
 fn properties(schema: &SchemaRef) -> WriterProperties {
-    fn texts(fields: &Fields, path: &[String], found: &mut Vec<ColumnPath>) {
-        for field in fields {
-            let path = [path, std::slice::from_ref(field.name())].concat();
-            match field.data_type() {
-                DataType::Utf8View => found.push(path.into()),
-                DataType::Struct(fields) => texts(fields, &path, found),
-                _ => {}
-            }
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::LZ4_RAW)
+        // No reader uses page-level statistics.
+        .set_statistics_enabled(EnabledStatistics::Chunk)
+        .set_dictionary_page_size_limit(COPY_DICTIONARY_BYTES);
+    with_columns(properties, schema.fields(), &[]).build()
+}
+
+/// Adds the settings that depend on the type of a column. `parent` is the path of the struct that has these fields.
+fn with_columns(
+    properties: WriterPropertiesBuilder,
+    fields: &Fields,
+    parent: &[String],
+) -> WriterPropertiesBuilder {
+    fields.iter().fold(properties, |properties, field| {
+        let path = ColumnPath::new([parent, std::slice::from_ref(field.name())].concat());
+        match field.data_type() {
+            DataType::Utf8View => properties.set_column_bloom_filter_max_ndv(path, CHUNK_RECORDS),
+            // For ids, this is half as large as a compressed dictionary, and decodes several times as fast.
+            DataType::Int64 | DataType::Timestamp(..) => properties
+                .set_column_dictionary_enabled(path.clone(), false)
+                .set_column_encoding(path, Encoding::DELTA_BINARY_PACKED),
+            DataType::Float64 => properties
+                .set_column_dictionary_page_size_limit(path.clone(), COPY_FLOAT_DICTIONARY_BYTES)
+                .set_column_compression(path, Compression::UNCOMPRESSED),
+            DataType::Struct(fields) => with_columns(properties, fields, path.parts()),
+            _ => properties,
         }
-    }
-    let mut found = Vec::new();
-    texts(schema.fields(), &[], &mut found);
-    // No reader uses page-level statistics.
-    let properties = parquet_properties().set_statistics_enabled(EnabledStatistics::Chunk);
-    let properties = properties.set_dictionary_page_size_limit(COPY_DICTIONARY_BYTES);
-    let properties = found.into_iter().fold(properties, |properties, path| {
-        properties.set_column_bloom_filter_max_ndv(path, CHUNK_RECORDS)
-    });
-    properties.build()
+    })
 }
 
 #[cfg(test)]

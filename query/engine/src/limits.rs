@@ -134,6 +134,9 @@ pub const COPY_GROUP_BYTES: usize = 64 << 20;
 /// MiB, queries on frequently repeated names were measured to take 25 % less time.
 pub const COPY_DICTIONARY_BYTES: usize = 2 << 20;
 
+/// The maximum size of the dictionary of a column of doubles: 8,192 values. With more, it saves little space.
+pub const COPY_FLOAT_DICTIONARY_BYTES: usize = 64 << 10;
+
 /// The maximum number of cached footers of copies. Each takes some tens of kilobytes.
 pub const FOOTERS_MAX: usize = 4096;
 
