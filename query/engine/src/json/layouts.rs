@@ -49,9 +49,11 @@ impl Step {
         let len = match &self.value {
             Value::Text => string_len(rest).filter(|len| !is_timestamp(&rest[..*len]))?,
             Value::Time => string_len(rest)?,
-            Value::Token(kind) => Some(token_len(rest)).filter(|len| {
-                *len > 0 && rest[0] != b':' && Kind::of_token(&rest[..*len]) == *kind
-            })?,
+            Value::Token(kind) => {
+                let token = &rest[..token_len(rest)];
+                let is_value = token.first().is_some_and(|first| *first != b':');
+                (is_value && Kind::of_token(token) == *kind).then_some(token.len())?
+            }
             Value::End => rest.is_empty().then_some(0)?,
         };
         Some(&rest[len..])
@@ -154,9 +156,9 @@ mod tests {
 
     quickcheck! {
         fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
-            let values: Vec<&str> = r#"1|9007199254740993|1.5|null|None|:x||"a"|"\""|"\"|"2026-01-01"|[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#
-                .split('|')
-                .collect();
+            let scalars = r#"1|9007199254740993|1.5|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
+            let nested = r#"[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#;
+            let values: Vec<&str> = scalars.split('|').chain(nested.split('|')).collect();
             let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());
             let mut plain = ObservedFields::default();
             records.into_iter().all(|(start, a, b)| {
