@@ -17,6 +17,15 @@ pub const COLUMNS_MAX: usize = 4096;
 /// become text.
 pub const SCHEMA_FIELDS_MAX: usize = 16_384;
 
+/// The maximum number of values in all record layouts that one stream of an inference remembers: 50 layouts of 20 fields.
+pub const LAYOUT_STEPS_MAX: usize = 1024;
+
+/// The maximum number of ways in which layouts continue after a value. They are tried in turn.
+pub const LAYOUT_CHOICES_MAX: usize = 8;
+
+/// The maximum number of bytes between two values of a layout. With it, the layouts of a stream have at most 1 MiB.
+pub const LAYOUT_TEXT_BYTES_MAX: usize = 1024;
+
 /// The number of records without known types above which a query infers only those that it reads. Inferring this many
 /// takes about a second.
 pub const LARGE_LOG_RECORDS: u64 = 1 << 20;
@@ -45,6 +54,21 @@ pub const OPERATORS_MAX: usize = 8192;
 
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;
+
+/// The estimated number of rows up to which all streams of a join share one hash table. One thread builds it, in about
+/// 0.1 s. Larger inputs are partitioned among the streams, and get no key filter.
+pub const SHARED_JOIN_ROWS_MAX: usize = 1 << 21;
+
+/// The size of a join's key filter in bits: 512 KiB, which fits a core's cache. With 100,000 keys, it lets 2.4 % of the
+/// other rows pass.
+pub const KEY_FILTER_BITS: usize = 1 << 22;
+
+/// The maximum number of key filters in a query. Together they take 32 MiB.
+pub const KEY_FILTERS_MAX: usize = 64;
+
+/// The number of batches that pass a key filter unchecked after it has kept most rows of a batch. A useless filter then
+/// checks 6 % of the rows.
+pub const KEY_FILTER_PAUSE_BATCHES: usize = 15;
 
 /// The stack size of a thread. Syntax trees and plans are processed recursively, so it must suffice for
 /// [`OPERATORS_MAX`] in an unoptimized build. Only the pages in use take memory.
@@ -109,6 +133,9 @@ pub const COPY_GROUP_BYTES: usize = 64 << 20;
 /// The maximum size of a column's dictionary in a copy. It fits a chunk of distinct 32-byte strings. Compared with 1
 /// MiB, queries on frequently repeated names were measured to take 25 % less time.
 pub const COPY_DICTIONARY_BYTES: usize = 2 << 20;
+
+/// The maximum size of the dictionary of a column of doubles: 8,192 values. With more, it saves little space.
+pub const COPY_FLOAT_DICTIONARY_BYTES: usize = 64 << 10;
 
 /// The maximum number of cached footers of copies. Each takes some tens of kilobytes.
 pub const FOOTERS_MAX: usize = 4096;

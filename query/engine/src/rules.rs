@@ -4,6 +4,7 @@ mod asof;
 mod classes;
 mod comparison;
 mod equivalence;
+mod instants;
 mod overflow;
 mod parameters;
 mod regex;
@@ -46,6 +47,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
         Arc::new(subquery::JoinSubqueries),
+        Arc::new(Rule("compare_instants", instants::rewrite)),
     ]
 }
 

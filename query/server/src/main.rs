@@ -27,6 +27,10 @@ const NICE: i32 = 15;
 /// The exit code of an unfinished statement after SIGTERM, which a shell also reports for a process that the signal kills.
 const TERMINATED: i32 = 128 + 15;
 
+/// The system's allocator returns large buffers to the kernel, so that each batch of a query would cause page faults.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
