@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
+from itertools import zip_longest
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -160,7 +161,7 @@ def compare(pyralog: Pyralog, duck: duckdb.DuckDBPyConnection, questions: Questi
         for log, found in results.items():
             if found != right:
                 differences += 1
-                other = next((pair for pair in zip(found or [], right, strict=False) if pair[0] != pair[1]), None)
+                other = next((pair for pair in zip_longest(found or [], right) if pair[0] != pair[1]), None)
                 print(f"{sql}\n  {log}: {len(found or [])} rows, DuckDB {len(right)}; first difference: {other}\n")
                 break
     print(f"{count} queries: {differences} differ from DuckDB, {refused} reach a limit or fail in DuckDB")

@@ -38,7 +38,7 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
-use crate::joins::with_join_estimates;
+use crate::joins::{physical_rules, with_join_estimates};
 use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::{NAMES_MAX, RUNS_MAX};
 use crate::rules;
@@ -166,6 +166,7 @@ impl Session {
             .build_arc();
         let mut state = SessionStateBuilder::new()
             .with_analyzer_rules(rules::all())
+            .with_physical_optimizer_rules(physical_rules())
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();

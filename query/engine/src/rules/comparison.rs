@@ -195,6 +195,10 @@ impl Scope<'_> {
             }
             _ => {}
         }
+        self.rewrite_comparison(expr)
+    }
+
+    fn rewrite_comparison(&self, expr: Expr) -> Result<Expr> {
         let has_keys =
             |expr: &Expr| matches!(self.operand(expr), Operand::Text(it) if it > TextClass::Plain);
         Ok(match expr {
@@ -249,7 +253,10 @@ impl Scope<'_> {
             ("greatest" | "least", all) if all.iter().all(|it| self.may_have_keys(it)) => all,
             ("array_min" | "array_max" | "array_sort", [list, ..]) => std::slice::from_mut(list),
             ("array_has" | "array_position", [list, value, ..]) => {
-                let elements = Operand::Text(self.classes(list).own());
+                let elements = match list.get_type(&self.schema) {
+                    Ok(DataType::List(item)) if item.data_type().is_numeric() => Operand::Number,
+                    _ => Operand::Text(self.classes(list).own()),
+                };
                 let convert = Self::conversion(elements, self.operand(value), true)?;
                 if !matches!(self.operand(value), Operand::Boolean) {
                     (*list, *value) = (convert(list.clone()), convert(value.clone()));
