@@ -177,6 +177,25 @@ impl Dialect for SqlDialect {
         is_arrow.then(|| Ok(self.prec_value(Precedence::AtTz) + 1))
     }
 
+    /// The parser would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
+    fn parse_infix(
+        &self,
+        parser: &mut Parser<'_>,
+        left: &Expr,
+        precedence: u8,
+    ) -> Option<Result<Expr, ParserError>> {
+        use Keyword::{DISTINCT, FROM, IS, NOT};
+        let comparison = if parser.parse_keywords(&[IS, DISTINCT, FROM]) {
+            Expr::IsDistinctFrom
+        } else if parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]) {
+            Expr::IsNotDistinctFrom
+        } else {
+            return None;
+        };
+        let right = parser.parse_subexpr(precedence);
+        Some(right.map(|right| comparison(Box::new(left.clone()), Box::new(right))))
+    }
+
     fn is_identifier_start(&self, letter: char) -> bool {
         GenericDialect.is_identifier_start(letter)
     }
