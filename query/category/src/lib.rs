@@ -1,0 +1,2 @@
+//! Schemas as categories: arrows, path equations and migrations.
+#![forbid(unsafe_code)]

@@ -1,0 +1,2 @@
+//! Documents: JSONPath, JSON Patch, JSON Schema and XPath.
+#![forbid(unsafe_code)]

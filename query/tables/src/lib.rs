@@ -1,0 +1,2 @@
+//! Databases: tables, transactions and their storage.
+#![forbid(unsafe_code)]
