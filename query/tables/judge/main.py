@@ -1,0 +1,64 @@
+"""Runs the judges of tables and transactions. Each judge prints its findings and returns their number."""
+
+import argparse
+import signal
+import sys
+import time
+import traceback
+from contextlib import ExitStack
+from pathlib import Path
+
+import dml
+import faults
+import hermitage
+import orm
+import speed
+from servers import start_postgres, start_pyralog
+
+JUDGES = {"dml": dml.judge, "hermitage": hermitage.judge, "faults": faults.judge, "orm": orm.judge}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("judges", nargs="*", default=list(JUDGES), help="dml, hermitage, faults, orm or speed")
+    parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
+    parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
+    for name, default, text in (
+        ("seed", 1, "dml, faults: the first seed"),
+        ("seeds", 20, "dml: the number of scripts"),
+        ("statements", 80, "dml: the number of statements in a script"),
+        ("transactions", 1400, "faults: the number of transactions"),
+        ("kills", 6, "faults: the number of kills; six include every process"),
+        ("scale", 16, "speed: pgbench's scale"),
+        ("clients", 16, "speed: pgbench's clients"),
+        ("seconds", 20, "speed: the duration of a pgbench run"),
+        ("rows", 10_000_000, "speed: the rows to load and scan"),
+    ):
+        parser.add_argument(f"--{name}", type=int, default=default, help=text)
+    options = parser.parse_args()
+    judges = JUDGES | {"speed": speed.judge}
+    if unknown := set(options.judges) - set(judges):
+        parser.error(f"unknown judges: {unknown}")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    program, total = str(Path(options.program).resolve()), 0
+    for name in options.judges:
+        started = time.monotonic()
+        settings = ["shared_buffers=1GB", "max_wal_size=8GB"] if name == "speed" else ["fsync=off"]
+        with ExitStack() as stack:
+            try:
+                theirs = start_postgres(stack, *settings)
+                if options.postgres:
+                    ours = start_postgres(stack, *settings)
+                else:
+                    ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name == "speed" else 1)
+                failures = judges[name](ours.create_database(name), theirs.create_database(name), options)
+            except Exception:
+                traceback.print_exc()
+                failures = 1
+        print(f"{name}: {failures} failures in {time.monotonic() - started:.0f} s", flush=True)
+        total += failures
+    return 1 if total else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,94 @@
+"""Runs an ordinary SQLAlchemy ORM application on both systems, and compares its output."""
+
+from argparse import Namespace
+from collections.abc import Iterator
+from datetime import date
+from decimal import Decimal
+
+import sqlalchemy as sa
+from servers import System
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, joinedload, mapped_column, relationship, selectinload
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Customer(Base):
+    __tablename__ = "customers"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str] = mapped_column(sa.String(40), unique=True)
+    active: Mapped[bool] = mapped_column(server_default=sa.true())
+    orders: Mapped[list["Order"]] = relationship(cascade="all, delete-orphan", order_by="Order.total")
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    customer_id: Mapped[int] = mapped_column(sa.ForeignKey("customers.id", ondelete="CASCADE"), index=True)
+    total: Mapped[Decimal] = mapped_column(sa.Numeric(10, 2), sa.CheckConstraint("total >= 0"))
+    shipped: Mapped[date | None]
+
+
+def application(system: System) -> Iterator[object]:
+    engine = sa.create_engine(system.url().replace("postgresql", "postgresql+psycopg", 1), poolclass=sa.NullPool)
+    Base.metadata.create_all(engine)
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        ann = Customer(name="ann", orders=[Order(total=Decimal("9.5")), Order(total=20, shipped=date(2024, 2, 29))])
+        bob = Customer(name="bob", orders=[Order(total=3)])
+        session.add_all([ann, bob])
+        session.commit()
+        yield ann.id != bob.id, ann.active, [(it.total, it.shipped) for it in ann.orders]
+        session.execute(sa.insert(Customer), [{"name": f"bulk{it}"} for it in range(200)])
+        rows = [{"customer_id": bob.id, "total": it} for it in range(50)]
+        yield session.scalars(sa.insert(Order).returning(Order.total, sort_by_parameter_order=True), rows).all()
+        ann.orders.pop(0)
+        ann.name = "anne"
+        session.execute(sa.update(Order).where(Order.total > 15).values(total=Order.total * 2))
+        upsert = insert(Customer).values([{"name": "bob", "active": False}, {"name": "eve", "active": True}])
+        upsert = upsert.on_conflict_do_update(index_elements=["name"], set_={"active": upsert.excluded.active})
+        yield sorted(map(tuple, session.execute(upsert.returning(Customer.name, Customer.active))))
+        for invalid in (Customer(name="eve"), Order(customer_id=-1, total=1), Order(customer_id=bob.id, total=-1)):
+            try:
+                with session.begin_nested():
+                    session.add(invalid)
+                yield "accepted"
+            except IntegrityError as error:
+                yield type(error.orig).__name__
+        session.commit()
+        for load in (joinedload, selectinload):
+            query = sa.select(Customer).options(load(Customer.orders)).order_by(Customer.name).limit(3)
+            yield [(it.name, it.active, len(it.orders)) for it in session.scalars(query).unique()]
+            session.expire_all()
+        totals = sa.select(Customer.name, sa.func.sum(Order.total)).join(Customer.orders).group_by(Customer.name)
+        yield session.execute(totals.order_by(Customer.name)).all()
+        session.delete(ann)
+        session.flush()
+        session.rollback()
+        yield session.query(Order).count()
+        session.delete(ann)
+        session.execute(sa.delete(Customer).where(Customer.name == "bob"))
+        session.commit()
+        yield session.query(Order).count(), session.query(Customer).count()
+    inspector = sa.inspect(engine)
+    for table in sorted(inspector.get_table_names()):
+        columns = inspector.get_columns(table)
+        yield [(it["name"], str(it["type"]), it["nullable"], it["autoincrement"]) for it in columns]
+        yield inspector.get_pk_constraint(table)
+        yield inspector.get_foreign_keys(table)
+        yield inspector.get_unique_constraints(table)
+        yield inspector.get_indexes(table)
+    Base.metadata.drop_all(engine)
+    yield sa.inspect(engine).get_table_names()
+
+
+def judge(ours: System, theirs: System, _: Namespace) -> int:
+    failures = 0
+    for found, expected in zip(application(ours), application(theirs), strict=True):
+        if repr(found) != repr(expected):
+            failures += 1
+            print(f"found:    {found}\nexpected: {expected}")
+    return failures
