@@ -115,7 +115,7 @@ class Workload:
         with ThreadPoolExecutor(CLIENTS) as pool:
             clients = [pool.submit(self.client, index % 2) for index in range(CLIENTS)]
             try:
-                for fault in [*faults, lambda: None]:
+                for fault in [*faults, None]:
                     target = len(self.history) + len(self.transfers) + transactions // (len(faults) + 1)
                     commits = self.outcomes["committed"]
                     while (done := len(self.history) + len(self.transfers)) < target:
@@ -125,7 +125,8 @@ class Workload:
                     for _ in wait(f"a commit after {self.outcomes}"):
                         if self.outcomes["committed"] > commits:
                             break
-                    fault()
+                    if fault:
+                        fault()
             finally:
                 self.is_running = False
             for client in clients:

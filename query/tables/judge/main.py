@@ -18,12 +18,17 @@ from servers import start_postgres, start_pyralog
 JUDGES = {"dml": dml.judge, "hermitage": hermitage.judge, "faults": faults.judge, "orm": orm.judge}
 
 
+def interrupt(*_: object) -> None:
+    raise TimeoutError("the judge exceeded --timeout")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("judges", nargs="*", default=list(JUDGES), help="dml, hermitage, faults, orm or speed")
     parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
     for name, default, text in (
+        ("timeout", 900, "the seconds after which a judge is interrupted"),
         ("seed", 1, "dml, faults: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
@@ -40,11 +45,14 @@ def main() -> int:
     if unknown := set(options.judges) - set(judges):
         parser.error(f"unknown judges: {unknown}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    signal.signal(signal.SIGALRM, interrupt)
     program, total = str(Path(options.program).resolve()), 0
     for name in options.judges:
         started = time.monotonic()
         settings = ["shared_buffers=1GB", "max_wal_size=8GB"] if name == "speed" else ["fsync=off"]
         with ExitStack() as stack:
+            # The timer repeats, because a judge that is interrupted still waits for its blocked threads.
+            signal.setitimer(signal.ITIMER_REAL, options.timeout, 5)
             try:
                 theirs = start_postgres(stack, *settings)
                 if options.postgres:
@@ -55,6 +63,7 @@ def main() -> int:
             except Exception:
                 traceback.print_exc()
                 failures = 1
+            signal.setitimer(signal.ITIMER_REAL, 0)
         print(f"{name}: {failures} failures in {time.monotonic() - started:.0f} s", flush=True)
         total += failures
     return 1 if total else 0

@@ -150,6 +150,7 @@ class Generator:
             f"{alter} DROP CONSTRAINT {self.maybe('IF EXISTS ')}{constraint}",
             f"CREATE {self.maybe('UNIQUE ')}INDEX {table}_i{self.rng.randrange(3)} ON {table} ({name})",
             f"CREATE INDEX {self.name('i')} ON {table} (n, {pick([it for it in columns if it != 'n'])})",
+            f"{alter} RENAME TO moved; ALTER TABLE moved RENAME TO {table}",
             f"DROP INDEX {self.maybe('IF EXISTS ')}{table}_i{self.rng.randrange(3)}",
             pick([f"TRUNCATE {table}", f"TRUNCATE {table} CASCADE", f"DROP TABLE {table}"]),
         ]

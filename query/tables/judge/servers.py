@@ -137,7 +137,7 @@ def start_pyralog(stack: ExitStack, program: str, node_count: int, shards: int =
 
     def run(*arguments: str) -> str:
         home = {"HOME": str(directory)}
-        return subprocess.run([program, *arguments], env=home, check=True, text=True, stdout=subprocess.PIPE).stdout
+        return subprocess.run([program, *arguments], env=home, check=True, text=True, capture_output=True).stdout
 
     def start(process: Process) -> Process:
         stack.callback(process.stop)

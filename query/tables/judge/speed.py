@@ -38,8 +38,9 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
 
     def transactions(system: System, *arguments: str) -> float:
         output = pgbench(system, "-n", "-c", str(options.clients), "-j", "2", "-T", str(options.seconds), *arguments)
-        if retries := re.findall(r"number of (.*(?:retried|retries).*|failed.*)", output)[1:]:
-            print(f"  {'Pyralog' if system is ours else 'PostgreSQL'}:", *retries, re.findall("failed.*", output)[0])
+        if "retries" in output:
+            retries = re.findall(r"number of (.*(?:retried|retries|failed).*)", output)
+            print(f"  {'Pyralog' if system is ours else 'PostgreSQL'}:", "; ".join(retries))
         return float(re.findall(r"tps = ([\d.]+)", output)[0])
 
     def load(system: System) -> float:
