@@ -1,0 +1,18 @@
+//! The limits on documents, paths and schemas.
+
+/// The size of a document or of a function's result, so that either fits in one record.
+pub const DOCUMENT_BYTES_MAX: usize = 4_000_000;
+/// The nesting of arrays, objects or XML elements. It is the same as in `MySQL` and `MongoDB`.
+pub const DOCUMENT_DEPTH_MAX: usize = 100;
+/// The length of a path, which bounds the recursion over a chain of operators.
+pub const PATH_BYTES_MAX: usize = 4096;
+/// The nesting of brackets and parentheses in a path. The `JSONPath` parser backtracks at each level.
+pub const PATH_DEPTH_MAX: usize = 10;
+/// The estimated number of nodes that a `JSONPath` query visits: four times those of the largest document.
+pub const PATH_NODES_MAX: usize = 4 * DOCUMENT_BYTES_MAX / 2;
+/// The bytes that one patch may copy or move: two documents of the largest size.
+pub const PATCH_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+/// The estimated recursion depth of a schema validation. It leaves 16 KiB of stack for each level.
+pub const SCHEMA_RECURSION_MAX: usize = STACK_BYTES / (16 << 10);
+/// The stack on which a batch is evaluated. It is address space: only the pages in use take memory.
+pub const STACK_BYTES: usize = 256 << 20;

@@ -1,0 +1,147 @@
+//! XML and `XPath` 1.0. The parser expands only predefined entities and character references.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use sxd_document::dom::{ChildOfElement, ChildOfRoot};
+use sxd_document::{Package, QName, parser};
+use sxd_xpath::nodeset::Node;
+use sxd_xpath::{Context, Factory, Value, XPath};
+
+use crate::error::{DocumentError, Result, check_limit, invalid};
+use crate::json::{check_depth, check_result};
+use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::path::check_path;
+
+const XML_NAMESPACE: &str = "http://www.w3.org/XML/1998/namespace";
+
+pub(crate) struct CompiledXPath(XPath);
+
+impl CompiledXPath {
+    pub(crate) fn new(text: &str) -> Result<Self> {
+        check_path(text, None)?;
+        let path = Factory::new().build(text).map_err(|error| invalid("XPath", error))?;
+        path.map(Self).ok_or_else(|| invalid("XPath", "the expression is empty"))
+    }
+
+    /// Evaluates the path on the first argument, with the namespaces of the optional second argument.
+    pub(crate) fn evaluate<T>(
+        &self,
+        arguments: &[&str],
+        convert: fn(&Value) -> Result<T>,
+    ) -> Result<T> {
+        let (package, mut context) = (parse(arguments[0])?, Context::new());
+        context.set_namespace("xml", XML_NAMESPACE);
+        if let Some(text) = arguments.get(1) {
+            let namespaces: BTreeMap<String, String> =
+                serde_json::from_str(text).map_err(|error| invalid("namespaces", error))?;
+            for (prefix, uri) in &namespaces {
+                context.set_namespace(prefix, uri);
+            }
+        }
+        // The library panics on a prefix that the context does not define.
+        let root = package.as_document().root();
+        let value =
+            catch_unwind(AssertUnwindSafe(|| self.0.evaluate(&context, root))).map_err(|_| {
+                invalid("XPath", "evaluation failed: check that every prefix is defined")
+            })?;
+        convert(&value.map_err(|error| invalid("XPath", error))?)
+    }
+}
+
+/// Checks that `text` is a well-formed XML document within the limits.
+///
+/// # Errors
+/// Fails if the text is malformed, too large or too deeply nested, or if it uses a custom entity.
+pub fn check_xml(text: &str) -> std::result::Result<(), DocumentError> {
+    parse(text).map(drop)
+}
+
+/// Returns each selected node as XML in document order, or a scalar result as the only item.
+pub(crate) fn to_list(value: &Value) -> Result<Vec<String>> {
+    let Value::Nodeset(nodes) = value else { return Ok(vec![escape(&value.string())]) };
+    let mut bytes = 0;
+    let serialize = |node| {
+        let mut out = String::new();
+        write_node(node, &BTreeMap::new(), &mut out)?;
+        bytes += out.len();
+        check_result(bytes).map(|()| out)
+    };
+    nodes.document_order().into_iter().map(serialize).collect()
+}
+
+fn parse(text: &str) -> Result<Package> {
+    check_limit("the document's size in bytes", text.len(), DOCUMENT_BYTES_MAX)?;
+    let parsed =
+        catch_unwind(|| parser::parse(text)).map_err(|_| invalid("XML", "malformed document"))?;
+    let package = parsed.map_err(|error| invalid("XML", error))?;
+    let roots = package.as_document().root().children();
+    let mut level: Vec<_> = roots.into_iter().filter_map(ChildOfRoot::element).collect();
+    let mut depth = 0;
+    while !level.is_empty() {
+        depth += 1;
+        check_depth(depth)?;
+        let children = level.iter().flat_map(sxd_document::dom::Element::children);
+        level = children.filter_map(ChildOfElement::element).collect();
+    }
+    Ok(package)
+}
+
+/// Serializes a node. `inherited` maps the prefixes that the output has declared to their namespaces.
+fn write_node<'d>(
+    node: Node<'d>,
+    inherited: &BTreeMap<&'d str, &'d str>,
+    out: &mut String,
+) -> Result<()> {
+    match node {
+        Node::Root(_) => {
+            node.children().into_iter().try_for_each(|it| write_node(it, inherited, out))?
+        }
+        Node::Element(element) => {
+            let (mut scope, mut declarations) = (inherited.clone(), String::new());
+            let mut qualify = |name: QName<'d>, prefix: Option<&'d str>| {
+                let (prefix, uri) = (prefix.unwrap_or(""), name.namespace_uri().unwrap_or(""));
+                let colon = if prefix.is_empty() { "" } else { ":" };
+                if prefix != "xml" && scope.insert(prefix, uri).unwrap_or("") != uri {
+                    declarations.extend([" xmlns", colon, prefix, "=", &quote(uri)]);
+                }
+                [prefix, colon, name.local_part()].concat()
+            };
+            let (tag, mut attributes) =
+                (qualify(element.name(), element.preferred_prefix()), String::new());
+            for attribute in element.attributes() {
+                let name = match attribute.preferred_prefix() {
+                    None => attribute.name().local_part().to_owned(),
+                    prefix => qualify(attribute.name(), prefix),
+                };
+                attributes.extend([" ", &name, "=", &quote(attribute.value())]);
+            }
+            let children = node.children();
+            out.extend([
+                "<",
+                &tag,
+                &declarations,
+                &attributes,
+                if children.is_empty() { "/>" } else { ">" },
+            ]);
+            if !children.is_empty() {
+                children.into_iter().try_for_each(|child| write_node(child, &scope, out))?;
+                out.extend(["</", &tag, ">"]);
+            }
+        }
+        Node::Comment(comment) => out.extend(["<!--", comment.text(), "-->"]),
+        Node::ProcessingInstruction(it) => {
+            out.extend(["<?", it.target(), " ", it.value().unwrap_or(""), "?>"])
+        }
+        _ => out.push_str(&escape(&node.string_value())),
+    }
+    check_result(out.len())
+}
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+fn quote(text: &str) -> String {
+    format!("\"{}\"", escape(text).replace('"', "&quot;"))
+}

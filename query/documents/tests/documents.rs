@@ -1,0 +1,131 @@
+//! Tests the document functions. `PYRALOG_SUITES` names the directory with the unpacked public suites.
+#![cfg(test)]
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
+use pyralog_documents::{check_json, check_xml, functions};
+use serde_json::Value;
+
+fn call(name: &str, arguments: &[&str]) -> Result<String, String> {
+    let function = functions().into_iter().find(|it| it.name() == name).unwrap();
+    let field = |data_type| Arc::new(Field::new("", data_type, true));
+    let result = function.inner().invoke_with_args(ScalarFunctionArgs {
+        args: arguments.iter().map(|it| ScalarValue::from(*it).into()).collect(),
+        arg_fields: arguments.iter().map(|_| field(DataType::Utf8)).collect(),
+        number_rows: 1,
+        return_field: field(function.return_type(&[]).unwrap()),
+        config_options: Arc::default(),
+    });
+    let ColumnarValue::Scalar(value) = result.map_err(|it| it.to_string())? else {
+        panic!("not a scalar")
+    };
+    Ok(value.to_string())
+}
+
+fn call_json(name: &str, arguments: &[&str]) -> Option<Value> {
+    call(name, arguments).ok().map(|text| serde_json::from_str(&text).unwrap())
+}
+
+#[expect(clippy::disallowed_methods, reason = "the test reads its cases from files")]
+fn suite(file: &str) -> Value {
+    let Ok(directory) = std::env::var("PYRALOG_SUITES") else {
+        println!("skipped: PYRALOG_SUITES is not set");
+        return Value::Null;
+    };
+    serde_json::from_str(&std::fs::read_to_string(format!("{directory}/{file}")).unwrap()).unwrap()
+}
+
+#[test]
+fn jsonpath_suite_passes() {
+    let suite = suite("jsonpath/cts.json");
+    let mut cases: Vec<_> = suite["tests"].as_array().into_iter().flatten().collect();
+    println!("{} JSONPath cases", cases.len());
+    cases.retain(|case| {
+        let arguments = [&case["document"].to_string(), case["selector"].as_str().unwrap()];
+        let agrees = |name, one: &str, any: &str| match (
+            call_json(name, &arguments),
+            case[any].as_array(),
+        ) {
+            (Some(found), Some(allowed)) => allowed.contains(&found),
+            (found, _) => found.as_ref() == case.get(one) && case.get(any).is_none(),
+        };
+        !(agrees("json_path_query", "result", "results")
+            && agrees("json_path_locations", "result_paths", "results_paths"))
+    });
+    assert!(cases.is_empty(), "{}", serde_json::json!(cases));
+}
+
+#[test]
+fn json_patch_suite_passes() {
+    for file in ["json-patch/tests.json", "json-patch/spec_tests.json"] {
+        let suite = suite(file);
+        let cases: Vec<_> =
+            suite.as_array().into_iter().flatten().filter(|it| it["disabled"] != true).collect();
+        println!("{} JSON Patch cases", cases.len());
+        for case in cases {
+            let found =
+                call_json("json_patch", &[&case["doc"].to_string(), &case["patch"].to_string()]);
+            assert_eq!(found.as_ref(), case.get("expected"), "{case}");
+        }
+    }
+}
+
+#[test]
+fn numbers_and_key_order_are_preserved() {
+    let document = r#"{"z":123456789012345678901234567890,"a":1.10}"#;
+    assert_eq!(call("json_path_first", &[document, "$"]).unwrap(), document);
+    assert_eq!(call("json_merge_patch", &[document, r#"{"b":null}"#]).unwrap(), document);
+    let test = |value| {
+        call(
+            "json_patch",
+            &[document, &format!(r#"[{{"op":"test","path":"/z","value":{value}}}]"#)],
+        )
+    };
+    assert_eq!(test("12345678901234567890123456789e1").unwrap(), document);
+    test("123456789012345678901234567891").unwrap_err();
+}
+
+#[test]
+fn xpath_returns_nodes_as_xml() {
+    let document = r#"<a xmlns:n="urn:n"><n:b c="1">x &amp; y</n:b><d/></a>"#;
+    assert_eq!(
+        call("xpath", &["/a/*", document]).unwrap(),
+        r#"[<n:b xmlns:n="urn:n" c="1">x &amp; y</n:b>, <d/>]"#
+    );
+    assert_eq!(call("xpath_string", &["//m:b", document, r#"{"m":"urn:n"}"#]).unwrap(), "x & y");
+    call("xpath_exists", &["//m:b", document]).unwrap_err();
+}
+
+#[test]
+fn schemas_validate_and_load_nothing() {
+    let schema = r##"{"type":"array","items":{"$ref":"#"}}"##;
+    assert_eq!(
+        call("json_matches_schema", &[schema, &("[".repeat(100) + &"]".repeat(100))]).unwrap(),
+        "true"
+    );
+    assert!(call("json_schema_errors", &[schema, "[1]"]).unwrap().contains("/0"));
+    assert_eq!(call("json_matches_schema", &[r##"{"$ref":"#"}"##, "1"]).unwrap(), "false");
+    let external = format!(r#"{{"$ref":"file://{}/Cargo.toml"}}"#, env!("CARGO_MANIFEST_DIR"));
+    assert!(call("json_matches_schema", &[&external, "1"]).unwrap_err().contains("unsupported"));
+}
+
+#[test]
+fn excessive_input_is_rejected() {
+    check_json(&("[".repeat(101) + &"]".repeat(101))).unwrap_err();
+    check_json(r#""\ud800""#).unwrap_err();
+    check_xml(&("<a>".repeat(5000) + &"</a>".repeat(5000))).unwrap_err();
+    check_xml(r#"<!DOCTYPE a [<!ENTITY e "x">]><a>&e;</a>"#).unwrap_err();
+    let copies = [r#"{"op":"copy","from":"","path":"/-"}"#; 40].join(",");
+    let document = format!("[\"{}\"]", "x".repeat(1000));
+    assert!(
+        call("json_patch", &[&document, &format!("[{copies}]")]).unwrap_err().contains("limit")
+    );
+    assert!(
+        call("json_path_query", &["[]", &format!("${}", "[0,0]".repeat(40))])
+            .unwrap_err()
+            .contains("limit")
+    );
+}
