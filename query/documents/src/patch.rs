@@ -8,8 +8,8 @@ use crate::limits::PATCH_BYTES_MAX;
 
 const NULL: Json<'static> = Json::Scalar("null");
 
-pub(crate) fn patch<'a>(document: &'a str, patch: &Json<'a>) -> Result<String> {
-    let Json::Array(operations) = patch else { return Err(failure("expected an array")) };
+pub(crate) fn patch<'a>(document: &'a str, changes: &Json<'a>) -> Result<String> {
+    let Json::Array(operations) = changes else { return Err(failure("expected an array")) };
     let (mut root, mut copied) = (Json::parse(document)?, 0);
     for operation in operations {
         let Json::Object(members) = operation else { return Err(failure("expected an object")) };

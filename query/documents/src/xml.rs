@@ -95,7 +95,7 @@ fn write_node<'d>(
 ) -> Result<()> {
     match node {
         Node::Root(_) => {
-            node.children().into_iter().try_for_each(|it| write_node(it, inherited, out))?
+            node.children().into_iter().try_for_each(|it| write_node(it, inherited, out))?;
         }
         Node::Element(element) => {
             let (mut scope, mut declarations) = (inherited.clone(), String::new());
@@ -131,7 +131,7 @@ fn write_node<'d>(
         }
         Node::Comment(comment) => out.extend(["<!--", comment.text(), "-->"]),
         Node::ProcessingInstruction(it) => {
-            out.extend(["<?", it.target(), " ", it.value().unwrap_or(""), "?>"])
+            out.extend(["<?", it.target(), " ", it.value().unwrap_or(""), "?>"]);
         }
         _ => out.push_str(&escape(&node.string_value())),
     }
