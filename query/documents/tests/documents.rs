@@ -29,7 +29,6 @@ fn call_json(name: &str, arguments: &[&str]) -> Option<Value> {
     call(name, arguments).ok().map(|text| serde_json::from_str(&text).unwrap())
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test reads its cases from files")]
 fn suite(file: &str) -> Value {
     let Ok(directory) = std::env::var("PYRALOG_SUITES") else {
         println!("skipped: PYRALOG_SUITES is not set");
