@@ -10,6 +10,7 @@ use datafusion::common::stats::Precision;
 use datafusion::common::{JoinType, Result};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::operator_statistics::{
     ExtendedStatistics, StatisticsProvider, StatisticsRegistry, StatisticsResult,
@@ -52,6 +53,13 @@ impl StatisticsProvider for ForeignKeys {
             inputs.iter().filter_map(|it| it.get_extension().copied()).collect();
         if let (Some(join), &[left, right]) = (plan.downcast_ref::<HashJoinExec>(), &inputs[..]) {
             own.num_rows = Precision::Inexact(joined_rows(*join.join_type(), left, right));
+        }
+        // A filter on a column without bounds, such as a sum, is estimated to keep all rows. Few filters do.
+        if let (Some(filter), &[input]) = (plan.downcast_ref::<FilterExec>(), &inputs[..])
+            && own.num_rows.get_value().is_none_or(|rows| *rows >= input.rows)
+        {
+            let kept = input.rows.saturating_mul(filter.default_selectivity().into());
+            own.num_rows = Precision::Inexact(kept.div_ceil(100));
         }
         let rows = own.num_rows.get_value().copied();
         let mut own = ExtendedStatistics::new(own);
