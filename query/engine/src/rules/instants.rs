@@ -1,25 +1,25 @@
 //! Compares timestamps in strings as numbers. That gives the same results as comparing their [keys](crate::mixed), which
 //! take much longer to build.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
+use chrono::{DateTime, Datelike as _, NaiveTime, Utc};
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{Array as _, AsArray as _, Decimal128Array, StringViewArray};
-use datafusion::arrow::compute::cast;
+use datafusion::arrow::array::{
+    Array as _, AsArray as _, BooleanArray, Int32Array, StringViewArray,
+};
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator, ScalarFunctionArgs,
-    ScalarUDF, ScalarUDFImpl, Signature, Volatility, binary_expr,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
+use datafusion::physical_expr_common::datum::apply_cmp;
 
 use super::rewrite_expressions;
 use crate::mixed::parse_timestamp;
-
-/// The type of an instant: the seconds since 1970 times 2^32, plus the nanoseconds.
-const INSTANT: DataType = DataType::Decimal128(38, 0);
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -37,90 +37,146 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Operator::Eq | Operator::NotEq => is_constant(a) || is_constant(b),
             _ => false,
         };
-        let compared = || binary_expr(instant(a), *op, instant(b));
-        Ok(match (left.name(), right.name()) {
-            ("timestamp_key", "timestamp_key") if applies => compared(),
-            // The keys are evaluated only for the rows with other text.
-            ("text_key", "text_key") if applies && is_scalar(a) && is_scalar(b) => {
-                coalesce(vec![compared(), expr.clone()])
-            }
-            _ => expr,
-        })
+        let orders_text = match (left.name(), right.name()) {
+            ("timestamp_key", "timestamp_key") if applies => false,
+            ("text_key", "text_key") if applies && is_scalar(a) && is_scalar(b) => true,
+            _ => return Ok(expr),
+        };
+        let function = TimeComparison {
+            name: format!("{}_{op:?}", left.name()).to_lowercase(),
+            operator: *op,
+            orders_text,
+            signature: Signature::any(2, Volatility::Immutable),
+        };
+        Ok(ScalarUDF::from(function).call(vec![a.clone(), b.clone()]))
     })
 }
 
-fn instant(value: &Expr) -> Expr {
-    ScalarUDF::from(InstantFunction(Signature::any(1, Volatility::Immutable)))
-        .call(vec![value.clone()])
+/// A function that compares two timestamps, at least one of which is a string.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct TimeComparison {
+    name: String,
+    operator: Operator,
+    /// Whether other text is greater than all timestamps. Otherwise the result for such text is null.
+    orders_text: bool,
+    signature: Signature,
 }
 
-/// A function that converts a timestamp to an [`INSTANT`], and any other text to null.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct InstantFunction(Signature);
-
-impl ScalarUDFImpl for InstantFunction {
-    fn name(&self) -> &'static str {
-        "instant"
+impl ScalarUDFImpl for TimeComparison {
+    fn name(&self) -> &str {
+        &self.name
     }
 
     fn signature(&self) -> &Signature {
-        &self.0
+        &self.signature
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(INSTANT)
+        Ok(DataType::Boolean)
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let zone = call.config_options.execution.time_zone.as_deref().unwrap_or("+00:00");
-        let texts = cast(&call.args[0].to_array(call.number_rows)?, &DataType::Utf8View)?;
-        let texts = texts.as_string_view();
-        let dates = matches!(zone, "+00:00" | "UTC").then(|| utc_dates(texts)).flatten();
-        let zone: Tz = zone.parse()?;
-        let instants = dates.unwrap_or_else(|| texts.iter().map(|it| parse(it?, zone)).collect());
-        Ok(ColumnarValue::Array(Arc::new(instants.with_data_type(INSTANT))))
+        let name = call.config_options.execution.time_zone.as_deref().unwrap_or("+00:00");
+        let zone: Tz = name.parse()?;
+        let texts = |index: usize| -> Result<StringViewArray> {
+            let texts = call.args[index].cast_to(&DataType::Utf8View, None)?;
+            Ok(texts.into_array(1)?.as_string_view().clone())
+        };
+        let (left, right) = (texts(0)?, texts(1)?);
+        if matches!(name, "+00:00" | "UTC")
+            && left.len() > 1
+            && let Some(left) = date_numbers(&left)
+            && let Some(right) = date_operand(&right, zone)
+        {
+            return apply_cmp(self.operator, &ColumnarValue::Array(Arc::new(left)), &right);
+        }
+        let (left, right) = (self.keys(&left, zone), self.keys(&right, zone));
+        let results = (0..call.number_rows).map(|row| {
+            // A constant has one key for all rows.
+            let [left, right] = [&left, &right].map(|keys| keys[row.min(keys.len() - 1)]);
+            Some(self.holds(left?.cmp(&right?)))
+        });
+        Ok(ColumnarValue::Array(Arc::new(results.collect::<BooleanArray>())))
     }
 }
 
-fn parse(text: &str, zone: Tz) -> Option<i128> {
-    let time = parse_timestamp(text, zone)?;
-    Some(i128::from(time.timestamp()) << 32 | i128::from(time.timestamp_subsec_nanos()))
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TimeKey<'a> {
+    Instant(DateTime<Utc>),
+    Text(&'a str),
 }
 
-/// Returns the instants in UTC, if every string is a date without a time.
-fn utc_dates(texts: &StringViewArray) -> Option<Decimal128Array> {
-    let mut instants = vec![0; texts.len()];
-    for (row, (instant, view)) in instants.iter_mut().zip(texts.views().iter()).enumerate() {
-        match days_since_1970(*view) {
-            Some(days) => *instant = i128::from(days * 86_400) << 32,
+impl TimeComparison {
+    fn keys<'a>(&self, texts: &'a StringViewArray, zone: Tz) -> Vec<Option<TimeKey<'a>>> {
+        let key = |text| {
+            let other = self.orders_text.then_some(TimeKey::Text(text));
+            parse_timestamp(text, zone).map(TimeKey::Instant).or(other)
+        };
+        texts.iter().map(|text| text.and_then(key)).collect()
+    }
+
+    fn holds(&self, order: Ordering) -> bool {
+        use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        match order {
+            Ordering::Less => matches!(self.operator, Lt | LtEq | NotEq),
+            Ordering::Equal => matches!(self.operator, Eq | LtEq | GtEq),
+            Ordering::Greater => matches!(self.operator, Gt | GtEq | NotEq),
+        }
+    }
+}
+
+/// Converts the operand that dates are compared with: other dates, or one timestamp.
+fn date_operand(texts: &StringViewArray, zone: Tz) -> Option<ColumnarValue> {
+    if texts.len() != 1 {
+        return Some(ColumnarValue::Array(Arc::new(date_numbers(texts)?)));
+    }
+    let time = parse_timestamp(texts.iter().next()??, zone)?;
+    let midnight = date_number(time.year(), time.month().cast_signed(), time.day().cast_signed());
+    Some(ScalarValue::from(midnight + i32::from(time.time() != NaiveTime::MIN)).into())
+}
+
+/// Returns an even number that sorts like the date. The next odd number stands for all later times of that day.
+fn date_number(year: i32, month: i32, day: i32) -> i32 {
+    year * 1024 + month * 64 + day * 2
+}
+
+/// Returns the [`date_number`] of each string, if all are dates without a time.
+fn date_numbers(texts: &StringViewArray) -> Option<Int32Array> {
+    let mut numbers = vec![0; texts.len()];
+    for (row, (number, view)) in numbers.iter_mut().zip(texts.views().iter()).enumerate() {
+        match parse_date(*view) {
+            Some(date) => *number = date,
             None if texts.is_null(row) => {}
             None => return None,
         }
     }
-    Some(Decimal128Array::new(instants.into(), texts.nulls().cloned()))
+    Some(Int32Array::new(numbers.into(), texts.nulls().cloned()))
 }
 
 /// Parses `YYYY-MM-DD` in a view of Arrow, which holds the length in four bytes and then a string of up to 12 bytes.
-fn days_since_1970(view: u128) -> Option<i64> {
-    /// The number of days before each month of a year that is not a leap year.
-    const BEFORE: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
-    let [10, 0, 0, 0, y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1, ..] = view.to_le_bytes() else {
-        return None;
-    };
-    let digits = u64::from_le_bytes([y0, y1, y2, y3, m0, m1, d0, d1]) ^ 0x3030_3030_3030_3030;
-    if (digits | digits.wrapping_add(0x0606_0606_0606_0606)) & 0xf0f0_f0f0_f0f0_f0f0 != 0 {
+#[expect(clippy::cast_possible_truncation, reason = "the casts split the view into words")]
+#[inline]
+fn parse_date(view: u128) -> Option<i32> {
+    const MONTH_DAYS: [u8; 13] = [0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+    let (low, high) = (view as u64, (view >> 64) as u64);
+    let digits = low >> 32 | (high & 0x00ff_ff00) << 24 | (high & 0xffff_0000_0000) << 16;
+    let digits = digits ^ 0x3030_3030_3030_3030;
+    let non_digits = (digits | digits.wrapping_add(0x0606_0606_0606_0606)) & 0xf0f0_f0f0_f0f0_f0f0;
+    let length_and_hyphens = low & 0xffff_ffff | (high & 0xff00_00ff) << 32;
+    if non_digits != 0 || length_and_hyphens != 0x2d00_002d_0000_000a {
         return None;
     }
-    let [century, _, year, _, month, _, day, _] = (digits * 10 + (digits >> 8)).to_le_bytes();
-    let (year, day) = (u32::from(century) * 100 + u32::from(year), u32::from(day));
-    let &[start, end] = BEFORE.get(usize::from(month).checked_sub(1)?..=usize::from(month))? else {
-        return None;
-    };
-    let leap_days_before = |year: u32| year.div_ceil(4) - year.div_ceil(100) + year.div_ceil(400);
-    let is_leap_day =
-        || (month, day) == (2, 29) && leap_days_before(year + 1) > leap_days_before(year);
-    let days = year * 365 + leap_days_before(year + u32::from(month > 2)) + start + day;
-    ((1..=end - start).contains(&day) || is_leap_day()).then(|| i64::from(days) - 719_529)
+    // Every second byte gets the value of two digits.
+    let pairs = digits * 10 + (digits >> 8);
+    let (month, day) = ((pairs >> 32) as u8, (pairs >> 48) as u8);
+    let year = i32::from(pairs as u8) * 100 + i32::from((pairs >> 16) as u8);
+    let is_valid = day.wrapping_sub(1) < *MONTH_DAYS.get(usize::from(month))?;
+    (is_valid || is_leap_day(year, month, day)).then(|| date_number(year, month.into(), day.into()))
+}
+
+#[cold]
+fn is_leap_day(year: i32, month: u8, day: u8) -> bool {
+    (month, day) == (2, 29) && year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
 }
 
 #[cfg(test)]
@@ -139,9 +195,12 @@ mod tests {
             }
         }
         for text in texts {
-            let fast = utc_dates(&StringViewArray::from(vec![None, Some(&*text)]));
-            let parsed = parse(&text, "+00:00".parse().unwrap());
-            let expected = parsed.map(|instant| Decimal128Array::from(vec![None, Some(instant)]));
+            let fast = date_numbers(&StringViewArray::from(vec![None, Some(&*text)]));
+            let expected = parse_timestamp(&text, "+00:00".parse().unwrap()).map(|it| {
+                let number =
+                    date_number(it.year(), it.month().cast_signed(), it.day().cast_signed());
+                Int32Array::from(vec![None, Some(number)])
+            });
             assert_eq!(fast, expected, "{text}");
         }
     }
