@@ -5,12 +5,15 @@ mod classes;
 mod comparison;
 mod equivalence;
 mod instants;
+mod lists;
 mod overflow;
 mod parameters;
 mod regex;
 mod sets;
 mod subquery;
 mod sum;
+#[cfg(test)]
+mod tests;
 mod unnest;
 
 use std::sync::Arc;

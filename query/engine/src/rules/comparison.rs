@@ -18,7 +18,8 @@ use datafusion::logical_expr::{
 
 use super::classes::{Scope, output_classes};
 use super::{
-    LOSSLESS, ResultConversion, call_parts, convert_aggregates, overflow, rewrite_expressions, sum,
+    LOSSLESS, ResultConversion, call_parts, convert_aggregates, lists, overflow,
+    rewrite_expressions, sum,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 
@@ -150,6 +151,8 @@ impl Scope<'_> {
 
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
         sum::replace_placeholder(&mut expr);
+        lists::unwrap_union(&mut expr)?;
+        self.compare_as_doubles(&mut expr);
         if matches!(expr, Expr::Case(_)) && self.classes(&expr).own() >= TextClass::Times {
             self.cast_results_to_text(&mut expr);
         }
@@ -196,6 +199,36 @@ impl Scope<'_> {
             _ => {}
         }
         self.rewrite_comparison(expr)
+    }
+
+    /// Casts the decimals that are compared with a column of doubles to doubles, as `PostgreSQL` does. `DataFusion` would
+    /// cast the column to a decimal, which fails from 10^15 on and drops all digits after the 15th decimal place.
+    ///
+    /// Other doubles keep that cast, because they may come from a literal with a fraction, which users expect to be exact.
+    fn compare_as_doubles(&self, expr: &mut Expr) {
+        use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+        let operands: Vec<&mut Expr> = match expr {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
+                right,
+            }) => vec![left, right],
+            Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
+            Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
+            _ => return,
+        };
+        let is_double_column = |it: &Expr| {
+            let is_field = matches!(it, Expr::ScalarFunction(it) if it.name() == "get_field");
+            (is_field || matches!(it, Expr::Column(_) | Expr::OuterReferenceColumn(..)))
+                && matches!(it.get_type(&self.schema), Ok(DataType::Float64))
+        };
+        if operands.iter().any(|it| is_double_column(it)) {
+            for operand in operands {
+                if operand.get_type(&self.schema).is_ok_and(|it| it.is_decimal()) {
+                    *operand = cast(std::mem::take(operand), DataType::Float64);
+                }
+            }
+        }
     }
 
     fn rewrite_comparison(&self, expr: Expr) -> Result<Expr> {

@@ -4,8 +4,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNano};
+use datafusion::arrow::array::UnionArray;
+use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNano};
 use datafusion::common::ScalarValue;
+use datafusion::common::utils::SingleRowListArrayBuilder;
 
 use super::fields::{Fields, utf8};
 use super::uuid;
@@ -153,18 +155,38 @@ impl Decoder<'_> {
     }
 }
 
-/// Converts text that is a number, or a list of such texts, to decimals. Codes such as `007` and `+49` are not numbers.
+/// Converts text that is a number, or such elements of a list, to decimals. Codes such as `007` and `+49` are not numbers.
 pub(super) fn as_number(value: &ScalarValue) -> Option<ScalarValue> {
     if let ScalarValue::List(texts) = value {
         let texts = ScalarValue::convert_array_to_scalar_vec(&**texts).ok()?.pop()??;
-        let number =
-            |it: &ScalarValue| if it.is_null() { Some(ScalarValue::Null) } else { as_number(it) };
-        let numbers = texts.iter().map(number).collect::<Option<Vec<_>>>()?;
-        return list(&numbers, DataType::Decimal128(38, 0)).filter(|_| !numbers.is_empty());
+        return with_numbers(&texts);
     }
     let text = value.try_as_str()??;
     let is_code = matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..]);
     decimal(text).filter(|it| it.data_type().is_decimal() && !is_code)
+}
+
+/// Returns a list of decimals, or of a union type if some texts are not numbers. Returns `None` if no text is a number.
+fn with_numbers(texts: &[ScalarValue]) -> Option<ScalarValue> {
+    let numbers: Vec<_> =
+        texts.iter().map(|it| as_number(it).unwrap_or(ScalarValue::Null)).collect();
+    if numbers.iter().all(ScalarValue::is_null) {
+        return None;
+    }
+    let is_text = texts.iter().zip(&numbers).map(|(text, it)| it.is_null() && !text.is_null());
+    let type_ids: Vec<i8> = is_text.map(i8::from).collect();
+    let ScalarValue::List(numbers) = list(&numbers, DataType::Decimal128(38, 0))? else {
+        return None;
+    };
+    if !type_ids.contains(&1) {
+        return Some(ScalarValue::List(numbers));
+    }
+    let children = vec![numbers.value(0), ScalarValue::iter_to_array(texts.to_vec()).ok()?];
+    let fields = (0..).zip(["number", "text"]).zip(&children).map(|((id, name), values)| {
+        (id, Arc::new(Field::new(name, values.data_type().clone(), true)))
+    });
+    let elements = UnionArray::try_new(fields.collect(), type_ids.into(), None, children).ok()?;
+    Some(SingleRowListArrayBuilder::new(Arc::new(elements)).build_list_scalar())
 }
 
 /// Returns a list whose elements have `data_type`. Decimals get the largest of their scales.
