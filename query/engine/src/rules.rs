@@ -6,6 +6,7 @@ mod comparison;
 mod equivalence;
 mod instants;
 mod lists;
+mod nullable;
 mod overflow;
 mod parameters;
 mod regex;
@@ -41,6 +42,8 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
+        // The next rule recomputes the schemas of all nodes.
+        Arc::new(Rule("nullable_subquery", nullable::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("protect_backslash", regex::rewrite)),

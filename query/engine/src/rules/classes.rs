@@ -25,7 +25,7 @@ use crate::mixed::{Classes, KeyConversion, TextClass};
 
 /// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
 const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
-                            nth_value lag lead make_array flatten";
+                            nth_value lag lead make_array flatten nullable";
 
 /// The inputs of a node, against which its expressions are resolved.
 pub(super) struct Scope<'p> {

@@ -93,8 +93,8 @@ fn each_element_of_a_list_parameter_keeps_its_type() {
     let elements = [0, 1].map(|row| ScalarValue::try_from_array(&union, row).unwrap());
     assert_eq!(evaluate("status IN ($1, $2)", elements.into()).unwrap(), "false,true,true,");
     let list = SingleRowListArrayBuilder::new(Arc::new(union)).build_list_scalar();
-    let failure = evaluate("$1 IS NULL", vec![list]).unwrap_err();
-    assert!(failure.to_string().contains("both numbers and text"), "{failure}");
+    let failure = format!("{:?}", evaluate("$1 IS NULL", vec![list]).unwrap_err());
+    assert!(failure.contains("both numbers and text"), "{failure}");
 }
 
 #[test]
@@ -103,6 +103,15 @@ fn a_column_of_doubles_is_not_rounded_for_a_comparison_with_a_decimal() {
         ("ratio > CAST(0 AS DECIMAL(15, 2))", "true,true,true,"),
         ("ratio BETWEEN CAST('0.05' AS DECIMAL(15, 2)) AND 1", "false,true,false,"),
         ("ratio IN (CAST(0 AS DECIMAL(9, 2)), CAST('0.05' AS DECIMAL(9, 2)))", "false,true,false,"),
+    ]);
+}
+
+#[test]
+fn a_scalar_subquery_without_rows_is_null() {
+    check(&[
+        ("(SELECT count(*) FROM (VALUES (1)) OFFSET 1)", ",,,"),
+        ("(SELECT 1 WHERE false) IS NULL", "true,true,true,true"),
+        ("coalesce((SELECT 1 LIMIT 0), 5)", "5,5,5,5"),
     ]);
 }
 
