@@ -59,8 +59,14 @@ pub(crate) fn detach(work: impl Future<Output: Send + 'static> + Send + 'static)
 }
 
 /// Runs `work` on this thread, after another thread has taken over this thread's other tasks.
-pub(crate) fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     tokio::task::block_in_place(work)
+}
+
+/// Waits for a future from synchronous code on any thread of the runtime. It blocks only if the future is not ready.
+pub fn wait_for<T>(future: impl Future<Output = T>) -> T {
+    let mut future = Box::pin(future);
+    (&mut future).now_or_never().unwrap_or_else(|| run_blocking(|| block_on(future)))
 }
 
 /// Runs `work` for at most `limit`. Returns `None` if it has not finished by then.
@@ -78,7 +84,13 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Starts a pool of `threads` worker threads.
+    /// Returns a handle with which other threads can start tasks in the pool.
+    #[must_use]
+    pub fn handle(&self) -> Handle {
+        self.runtime.handle().clone()
+    }
+
+    /// Starts a pool of `threads` worker threads. They inherit the priority of the calling thread.
     ///
     /// # Errors
     /// Fails if the operating system cannot provide the resources for the runtime.

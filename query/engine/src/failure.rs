@@ -34,7 +34,7 @@ impl SourceSpan {
 }
 
 /// The error of a failed statement.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     status: Status,
     message: String,
@@ -82,6 +82,18 @@ impl Failure {
     #[must_use]
     pub fn sqlstate(&self) -> Option<&str> {
         str::from_utf8(self.sqlstate.as_ref()?).ok()
+    }
+
+    /// Prefixes the message with the place of the problem, such as a column.
+    #[must_use]
+    pub fn within(self, place: &str) -> Self {
+        Self { message: format!("{place}: {}", self.message), ..self }
+    }
+
+    /// Returns whether a log does not exist, or has been replaced by another with the same name.
+    #[must_use]
+    pub fn is_unknown_log(&self) -> bool {
+        self.code == Some(ErrorCode::UnknownLog)
     }
 
     /// Replaces the location in the SQL text.
@@ -150,6 +162,26 @@ impl Failure {
     }
 }
 
+impl std::fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl From<DataFusionError> for Failure {
+    fn from(error: DataFusionError) -> Self {
+        explain(&error)
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        explain_client(&error)
+    }
+}
+
 impl From<ErrorReply> for Failure {
     fn from(reply: ErrorReply) -> Self {
         explain_client(&ClientError::Server(reply))
@@ -179,6 +211,9 @@ impl From<ParquetError> for Failure {
 /// Converts an error of `DataFusion`.
 #[must_use]
 pub fn explain(error: &DataFusionError) -> Failure {
+    if let Some(failure) = cause::<Failure>(error) {
+        return failure.clone();
+    }
     if let Some(error) = cause::<ClientError>(error) {
         return explain_client(error);
     }
@@ -312,6 +347,9 @@ fn explain_client(error: &ClientError) -> Failure {
     match error {
         ClientError::Server(reply) if failure.is_refusal() => {
             failure.renamed(reply.message.clone())
+        }
+        ClientError::UnknownLog { .. } | ClientError::LogReplaced { .. } => {
+            Failure { code: Some(ErrorCode::UnknownLog), ..failure }
         }
         ClientError::Connect { .. } => failure.hint(
             "start a server with `pyralog serve`, or name another one with --server HOST:PORT",

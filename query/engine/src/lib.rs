@@ -37,7 +37,7 @@ mod json;
 mod log;
 mod materialized;
 mod mixed;
-mod moment;
+pub mod moment;
 mod parsers;
 mod records;
 mod registry;

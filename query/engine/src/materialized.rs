@@ -94,7 +94,10 @@ impl Session {
     /// Fails if the server is unavailable.
     pub async fn tables(&mut self) -> Result<Vec<String>, Failure> {
         let logs = self.client().await.map_err(refused)?.list_logs("").await.map_err(refused)?;
-        let logs = logs.into_iter().map(|log| log.name).filter(|name| !is_internal(name));
+        let logs = logs
+            .into_iter()
+            .map(|log| log.name)
+            .filter(|name| !is_internal(name) && !name.starts_with("_db."));
         let views = self.definitions().await?.into_iter();
         let newest = views.filter(|(key, _)| !key.contains('@'));
         let views = newest.map(|(_, definition)| definition.name);

@@ -20,7 +20,7 @@ const AS_OF: &str = " AS OF ";
 
 /// A point in the history of a log.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub enum Moment {
     /// The end offset of each partition.
     Offsets(Vec<u64>),
     /// A time in microseconds since the Unix epoch. Records created later are excluded.
@@ -28,7 +28,8 @@ pub(crate) enum Moment {
 }
 
 /// Splits a table name into the log's name and the text of its `AS OF` expression.
-pub(crate) fn split(name: &str) -> (&str, Option<&str>) {
+#[must_use]
+pub fn split(name: &str) -> (&str, Option<&str>) {
     name.split_once(AS_OF).map_or((name, None), |(log, moment)| (log, Some(moment)))
 }
 

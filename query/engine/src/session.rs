@@ -1,5 +1,6 @@
 //! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
+mod embedding;
 mod missing;
 mod resolve;
 mod rights;
@@ -11,7 +12,6 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
-use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
 use datafusion::common::{
     Column, DataFusionError, Result, ScalarValue, SchemaError, TableReference,
 };
@@ -47,9 +47,10 @@ use crate::settings::Settings;
 use crate::spill::Encrypting;
 use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
 use crate::stores::Stores;
-pub use crate::syntax::parse;
+pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::Views;
+pub use embedding::SchemaProbe;
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
@@ -365,11 +366,6 @@ impl Session {
         Ok(references.map(|reference| (reference.clone(), log_name(&reference))).collect())
     }
 
-    /// Returns whether the session has a table with this name.
-    pub(crate) fn has_table(&self, reference: &TableReference) -> bool {
-        self.context.table_exist(reference.clone()).unwrap_or(false)
-    }
-
     /// Returns the client, and connects on first use.
     pub(crate) async fn client(&mut self) -> Result<&Client, ClientError> {
         if self.client.is_none() {
@@ -495,21 +491,6 @@ impl Session {
             }
         }
         Ok(())
-    }
-
-    /// Creates the catalog and schema that a dotted log name implies.
-    fn ensure_schema(&self, reference: &TableReference) {
-        let Some(schema) = reference.schema() else { return };
-        let catalog = reference.catalog().unwrap_or(CATALOG);
-        let catalog = self.context.catalog(catalog).unwrap_or_else(|| {
-            let made = Arc::new(MemoryCatalogProvider::new());
-            self.context.register_catalog(catalog, Arc::clone(&made) as _);
-            made
-        });
-        if catalog.schema(schema).is_none() {
-            // Only catalog providers that store their schemas elsewhere reject the registration.
-            catalog.register_schema(schema, Arc::new(MemorySchemaProvider::new())).ok();
-        }
     }
 
     /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.

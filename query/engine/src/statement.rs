@@ -5,9 +5,9 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, ExcludeSelectItem, Expr, Ident, ObjectName, Select, SelectItem,
-    Statement as SqlStatement, Subscript, TableFactor, Value, VisitMut, VisitorMut,
-    WildcardAdditionalOptions,
+    AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgumentList,
+    FunctionArguments, Ident, ObjectName, Select, SelectItem, Statement as SqlStatement, Subscript,
+    TableFactor, Value, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -116,7 +116,8 @@ fn only_table(select: &Select) -> Option<String> {
 }
 
 /// Returns a name in the log server's form: unquoted, with its parts joined by dots.
-pub(crate) fn dotted(name: &ObjectName) -> String {
+#[must_use]
+pub fn dotted(name: &ObjectName) -> String {
     let parts = name.0.iter().filter_map(|part| part.as_ident());
     parts.map(|ident| ident.value.as_str()).collect::<Vec<_>>().join(".")
 }
@@ -161,7 +162,8 @@ pub(crate) fn analyzed(statement: &Statement) -> Option<String> {
 }
 
 /// Returns whether a statement lists tables.
-pub(crate) fn lists_tables(statement: &Statement, references: &[TableReference]) -> bool {
+#[must_use]
+pub fn lists_tables(statement: &Statement, references: &[TableReference]) -> bool {
     let Statement::Statement(statement) = statement else { return false };
     let listed = |reference: &TableReference| {
         reference.schema() == Some("information_schema") && reference.table() == "tables"
@@ -171,6 +173,23 @@ pub(crate) fn lists_tables(statement: &Statement, references: &[TableReference])
         SqlStatement::Query(_) => references.iter().any(listed),
         _ => false,
     }
+}
+
+/// Returns a call of a function.
+#[must_use]
+pub fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+    let args = arguments.into_iter().map(|expr| FunctionArg::Unnamed(expr.into())).collect();
+    let args = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
+    Expr::Function(Function {
+        name: Ident::new(name).into(),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(args),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 use std::any::TypeId;
 use std::ops::ControlFlow;
 
-use datafusion::sql::parser::{DFParserBuilder, Statement};
+use datafusion::common::Result as DfResult;
+use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
-use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
@@ -24,23 +25,80 @@ use crate::statement::{name_refresh, visit};
 /// # Errors
 /// Fails if the text is not valid SQL, or exceeds a limit.
 pub fn parse(sql: &str) -> Result<Vec<Statement>, Failure> {
+    parse_with(sql, parse_statement)
+}
+
+/// Parses the statements of a text with a grammar that extends [`parse_statement`].
+///
+/// # Errors
+/// Fails like [`parse`].
+pub fn parse_with<T>(
+    sql: &str,
+    grammar: impl Fn(&mut DFParser<'_>) -> DfResult<T>,
+) -> Result<Vec<T>, Failure> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
     let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
     check_depth(&tokens)?;
-    let hyphenated = hyphenated_table(&tokens);
-    let tokens = mark_asof_joins(name_external(&name_refresh(moment::join(tokens))))?;
-    let parser = DFParserBuilder::new(tokens).with_dialect(&SqlDialect);
-    let statements = parser.build().and_then(|mut parser| parser.parse_statements());
-    let mut statements = Vec::from(statements.map_err(|error| match hyphenated {
-        Some(name) => explain(&error).hint(format!("put the name in double quotes: \"{name}\"")),
-        None => explain(&error),
-    })?);
-    for statement in &mut statements {
-        visit(statement, &mut NameAfterLog);
-        visit(statement, &mut PreserveMeaning);
-        visit(statement, &mut crate::parsers::QuoteFieldsOfCalls);
+    let all = || {
+        let tokens = drop_model_names(name_external(&name_refresh(moment::join(tokens.clone()))));
+        let mut parser =
+            DFParserBuilder::new(mark_asof_joins(tokens)?).with_dialect(&SqlDialect).build()?;
+        let mut statements = Vec::new();
+        loop {
+            let mut is_separated = statements.is_empty();
+            while parser.parser.consume_token(&Token::SemiColon) {
+                is_separated = true;
+            }
+            match parser.parser.peek_token() {
+                next if next.token == Token::EOF => return Ok(statements),
+                _ if is_separated => statements.push(grammar(&mut parser)?),
+                next => {
+                    return parser
+                        .parser
+                        .expected("end of statement", next)
+                        .map_err(|error| explain(&error.into()));
+                }
+            }
+        }
+    };
+    all().map_err(|failure| match hyphenated_table(&tokens) {
+        Some(name) => failure.hint(format!("put the name in double quotes: \"{name}\"")),
+        None => failure,
+    })
+}
+
+/// Parses one statement.
+///
+/// # Errors
+/// Fails if the statement is not valid SQL.
+pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
+    let mut statement = parser.parse_statement()?;
+    visit(&mut statement, &mut NameAfterLog);
+    visit(&mut statement, &mut PreserveMeaning);
+    visit(&mut statement, &mut crate::parsers::QuoteFieldsOfCalls);
+    Ok(statement)
+}
+
+/// Removes the word from `JOIN DOCUMENT name alias` and `JOIN KEYSPACE name alias`, because the catalog knows the model of
+/// each name. Without an alias, the word is the name of a table.
+fn drop_model_names(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let is_name = |token: &TokenWithSpan| match &token.token {
+        Token::Word(word) => {
+            !RESERVED_FOR_TABLE_ALIAS.contains(&word.keyword) && word.keyword != Keyword::AS
+        }
+        _ => false,
+    };
+    let is_model = |it: &[TokenWithSpan]| {
+        matches!(keyword(&it[0]), Keyword::FROM | Keyword::JOIN)
+            && matches!(&it[1].token, Token::Word(word) if word.quote_style.is_none() && ["document", "keyspace"].iter().any(|it| word.value.eq_ignore_ascii_case(it)))
+            && is_name(&it[2])
+            && (is_name(&it[3]) && !matches!(keyword(&it[3]), Keyword::ASOF | Keyword::OFFSET)
+                || keyword(&it[3]) == Keyword::AS)
+    };
+    while let Some(at) = tokens.windows(4).position(is_model) {
+        tokens.remove(at + 1);
     }
-    Ok(statements)
+    tokens
 }
 
 fn keyword(token: &TokenWithSpan) -> Keyword {

@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// Stream rows as new records arrive; the last statement may only filter and project one log
     #[arg(long)]
     pub(crate) follow: bool,
+    /// Use the tables of this database
+    #[arg(long, value_name = "NAME", conflicts_with = "serve")]
+    pub(crate) database: Option<String>,
     #[command(flatten)]
     pub(crate) http: ServerArgs,
     /// Output format [default: table; json with --json]

@@ -10,14 +10,13 @@ use std::ops::ControlFlow;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgumentList, FunctionArguments, Ident,
-    Query, Select, SelectItem, TableFactor, Value as SqlValue, VisitMut, VisitorMut,
-    visit_expressions,
+    BinaryOperator, Expr, Ident, Query, Select, SelectItem, TableFactor, Value as SqlValue,
+    VisitMut, VisitorMut, visit_expressions,
 };
 use serde_json::Value;
 
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::visit;
+use pyralog_engine::statement::{call, visit};
 
 /// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
 ///
@@ -284,20 +283,4 @@ fn literal(value: &ScalarValue) -> Option<SqlValue> {
 fn with_type(placeholder: Expr, value: &ScalarValue) -> Expr {
     let data_type = Expr::value(SqlValue::SingleQuotedString(value.data_type().to_string()));
     call("arrow_cast", vec![placeholder, data_type])
-}
-
-/// Returns a call of a function.
-pub(crate) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
-    let args = arguments.into_iter().map(|expr| FunctionArg::Unnamed(expr.into())).collect();
-    let args = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
-    Expr::Function(Function {
-        name: Ident::new(name).into(),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(args),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    })
 }

@@ -69,6 +69,9 @@ pub const WEBSOCKET_BYTES_MAX: usize = 8 * SQL_BYTES_MAX;
 /// no larger message.
 pub const SKIPPED_BYTES_MAX: usize = 1 << 30;
 
+/// Bytes of a `CopyData` message. Drivers send one row, or pieces of up to 1 MiB.
+pub const COPY_MESSAGE_BYTES_MAX: usize = 16 << 20;
+
 /// Bytes of a result that is sent in one WebSocket message.
 pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 

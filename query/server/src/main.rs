@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod client;
 mod progress;
 mod shell;
 
@@ -16,10 +17,12 @@ use pyralog_engine::bridge::on_terminate;
 use pyralog_engine::limits::STACK_BYTES;
 use pyralog_engine::remove_encrypted_files;
 use pyralog_query::output::{Format, Printer, plain};
-use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
+use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, prql};
+use pyralog_tables::{Statement, parse};
 use terminal_size::{Width, terminal_size_of};
 
 use args::Args;
+use client::LocalSession;
 
 /// The nice value of the process. Queries run at low priority, so that they do not slow a log server on the same host.
 const NICE: i32 = 15;
@@ -72,7 +75,8 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     let width = terminal_size_of(&stdout).map(|(Width(width), _)| usize::from(width));
     let Some(sql) = text(args).map_err(without_sql)? else {
         let report_failure = |failure: &Failure, sql: &str| report_failure(args, failure, sql);
-        return shell::run(&settings, format, width, report_failure).map_err(without_sql);
+        return shell::run(&settings, args.database.clone(), (format, width), report_failure)
+            .map_err(without_sql);
     };
     let sql = if args.prql { prql::compile(&sql).map_err(|failure| (failure, sql))? } else { sql };
     let mut printer = Printer::new(stdout.lock(), format, width, settings.rows);
@@ -150,21 +154,23 @@ fn statements(
     let Some((last, first)) = statements.split_last() else {
         return Err(Failure::usage("the input contains no statement"));
     };
-    let (bridge, mut session) =
-        (bridge(settings)?, Session::new(settings.clone())?.with_progress(progress::listener()));
+    let bridge = bridge(settings)?;
+    let mut session = LocalSession::new(settings, &bridge, args.database.clone())?;
     let mut run = || {
         for statement in first {
             bridge.run(settings.time, session.run(statement, printer))?;
         }
-        if args.follow {
-            return bridge.run(None, session.follow(last, printer));
+        match last {
+            Statement::Sql(last) if args.follow => {
+                bridge.run(None, session.engine.follow(last, printer))
+            }
+            _ => bridge.run(settings.time, session.run(last, printer)),
         }
-        bridge.run(settings.time, session.run(last, printer))
     };
-    let result = run();
+    let result = run().and(bridge.run(None, session.close()));
     // With --json, a failure is the only document on standard error.
     if result.is_ok() || !args.json {
-        report_warnings(&mut session, args.format());
+        report_warnings(&mut session.engine, args.format());
     }
     result
 }

@@ -60,6 +60,7 @@ use pyralog_engine::cache::QueryCache;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
+use pyralog_tables::Databases;
 use queue::Queue;
 pub(crate) use system::Catalog;
 
@@ -127,6 +128,7 @@ struct Shared {
     logins: Arc<Logins>,
     /// The inferred schemas and other cached metadata.
     cache: QueryCache,
+    databases: Arc<Databases>,
     queue: Queue,
     /// Limits the number of WebSocket connections.
     sockets: Arc<Semaphore>,
@@ -199,9 +201,15 @@ pub async fn serve(
     };
     listening(Listening { console, postgres: postgres.as_ref().map(|(_, address)| *address) });
     let settings = Settings { files: false, ..settings };
+    let logins = Logins::new(settings.clone(), server.trust)?;
+    let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
+    tokio::spawn(Arc::clone(&databases).maintain(|name, failure| {
+        eprintln!("warning: cannot maintain the database {name}: {failure}")
+    }));
     let shared = Arc::new(Shared {
+        databases,
         cache: QueryCache::default(),
-        logins: Logins::new(settings.clone(), server.trust)?,
+        logins,
         settings,
         access: HttpConfig { address: console, names: server.names, insecure: server.insecure },
         bytes: server.bytes,

@@ -5,7 +5,8 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use pyralog_query::output::{Format, Printer, plain};
-use pyralog_query::{Bridge, Failure, Session, Settings, Status, parse};
+use pyralog_query::{Bridge, Failure, Settings, Status};
+use pyralog_tables::parse;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -13,6 +14,8 @@ use rustyline::hint::Hinter;
 use rustyline::history::DefaultHistory;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Editor, Helper};
+
+use crate::client::LocalSession;
 
 const HELP: &str = "\
   SELECT …;        a statement ends with a semicolon
@@ -95,7 +98,7 @@ fn history() -> Option<PathBuf> {
 /// The state of a running shell.
 struct Shell<'a> {
     bridge: Bridge,
-    session: Session,
+    session: LocalSession,
     settings: &'a Settings,
     format: Format,
     width: Option<usize>,
@@ -107,8 +110,8 @@ struct Shell<'a> {
 /// Fails if the terminal cannot be used.
 pub(crate) fn run(
     settings: &Settings,
-    format: Format,
-    width: Option<usize>,
+    database: Option<String>,
+    (format, width): (Format, Option<usize>),
     report_failure: impl Fn(&Failure, &str),
 ) -> Result<(), Failure> {
     let unusable = |error: ReadlineError| {
@@ -120,7 +123,7 @@ pub(crate) fn run(
         editor.load_history(path).ok(); // The file does not exist on first use.
     }
     let bridge = crate::bridge(settings)?;
-    let session = Session::new(settings.clone())?.with_progress(crate::progress::listener());
+    let session = LocalSession::new(settings, &bridge, database)?;
     let mut shell = Shell { bridge, session, settings, format, width };
     println!("\\? for help, \\q to quit");
     editor.set_helper(Some(Language { names: shell.names() }));
@@ -149,7 +152,7 @@ pub(crate) fn run(
         }
         editor.set_helper(Some(Language { names: shell.names() }));
     }
-    Ok(())
+    shell.bridge.run(None, shell.session.close())
 }
 
 impl Shell<'_> {
@@ -186,7 +189,7 @@ impl Shell<'_> {
         for statement in parse(&sql)? {
             let result =
                 self.bridge.run(self.settings.time, self.session.run(&statement, &mut printer));
-            crate::report_warnings(&mut self.session, self.format);
+            crate::report_warnings(&mut self.session.engine, self.format);
             result?;
         }
         io::stdout().flush().ok(); // A closed terminal is detected by the next read.
@@ -196,7 +199,7 @@ impl Shell<'_> {
     fn tables(&mut self) -> Result<Vec<String>, Failure> {
         let mut tables = Vec::new();
         self.bridge.run(None, async {
-            tables = self.session.tables().await?;
+            tables = self.session.engine.tables().await?;
             Ok(())
         })?;
         Ok(tables)
@@ -205,7 +208,7 @@ impl Shell<'_> {
     /// Returns the table and field names for completion. Table names are omitted if the server is unavailable.
     fn names(&mut self) -> Vec<String> {
         let mut names = self.tables().unwrap_or_default();
-        names.extend(self.session.fields());
+        names.extend(self.session.engine.fields());
         names
     }
 }

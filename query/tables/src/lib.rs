@@ -1,2 +1,47 @@
-//! Databases: tables, transactions and their storage.
+//! Databases: tables, document collections and keyspaces, with transactions across all of them.
+//!
+//! ```text
+//! connection --> ddl, change, point --> writer, access --> storage --> the database's log
+//!            \-> the engine --> provider --> access, columnar
+//! ```
+//!
+//! `docs/models/tables.md` is the manual, and `docs/internals/decisions/0030-databases.md` gives the reasons for the design.
 #![forbid(unsafe_code)]
+
+pub mod catalog;
+pub mod limits;
+pub mod uuid;
+
+mod access;
+mod cell;
+mod change;
+mod column_type;
+mod columnar;
+mod connection;
+mod copy;
+mod databases;
+mod ddl;
+mod dialect;
+mod error;
+mod execution;
+mod expression;
+mod feed;
+mod lookup;
+mod maintenance;
+mod point;
+mod provider;
+mod rows;
+mod rules;
+mod statement;
+mod storage;
+mod writer;
+
+pub use column_type::{ColumnType, TYPE_KEY};
+pub use connection::{Connection, CopyInput, Interface};
+pub use copy::CopyFrom;
+pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
+pub use dialect::install;
+pub use execution::Outcome;
+pub use point::Shape;
+pub use statement::{Command, Statement, parse};
+pub use storage::Isolation;

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 24] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -42,11 +42,17 @@ const ARROWS: [(&str, &[&str]); 24] = [
             "pyralog-wire",
         ],
     ),
+    ("pyralog-documents", &[]),
+    (
+        "pyralog-tables",
+        &["pyralog-client", "pyralog-documents", "pyralog-engine", "pyralog-state", "pyralog-wire"],
+    ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (
         "pyralog-query",
         &[
             "pyralog-engine",
+            "pyralog-tables",
             "pyralog-auth",
             "pyralog-formats",
             "pyralog-client",
@@ -127,15 +133,24 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-engine",
             "pyralog-http",
             "pyralog-query",
+            "pyralog-tables",
             "pyralog-shard",
             "pyralog-store",
             "pyralog-perf",
         ],
     ),
-    ("datafusion", "datafusion", &["pyralog-engine", "pyralog-query"]),
+    (
+        "datafusion",
+        "datafusion",
+        &["pyralog-documents", "pyralog-engine", "pyralog-query", "pyralog-tables"],
+    ),
     // The benchmark reads through `object_store` directly, as a baseline for `pyralog-store`. The query program passes
     // `object_store` clients to DataFusion.
-    ("object_store", "object_store", &["pyralog-store", "pyralog-perf", "pyralog-engine"]),
+    (
+        "object_store",
+        "object_store",
+        &["pyralog-store", "pyralog-perf", "pyralog-engine", "pyralog-tables"],
+    ),
     ("axum", "axum", &["pyralog-http", "pyralog-query"]),
 ];
 

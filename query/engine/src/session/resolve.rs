@@ -138,7 +138,10 @@ impl Session {
     }
 
     /// Evaluates the expression of an `AS OF` clause.
-    async fn moment(&self, text: &str) -> Result<Moment, Failure> {
+    ///
+    /// # Errors
+    /// Fails if it is neither a time nor a list of offsets.
+    pub async fn moment(&self, text: &str) -> Result<Moment, Failure> {
         if let Some(offsets) = Moment::offsets(text) {
             return Ok(offsets);
         }

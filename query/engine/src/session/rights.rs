@@ -136,7 +136,10 @@ impl Session {
     }
 
     /// Returns the account's current rights.
-    pub(super) async fn rights(&mut self) -> Result<Rights, Failure> {
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub async fn rights(&mut self) -> Result<Rights, Failure> {
         rights(self.client().await.map_err(refused)?).await.map_err(refused)
     }
 }

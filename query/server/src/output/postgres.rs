@@ -46,6 +46,8 @@ pub(crate) struct Forms {
     pub(crate) trailing: Vec<StatedColumn>,
     /// Whether a list is an array even if the select list does not state an array type.
     pub(crate) are_lists_arrays: bool,
+    /// The command tag of a statement that is not a query.
+    pub(crate) tag: String,
 }
 
 /// The description of a result column that follows from its item in the select list.
@@ -68,7 +70,13 @@ impl Forms {
 
     /// Returns the OID of a result column, and the length of its values as [`type_of`] does. Only a list of scalars can be an array.
     fn column_type(&self, schema: &Schema, index: usize) -> (u32, i16) {
-        let stated = self.stated(schema, index).map(|it| it.oid);
+        let declared =
+            || oid::type_named(schema.field(index).metadata().get(pyralog_tables::TYPE_KEY)?);
+        let stated = self
+            .stated(schema, index)
+            .map(|it| it.oid)
+            .filter(|it| *it != oid::UNSPECIFIED)
+            .or_else(declared);
         let stated_element = stated.and_then(oid::element_of);
         let scalar = |data_type, stated| match type_of(data_type) {
             (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
@@ -146,9 +154,9 @@ impl Messages {
         written
     }
 
-    /// Marks the end of the result. The connection supplies the command tag, because a client can fetch the rows in parts.
+    /// Marks the end of the result. The connection supplies the tag of a query, because a client can fetch the rows in parts.
     pub(super) fn finish(&mut self) {
-        message(&mut self.text, b'C', |out| string(out, ""));
+        message(&mut self.text, b'C', |out| string(out, &self.forms.tag));
     }
 }
 

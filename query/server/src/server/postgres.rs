@@ -1,12 +1,12 @@
 //! The `PostgreSQL` protocol, version 3: the simple and the extended query protocol, with values in text or binary format.
 
 mod control;
+mod database;
 mod fields;
 mod parameters;
 mod portal;
 mod startup;
 mod statement;
-pub(super) mod uuid;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -80,6 +80,11 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
     };
+    if let Some(name) =
+        connection.session.variables.read(|it| it.get("database").map(str::to_owned))
+    {
+        connection.tables().prefer(&name).await;
+    }
     // An I/O error affects only this connection.
     Box::pin(connection.run()).await.ok();
 }
@@ -98,10 +103,18 @@ impl Connection {
             let done = match (kind, self.read_body().await?) {
                 (b'X', _) => return Ok(()),
                 (b'S', _) => Ok(()),
+                // The client still sends the data of a `COPY` that has failed.
+                (b'd' | b'c' | b'f', _) => continue,
                 _ if skips_to_sync => continue,
                 (b'Q', Ok(fields)) => self.simple_query(fields).await,
                 (_, Ok(fields)) => self.extended_query(kind, fields).await,
                 (_, Err(failure)) => Err(failure.into()),
+            };
+            let done = match done {
+                Ok(()) if matches!(kind, b'S' | b'Q') => {
+                    self.tables().end_implicit().await.map_err(Stop::Failed)
+                }
+                done => done,
             };
             skips_to_sync = match done {
                 Ok(()) => false,
@@ -116,7 +129,9 @@ impl Connection {
                         transaction.has_failed = true;
                     }
                     send(&mut self.stream, |out| error_response(out, "ERROR", &failure)).await?;
-                    kind != b'Q'
+                    self.tables().fail().await;
+                    self.tables().end_implicit().await.ok(); // A rollback cannot fail.
+                    !matches!(kind, b'S' | b'Q')
                 }
             };
             if matches!(kind, b'S' | b'Q') {
@@ -172,7 +187,12 @@ impl Connection {
 
     async fn simple_query(&mut self, mut fields: Fields) -> Result<(), Stop> {
         self.portals.remove("");
-        for sql in split(&fields.text()?) {
+        let text = fields.text()?;
+        let statements = split(&text);
+        for sql in statements.iter().copied() {
+            if statements.len() > 1 {
+                self.tables().begin_implicit().await;
+            }
             let statement = Prepared::new(sql.to_owned(), Vec::new())?;
             if !statement.declared_types.is_empty() {
                 let failure = Failure::usage("a simple query cannot have parameters");
@@ -206,6 +226,7 @@ impl Connection {
                 // A portal that fails is dropped, which cancels its query.
                 let name = fields.text()?;
                 let mut portal = self.portals.remove(&name).ok_or_else(|| missing_portal(&name))?;
+                self.prepare_write(&portal, kind).await?;
                 if kind == b'E' {
                     let rows_max = Some(fields.long()?).filter(|rows| *rows > 0);
                     self.execute(&mut portal, rows_max.map_or(u64::MAX, u64::from)).await?;

@@ -4,18 +4,17 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::Schema;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use pyralog_tables::{Command, Statement as TableStatement};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
-use super::postgres::uuid;
 use super::queue::{Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
 use super::system::System;
@@ -26,7 +25,7 @@ use crate::output::postgres::{Forms, oid, row_description, type_of};
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::bounded;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_engine::session::{Sink, parse};
+use pyralog_engine::session::{SchemaProbe, Session, Sink as _, parse};
 
 /// A part of an encoded result, or the failure that ends the result.
 pub(super) type Part = Result<Bytes, Failure>;
@@ -37,6 +36,8 @@ pub(super) struct Query {
     pub(super) sql: String,
     /// `None` if the statement has been executed already and has an empty result.
     pub(super) statement: Option<Statement>,
+    /// A statement for databases that the engine's grammar lacks. It takes the place of `statement`.
+    pub(super) command: Option<Box<Command>>,
     pub(super) parameters: Vec<ScalarValue>,
     /// The system catalog, if the statement reads it instead of logs.
     pub(super) system: Option<Arc<System>>,
@@ -80,22 +81,26 @@ impl Query {
         session: Option<&ConnectionSession>,
     ) -> Result<Self, Failure> {
         let (mut statement, mut parameters) = (None, Vec::new());
-        let is_done = match (session, parse_command(&sql)) {
+        let own = session.and_then(|_| database_statement(&sql));
+        let is_done = match (session, parse_command(&sql).filter(|_| own.is_none())) {
             (Some(session), Some(command)) if arguments.is_empty() => {
                 session.execute(&command).await?
             }
             _ => false,
         };
-        if !is_done {
+        let mut command = None;
+        if let Some(TableStatement::Command(own)) = own {
+            command = Some(own);
+        } else if !is_done {
             let statement = statement.insert(parse_one(&sql)?);
-            if session.is_none() || view_command(statement).is_none() {
+            if own.is_none() && (session.is_none() || view_command(statement).is_none()) {
                 check_read_only(statement)?;
             }
             check_view(statement)?;
             parameters = prepare_json(statement, arguments)?;
         }
         let session = session.cloned().unwrap_or_default();
-        Ok(Self { sql, statement, parameters, system: None, session, cancel_key: None })
+        Ok(Self { sql, statement, command, parameters, system: None, session, cancel_key: None })
     }
 
     /// Waits until the query may run, and starts it.
@@ -122,16 +127,32 @@ impl Query {
                 }
             }
         };
+        let (tables, is_write) = (
+            self.session.tables(&user.shared).clone(),
+            self.command.is_some()
+                || self.statement.clone().is_some_and(|it| TableStatement::Sql(it).is_write()),
+        );
         let query = self.execute(user, output, &mut pipe);
-        if let Err(failure) =
+        if let Err(mut failure) =
             Handle::current().block_on(bounded(user.shared.settings.time, stopped, query))
         {
+            let is_stopped =
+                failure.status() == Status::Interrupted || failure.sqlstate() == Some("57014");
+            if is_write && is_stopped && !Handle::current().block_on(tables.is_in_transaction()) {
+                failure =
+                    failure.with_sqlstate("08007").hint("the statement may have been committed");
+            }
             // The send fails only if the client has stopped reading.
             pipe.parts.blocking_send(Err(failure)).ok();
         }
     }
 
-    async fn execute(self, user: &User, output: Output, pipe: &mut Pipe) -> Result<(), Failure> {
+    async fn execute(
+        mut self,
+        user: &User,
+        output: Output,
+        pipe: &mut Pipe,
+    ) -> Result<(), Failure> {
         let mut session = match (&self.system, &self.statement) {
             (Some(system), Some(statement)) => {
                 system.session(user, statement, &self.session).await?
@@ -141,23 +162,33 @@ impl Query {
         if let Some(statement) = &self.statement {
             self.session.apply_to(&mut session, statement).await?;
         }
-        if self.session.is_postgres {
-            session.context().register_udf(uuid::cast_function());
-        }
-        session.bind(self.parameters);
+        pyralog_tables::install(&session)?;
+        session.bind(std::mem::take(&mut self.parameters));
+        let tables = self.session.tables(&user.shared);
         let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());
         let (format, forms) = match (output, &self.statement) {
             (Output::Result(format), _) => (format, Forms::default()),
             (Output::Rows(forms), _) => (Format::Postgres, forms),
             (Output::Columns(forms), Some(statement)) => {
-                // Type coercion changes the columns of the logical plan, so only the physical plan has the final types.
-                let mut probe = SchemaProbe(None);
-                let result = session.run(statement, &mut probe).await;
-                let Some(schema) = probe.0 else { return result };
+                let statement_of_tables = TableStatement::Sql(statement.clone());
+                let schema = if self.system.is_some() {
+                    session.result_schema(statement).await?
+                } else if statement_of_tables.is_write() {
+                    tables.describe(&mut session, statement).await?.schema
+                } else {
+                    let mut probe = SchemaProbe::default();
+                    let result = tables.run(&mut session, &statement_of_tables, &mut probe).await;
+                    let Some(schema) = probe.0 else { return result.map(drop) };
+                    schema
+                };
                 return pipe.write_all(&row_description(&schema, &forms)).map_err(unwritable);
             }
             (Output::ParameterTypes(count), Some(statement)) => {
-                let described = session.describe(statement).await?;
+                let described = if self.system.is_some() {
+                    session.describe(statement).await?
+                } else {
+                    tables.describe(&mut session, statement).await?
+                };
                 let names = (1..=count).map(|number| format!("${number}"));
                 let oids = names.map(|name| match described.arguments.get(&name) {
                     _ if described.mixed_operands.contains(&name) => oid::UNKNOWN,
@@ -169,32 +200,52 @@ impl Query {
             }
             (_, None) => return Ok(()),
         };
-        let rows_max = user.shared.settings.rows;
-        let mut printer = Printer::new(pipe, format, None, rows_max).with_forms(forms);
-        match self.statement {
+        let printer =
+            Printer::new(pipe, format, None, user.shared.settings.rows).with_forms(forms.clone());
+        Box::pin(self.print(user, &mut session, printer, forms)).await
+    }
+
+    async fn print(
+        self,
+        user: &User,
+        session: &mut Session,
+        mut printer: Printer<&mut Pipe>,
+        forms: Forms,
+    ) -> Result<(), Failure> {
+        let statement = match self.statement {
             Some(statement) if view_command(&statement).is_some() => {
-                Box::pin(self.session.change_views(&mut session, statement)).await?;
+                Box::pin(self.session.change_views(session, statement)).await?;
+                None
             }
-            Some(statement) => return session.run(&statement, &mut printer).await,
-            None => {}
+            Some(statement) if self.system.is_some() => {
+                return session.run(&statement, &mut printer).await;
+            }
+            statement => {
+                statement.map(TableStatement::Sql).or(self.command.map(TableStatement::Command))
+            }
+        };
+        let Some(statement) = statement else {
+            printer.begin(&Arc::new(Schema::empty()))?;
+            return printer.end();
+        };
+        match self.session.tables(&user.shared).run(session, &statement, &mut printer).await? {
+            Some(outcome) if self.session.is_postgres => {
+                let forms = Forms { tag: outcome.tag(), ..forms };
+                outcome.write(&mut printer.with_forms(forms))
+            }
+            Some(outcome) => outcome.with_count_as_row().write(&mut printer),
+            None => Ok(()),
         }
-        printer.begin(&Arc::new(Schema::empty()))?;
-        printer.end()
     }
 }
 
-/// Records the schema of a result and stops the query before its first row.
-struct SchemaProbe(Option<SchemaRef>);
-
-impl Sink for SchemaProbe {
-    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
-        self.0 = Some(Arc::clone(schema));
-        Err(Failure::new(Status::Ok, ""))
-    }
-
-    fn write(&mut self, _: &RecordBatch) -> Result<(), Failure> {
-        Ok(())
-    }
+/// Parses a text if it is one statement that changes a database or controls a transaction.
+pub(super) fn database_statement(sql: &str) -> Option<TableStatement> {
+    let mut statements = pyralog_tables::parse(sql).ok()?;
+    let is_own = |it: &TableStatement| {
+        it.is_write() || it.is_transaction_control() || matches!(it, TableStatement::Command(_))
+    };
+    statements.pop().filter(|it| statements.is_empty() && is_own(it))
 }
 
 /// Passes the output to the connection, with backpressure.

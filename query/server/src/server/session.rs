@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use datafusion::arrow::array::timezone::Tz;
@@ -17,6 +17,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use pyralog_tables::{Connection, Interface};
 use tokio::sync::Mutex;
 
 use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
@@ -43,8 +44,8 @@ pub(super) const REPORTED: [(&str, &str); 16] = [
     ("integer_datetimes", "on"),
     ("standard_conforming_strings", "on"),
     ("search_path", "public"),
-    ("transaction_isolation", "repeatable read"),
-    ("default_transaction_isolation", "repeatable read"),
+    ("transaction_isolation", "serializable"),
+    ("default_transaction_isolation", "serializable"),
     ("max_identifier_length", "63"),
     ("max_index_keys", "32"),
 ];
@@ -136,12 +137,23 @@ impl Variables {
 pub(super) struct ConnectionSession {
     pub(super) variables: SharedCell<Variables>,
     views: Arc<Mutex<Views>>,
+    tables: Arc<OnceLock<Connection>>,
     pub(super) is_postgres: bool,
 }
 
 impl ConnectionSession {
     pub(super) fn for_postgres() -> Self {
         Self { is_postgres: true, ..Self::default() }
+    }
+
+    /// Returns the connection's database and transaction.
+    pub(super) fn tables(&self, shared: &super::Shared) -> &Connection {
+        self.tables
+            .get_or_init(|| Connection::new(Arc::clone(&shared.databases), Interface::Server, None))
+    }
+
+    pub(super) async fn has_views(&self) -> bool {
+        self.views.lock().await.names().next().is_some()
     }
 
     /// Sets a variable as [`Variables::set`] does.

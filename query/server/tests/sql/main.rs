@@ -5,6 +5,7 @@
 mod accounts;
 mod cases;
 mod copies;
+mod databases;
 mod export;
 mod files;
 mod http;

@@ -143,7 +143,7 @@ fn tools_find_tables_and_columns() {
         assert!(version.starts_with("PostgreSQL "), "{version}");
         let shown = client.simple_query("SHOW transaction isolation level").await.unwrap();
         assert!(
-            matches!(&shown[1], SimpleQueryMessage::Row(row) if row.get(0) == Some("repeatable read"))
+            matches!(&shown[1], SimpleQueryMessage::Row(row) if row.get(0) == Some("serializable"))
         );
     });
 }

@@ -1,7 +1,6 @@
 //! Executes the statements that control a transaction or a session.
 //!
-//! Each query reads its own snapshot, so a transaction isolates nothing. It only scopes portals and variables, and rejects
-//! statements after an error, as drivers expect.
+//! The connection to the database has the transaction's snapshot and changes. This module scopes portals and variables.
 
 use datafusion::sql::sqlparser::ast::{CloseCursor, DiscardObject, Ident, Statement as Sql};
 
@@ -32,6 +31,19 @@ impl Transaction {
 impl Connection {
     /// Executes a control statement and returns its command tag, which is usually `tag`.
     pub(super) async fn control(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
+        let own = pyralog_tables::Statement::Sql(datafusion::sql::parser::Statement::Statement(
+            Box::new(statement.clone()),
+        ));
+        if own.is_transaction_control()
+            && let Err(failure) = self.tables().control(statement).await
+        {
+            if matches!(statement, Sql::Commit { .. })
+                && let Some(ended) = self.transaction.take()
+            {
+                self.session.variables.change(|variables| *variables = ended.variables);
+            }
+            return Err(failure);
+        }
         let variables = self.session.variables.read(Clone::clone);
         match statement {
             Sql::StartTransaction { .. } if self.transaction.is_none() => self.begin(),

@@ -10,10 +10,10 @@ use datafusion::common::ScalarValue;
 use datafusion::common::utils::SingleRowListArrayBuilder;
 
 use super::fields::{Fields, utf8};
-use super::uuid;
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
+use pyralog_tables::uuid;
 
 /// The type and format of a parameter.
 #[derive(Clone, Copy)]

@@ -27,7 +27,7 @@ use pyralog_engine::statement::visit;
 
 /// A statement with its parameter values, and its result once the statement has started.
 pub(super) struct Portal {
-    statement: Arc<Prepared>,
+    pub(super) statement: Arc<Prepared>,
     parameters: Vec<ScalarValue>,
     /// The format codes of the result columns.
     codes: Vec<u16>,
@@ -70,7 +70,7 @@ impl PortalResult {
 impl Connection {
     /// Reports the errors of a statement that do not depend on the values of its parameters.
     pub(super) async fn check_statement(&mut self, statement: &Prepared) -> Result<(), Stop> {
-        if matches!(statement.command, Command::Query) {
+        if statement.is_planned() {
             self.parse(statement).await?;
             self.parameter_types(statement).await?;
         }
@@ -119,7 +119,8 @@ impl Connection {
         statement.is_described.get_or_init(|| ());
         let types = self.parameter_types(&statement).await?;
         let description = match &statement.command {
-            Command::Query => {
+            Command::Database(pyralog_tables::Statement::Command(_)) => None,
+            _ if statement.has_rows() => {
                 let nulls = self.nulls(&types)?;
                 let (description, _) =
                     self.run_statement(&statement, nulls, Vec::new(), Output::Columns).await?;
@@ -149,7 +150,9 @@ impl Connection {
     ) -> Result<Option<Bytes>, Stop> {
         self.check_transaction(&portal.statement)?;
         Ok(match &portal.statement.command {
-            Command::Query => Some(self.start(portal, true).await?.description.clone()),
+            _ if portal.statement.has_rows() => {
+                Some(self.start(portal, true).await?.description.clone())
+            }
             Command::Fetch(cursor, _) => Some(self.cursor_description(cursor)?),
             _ => None,
         })
@@ -164,6 +167,17 @@ impl Connection {
             Command::Control(tag, sql) => self.control(tag, sql).await?,
             Command::View(tag) => {
                 self.send_rows(portal, rows_max).await.map(|_| (*tag).to_owned())?
+            }
+            Command::Database(_) if let Some(copy) = statement.copy_from_client() => {
+                self.copy_in(copy).await?
+            }
+            Command::Database(_) => {
+                if self.send_rows(portal, rows_max).await? == rows_max {
+                    return self.send(|out| message(out, b's', |_| ())).await;
+                }
+                let mut complete =
+                    Fields(portal.result.as_ref().map(|it| it.unsent.clone()).unwrap_or_default());
+                complete.take(5).and_then(|_| complete.text())?
             }
             Command::Query => match self.send_rows(portal, rows_max).await? {
                 rows if rows == rows_max => {
@@ -298,6 +312,9 @@ impl Connection {
         prepared: &Prepared,
     ) -> Result<(User, Option<Arc<System>>, Statement), Failure> {
         let user = self.user.again().await?;
+        if let Command::Database(pyralog_tables::Statement::Sql(statement)) = &prepared.command {
+            return Ok((user, None, statement.clone()));
+        }
         let system = user.system()?;
         if let Some(statement) = system.statement(&prepared.sql, &self.session) {
             return Ok((user, Some(system), statement));
@@ -321,7 +338,15 @@ impl Connection {
         let parameters = prepare_typed(&mut statement, values);
         let (sql, session, cancel_key) =
             (prepared.sql.clone(), self.session.clone(), Some(self.key));
-        Query { sql, statement: Some(statement), parameters, system, session, cancel_key }
+        Query {
+            sql,
+            statement: Some(statement),
+            command: None,
+            parameters,
+            system,
+            session,
+            cancel_key,
+        }
     }
 
     /// Starts a query and waits for the first part of its output.
@@ -345,7 +370,28 @@ impl Connection {
         mut values: Vec<ScalarValue>,
         codes: Vec<u16>,
         output: fn(Forms) -> Output,
-    ) -> Result<(Bytes, RunningQuery), Stop> {
+    ) -> Result<(Bytes, Option<RunningQuery>), Stop> {
+        if let Command::Database(pyralog_tables::Statement::Command(command)) = &prepared.command {
+            let (sql, session, command) =
+                (prepared.sql.clone(), self.session.clone(), Some(command.clone()));
+            let query = Query {
+                sql,
+                statement: None,
+                command,
+                parameters: values,
+                system: None,
+                session,
+                cancel_key: Some(self.key),
+            };
+            let (part, query) = self
+                .first_part(
+                    &self.user.again().await?,
+                    query,
+                    output(Forms { codes, ..Forms::default() }),
+                )
+                .await?;
+            return Ok((part, Some(query)));
+        }
         let types = self.parameter_types(prepared).await?;
         for &index in prepared.floats.get().into_iter().flatten() {
             values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
@@ -358,9 +404,17 @@ impl Connection {
             leading: stated.iter().map_while(Clone::clone).collect(),
             trailing: stated.iter().rev().map_while(Clone::clone).collect(),
             are_lists_arrays: variables.get("pyralog.lists") == Some("array"),
+            tag: String::new(),
         });
+        let output = output(forms);
+        if let (Output::Rows(forms), None) = (&output, &system)
+            && let Some(result) =
+                self.run_point(&user, (statement.clone(), &types), &values, forms).await?
+        {
+            return Ok((result, None));
+        }
         let query = self.query(prepared, (system, statement), &types, values);
-        self.first_part(&user, query, output(forms)).await
+        self.first_part(&user, query, output).await.map(|(part, query)| (part, Some(query)))
     }
 
     /// Returns the result of a portal, and starts its query if necessary.
@@ -377,7 +431,7 @@ impl Connection {
             portal
                 .statement
                 .check_columns(column_types(Fields(description.clone()))?, is_described)?;
-            let result = PortalResult { description, unsent, query: Some(query) };
+            let result = PortalResult { description, unsent, query };
             portal.result.insert(result).release_if_finished();
         }
         Ok(portal.result.as_mut().expect("the query has started"))

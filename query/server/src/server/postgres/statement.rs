@@ -14,20 +14,22 @@ use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
 use super::fields::Fields;
-use super::uuid;
-use crate::arguments::{call, index, placeholder_index};
+use crate::arguments::{index, placeholder_index};
 use crate::output::postgres::StatedColumn;
 use crate::output::postgres::oid::{self, array_of, type_named};
-use crate::server::query::parse_one;
+use crate::server::query::{database_statement, parse_one};
 use crate::server::session::{parse_command, view_command};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::visit;
+use pyralog_engine::statement::{call, visit};
+use pyralog_tables::uuid;
 
 /// The kinds of statements that a connection executes differently.
 pub(super) enum Command {
     Empty,
     Query,
+    /// Changes a database; contains the parsed statement.
+    Database(pyralog_tables::Statement),
     /// Creates or drops a view; contains the command tag.
     View(&'static str),
     /// Opens the cursor with this name on the statement's query.
@@ -367,6 +369,9 @@ impl VisitorMut for Translator<'_> {
 fn classify(sql: &mut String) -> Result<Command, Failure> {
     if let Some(tag) = parse_one(sql).ok().as_ref().and_then(view_command) {
         return Ok(Command::View(tag));
+    }
+    if let Some(statement) = database_statement(sql).filter(|it| !it.is_transaction_control()) {
+        return Ok(Command::Database(statement));
     }
     let Some(statement) = parse_command(sql) else { return Ok(Command::Query) };
     let unsupported = || {

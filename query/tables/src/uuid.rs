@@ -9,10 +9,10 @@ use datafusion::common::{Result, exec_datafusion_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility};
 
 /// The name of the function that implements a cast to `uuid`.
-pub(super) const CAST: &str = "to_uuid";
+pub const CAST: &str = "to_uuid";
 
 /// Returns the function [`CAST`].
-pub(in crate::server) fn cast_function() -> ScalarUDF {
+pub(crate) fn cast_function() -> ScalarUDF {
     let body = |arguments: &[ColumnarValue]| {
         let texts = cast(&ColumnarValue::values_to_arrays(arguments)?[0], &DataType::Utf8)?;
         let parse = |text| {
@@ -27,13 +27,16 @@ pub(in crate::server) fn cast_function() -> ScalarUDF {
 }
 
 /// Returns the canonical form of a UUID, or `None` if the text is not a UUID.
-pub(super) fn normalize(text: &str) -> Option<String> {
+#[must_use]
+pub fn normalize(text: &str) -> Option<String> {
     let digits = text.trim().replace(['-', '{', '}'], "");
     let is_valid = digits.len() == 32 && !digits.starts_with('+');
     u128::from_str_radix(&digits, 16).ok().filter(|_| is_valid).map(format)
 }
 
-pub(super) fn format(uuid: u128) -> String {
+/// Returns the canonical form of a UUID.
+#[must_use]
+pub fn format(uuid: u128) -> String {
     let hex = format!("{uuid:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }

@@ -1,0 +1,85 @@
+//! The interface through which data models add their tables to a session.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
+use datafusion::common::{ScalarValue, TableReference};
+use datafusion::sql::parser::Statement;
+
+use super::{CATALOG, Session, Sink};
+use crate::failure::{Failure, Status};
+
+/// A sink that records the columns of a result, and stops the query before its first row.
+#[derive(Default)]
+pub struct SchemaProbe(pub Option<SchemaRef>);
+
+impl Sink for SchemaProbe {
+    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
+        self.0 = Some(Arc::clone(schema));
+        Err(Failure::new(Status::Ok, ""))
+    }
+
+    fn write(&mut self, _: &RecordBatch) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+impl Session {
+    /// Returns the tables that a statement reads, also through the session's views.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid.
+    pub fn referenced(&self, statement: &Statement) -> Result<Vec<TableReference>, Failure> {
+        Ok(self
+            .named(&self.with_views(statement)?)?
+            .into_iter()
+            .map(|(reference, _)| reference)
+            .collect())
+    }
+
+    /// Returns the columns of a query's result. Type coercion changes those of its logical plan.
+    ///
+    /// # Errors
+    /// Fails if the query cannot be planned.
+    pub async fn result_schema(&mut self, statement: &Statement) -> Result<SchemaRef, Failure> {
+        let mut probe = SchemaProbe::default();
+        let result = Box::pin(self.run(statement, &mut probe)).await;
+        probe.0.ok_or_else(|| {
+            result.err().unwrap_or_else(|| Failure::usage("the statement has no result"))
+        })
+    }
+
+    /// Returns the values of the placeholders.
+    #[must_use]
+    pub fn parameters(&self) -> &[ScalarValue] {
+        &self.parameters
+    }
+
+    /// Adds a warning for [`Session::take_warnings`].
+    pub fn warn(&self, warning: String) {
+        self.warnings.change(|all| all.extend([warning]));
+    }
+
+    /// Returns whether the session has a table with this name.
+    #[must_use]
+    pub fn has_table(&self, reference: &TableReference) -> bool {
+        self.context.table_exist(reference.clone()).unwrap_or(false)
+    }
+
+    /// Creates the catalog and schema that a dotted log name implies.
+    pub fn ensure_schema(&self, reference: &TableReference) {
+        let Some(schema) = reference.schema() else { return };
+        let catalog = reference.catalog().unwrap_or(CATALOG);
+        let catalog = self.context.catalog(catalog).unwrap_or_else(|| {
+            let made = Arc::new(MemoryCatalogProvider::new());
+            self.context.register_catalog(catalog, Arc::clone(&made) as _);
+            made
+        });
+        if catalog.schema(schema).is_none() {
+            // Only catalog providers that store their schemas elsewhere reject the registration.
+            catalog.register_schema(schema, Arc::new(MemorySchemaProvider::new())).ok();
+        }
+    }
+}

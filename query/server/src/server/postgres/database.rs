@@ -1,0 +1,153 @@
+//! The parts of the protocol that concern databases: point statements, `COPY … FROM STDIN` and implicit transactions.
+
+use axum::body::Bytes;
+use datafusion::common::ScalarValue;
+use datafusion::sql::parser::Statement as EngineStatement;
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_tables::{Command as DatabaseCommand, CopyFrom, CopyInput, Shape, Statement};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
+
+use super::portal::Portal;
+use super::statement::{Command, Prepared, translate};
+use super::{ClientStream, Connection, Stop, body, send};
+use crate::limits::COPY_MESSAGE_BYTES_MAX;
+use crate::output::postgres::{Forms, count, message};
+use crate::output::{Format, Printer};
+use crate::server::session::Variables;
+use crate::server::user::User;
+
+/// The `CopyData` messages of a client.
+struct ClientData<'a> {
+    stream: &'a mut ClientStream,
+    /// The error that has made the stream unusable.
+    broken: Option<std::io::Error>,
+}
+
+impl ClientData<'_> {
+    fn checked<T>(&mut self, result: std::io::Result<T>) -> Result<T, Failure> {
+        result.map_err(|error| Failure::new(Status::Failure, self.broken.insert(error).to_string()))
+    }
+}
+
+impl CopyInput for ClientData<'_> {
+    async fn start(&mut self, columns: usize) -> Result<(), Failure> {
+        let response = |out: &mut Vec<u8>| {
+            out.push(0);
+            count(out, columns);
+            out.resize(out.len() + 2 * columns, 0);
+        };
+        let sent = send(self.stream, |out| message(out, b'G', response)).await;
+        self.checked(sent)
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        loop {
+            let read = async {
+                Ok((self.stream.read_u8().await?, body(self.stream, COPY_MESSAGE_BYTES_MAX).await?))
+            }
+            .await;
+            match self.checked(read)? {
+                (b'd', data) => return Ok(Some(data.into())),
+                (b'c', _) => return Ok(None),
+                (b'H' | b'S', _) => {}
+                _ => {
+                    return Err(Failure::new(Status::Interrupted, "the client has cancelled COPY"));
+                }
+            }
+        }
+    }
+}
+
+impl Prepared {
+    /// Returns whether the engine plans the statement.
+    pub(super) fn is_planned(&self) -> bool {
+        matches!(self.command, Command::Query | Command::Database(Statement::Sql(_)))
+    }
+
+    pub(super) fn has_rows(&self) -> bool {
+        match &self.command {
+            Command::Database(statement) => statement.has_returning() || !statement.is_write(),
+            command => matches!(command, Command::Query),
+        }
+    }
+
+    pub(super) fn copy_from_client(&self) -> Option<&CopyFrom> {
+        let Command::Database(Statement::Command(command)) = &self.command else { return None };
+        if let DatabaseCommand::Copy(copy) = &**command {
+            Some(copy).filter(|it| it.file.is_none())
+        } else {
+            None
+        }
+    }
+}
+
+impl Connection {
+    pub(super) fn tables(&self) -> &pyralog_tables::Connection {
+        self.session.tables(&self.user.shared)
+    }
+
+    /// Begins an implicit transaction before a portal writes, unless `Sync` follows its `Execute` at once. Only a statement
+    /// that commits by itself can be retried after a conflict. `kind` is that of the current message.
+    pub(super) async fn prepare_write(&mut self, portal: &Portal, kind: u8) -> Result<(), Stop> {
+        if !matches!(portal.statement.command, Command::Database(_))
+            || kind == b'D' && !portal.statement.has_rows()
+        {
+            return Ok(());
+        }
+        let mut next = self.stream.fill_buf().await?;
+        if let (b'D', [b'E', a, b, c, d, ..]) = (kind, next) {
+            next =
+                next.get(1 + u32::from_be_bytes([*a, *b, *c, *d]) as usize..).unwrap_or_default();
+        } else if kind == b'D' && next.first() == Some(&b'S') && portal.statement.is_planned() {
+            // Describing a portal starts it.
+            return Err(Failure::usage(
+                "a portal with RETURNING must be executed when it is described",
+            )
+            .with_sqlstate("0A000")
+            .into());
+        }
+        if next.first() != Some(&b'S') {
+            self.tables().begin_implicit().await;
+        }
+        Ok(())
+    }
+
+    /// Runs a statement with parameters of these types on this task, outside the queue, and returns its encoded result.
+    /// Returns `None` if it is not a point statement.
+    pub(super) async fn run_point(
+        &mut self,
+        user: &User,
+        (mut statement, types): (EngineStatement, &[u32]),
+        values: &[ScalarValue],
+        forms: &Forms,
+    ) -> Result<Option<Bytes>, Failure> {
+        translate(&mut statement, types);
+        let EngineStatement::Statement(sql) = statement else { return Ok(None) };
+        let Some(shape) = Shape::of(*sql, values.len()) else { return Ok(None) };
+        let tables = self.tables().clone();
+        if self.session.has_views().await {
+            return Ok(None); // A view may hide the table.
+        }
+        let Some(outcome) =
+            Box::pin(tables.run_point(&shape, values, &forms.time_zone, &user.rights)).await?
+        else {
+            return Ok(None);
+        };
+        let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms.clone() });
+        outcome.write(
+            &mut Printer::new(&mut encoded, Format::Postgres, None, user.shared.settings.rows)
+                .with_forms(forms),
+        )?;
+        Ok(Some(encoded.into()))
+    }
+
+    /// Runs `COPY … FROM STDIN`, and returns its command tag.
+    pub(super) async fn copy_in(&mut self, copy: &CopyFrom) -> Result<String, Stop> {
+        let (tables, time_zone) =
+            (self.tables().clone(), self.session.variables.read(Variables::time_zone));
+        let user = self.user.clone().again().await?;
+        let mut input = ClientData { stream: &mut self.stream, broken: None };
+        let outcome = Box::pin(tables.copy(copy, &mut input, &time_zone, &user.rights)).await;
+        input.broken.map_or_else(|| Ok(outcome?.tag()), |error| Err(error.into()))
+    }
+}

@@ -1,0 +1,218 @@
+//! Chooses an index for conditions on columns, and reads rows through it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::DataType;
+
+use crate::catalog::Table;
+use crate::cell::{self, AFTER, KeyRange};
+use crate::column_type::ColumnType;
+use crate::error::{Result, arrow, storage};
+use crate::limits::SCAN_RANGES_MAX;
+use crate::rows::Cells;
+use crate::storage::{Entries, Isolation, Transaction};
+
+/// The values that a column can have in the wanted rows.
+#[derive(Clone, Debug)]
+pub(crate) enum Bound {
+    /// One of these cells.
+    Values(BTreeSet<Vec<u8>>),
+    /// A cell within this range.
+    Range(KeyRange),
+}
+
+/// The bounds of a table's columns, by slot.
+#[derive(Debug, Default)]
+pub(crate) struct Bounds(BTreeMap<usize, Bound>);
+
+/// The entries of one index that include all wanted rows.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    pub(crate) index: usize,
+    ranges: Vec<KeyRange>,
+    /// Whether the start of each range is a whole key.
+    are_keys: bool,
+}
+
+/// Returns the cell that equals the only value of an array, or `None` if no value of the column does.
+pub(crate) fn equal_cell(
+    column_type: ColumnType,
+    value: ArrayRef,
+    time_zone: &Arc<str>,
+) -> Result<Option<Vec<u8>>> {
+    let (source, target) = (value.data_type().clone(), column_type.arrow(time_zone));
+    let converted = match column_type {
+        _ if value.logical_null_count() > 0 => return Ok(None),
+        ColumnType::Uuid => column_type.assign(value, time_zone)?,
+        _ if source == target || source == DataType::Int64 && target.is_integer() => value,
+        _ if source.is_string() && target.is_string() => cast(&value, &target).map_err(arrow)?,
+        ColumnType::Numeric(..) if source.is_string() => {
+            return equal_cell(
+                column_type,
+                ColumnType::Numeric(38, 18).assign(value, time_zone)?,
+                time_zone,
+            );
+        }
+        _ if source.is_string() || target == DataType::Float64 => {
+            column_type.assign(value, time_zone)?
+        }
+        _ => {
+            let converted = column_type.assign(Arc::clone(&value), time_zone).ok();
+            let restored = |it: &ArrayRef| match ColumnType::from_arrow(&source) {
+                Ok(original @ (ColumnType::Double | ColumnType::Timestamp)) => {
+                    original.assign(Arc::clone(it), time_zone).ok()
+                }
+                _ => Some(Arc::clone(it)),
+            };
+            let is_exact = |it: &ArrayRef| {
+                restored(it).and_then(|it| cast(&it, &source).ok()).is_some_and(|it| *it == *value)
+            };
+            let Some(converted) = converted.filter(is_exact) else { return Ok(None) };
+            converted
+        }
+    };
+    Ok(Some(Cells::of(&converted).get(0).to_vec()))
+}
+
+impl Bounds {
+    /// Adds a bound that the wanted rows also satisfy.
+    pub(crate) fn narrow(&mut self, slot: usize, bound: Bound) {
+        let narrowed = match (self.0.remove(&slot), bound) {
+            (Some(Bound::Range(known)), Bound::Range(new)) => {
+                Bound::Range(known.start.max(new.start)..known.end.min(new.end))
+            }
+            (Some(known @ Bound::Values(_)), _) => known,
+            (_, bound) => bound,
+        };
+        self.0.insert(slot, narrowed);
+    }
+
+    /// Returns the most selective access that the bounds allow, or `None` if they fit no index.
+    pub(crate) fn access(&self, table: &Table) -> Option<Access> {
+        let candidates =
+            (0..table.indexes.len()).rev().filter_map(|index| self.through(table, index));
+        candidates.max_by_key(|(access, score)| (access.are_keys, *score)).map(|(access, _)| access)
+    }
+
+    /// Returns the access through one index, and a score for its selectivity.
+    fn through(&self, table: &Table, index: usize) -> Option<(Access, usize)> {
+        let definition = &table.indexes[index];
+        let (mut prefixes, mut score) = (vec![definition.id.key()], 0);
+        for slot in &definition.slots {
+            match self.0.get(slot) {
+                Some(Bound::Values(cells)) if prefixes.len() * cells.len() <= SCAN_RANGES_MAX => {
+                    let longer = prefixes
+                        .iter()
+                        .flat_map(|prefix| cells.iter().map(move |it| [&prefix[..], it].concat()));
+                    (prefixes, score) = (longer.collect(), score + 2);
+                }
+                Some(Bound::Range(range)) => {
+                    let ranges = prefixes
+                        .iter()
+                        .map(|it| [&it[..], &range.start].concat()..[&it[..], &range.end].concat());
+                    return Some((
+                        Access { index, ranges: ranges.collect(), are_keys: false },
+                        score + 1,
+                    ));
+                }
+                _ => break,
+            }
+        }
+        let are_keys = definition.is_unique && score == 2 * definition.slots.len();
+        let ranges = prefixes.into_iter().map(cell::with_prefix).collect();
+        (score > 0).then_some((Access { index, ranges, are_keys }, score))
+    }
+}
+
+impl Bound {
+    pub(crate) fn from(start: Vec<u8>) -> Self {
+        Self::Range(start..vec![AFTER])
+    }
+
+    pub(crate) fn until(end: Vec<u8>) -> Self {
+        Self::Range(Vec::new()..end)
+    }
+}
+
+impl Access {
+    /// Returns the access that reads a whole table.
+    pub(crate) fn all(table: &Table) -> Self {
+        Self { index: 0, ranges: vec![table.primary().id.range()], are_keys: false }
+    }
+
+    /// Returns the access to the rows that have these cells in the first columns of an index.
+    pub(crate) fn by_prefix(table: &Table, index: usize, cells: &[u8]) -> Self {
+        Self {
+            index,
+            ranges: vec![cell::with_prefix(table.indexes[index].prefix(cells))],
+            are_keys: false,
+        }
+    }
+
+    /// Returns the key of the row, if the access reads exactly one by its primary key.
+    pub(crate) fn row_key(&self) -> Option<&[u8]> {
+        match &self.ranges[..] {
+            [range] if self.are_keys && self.index == 0 => Some(&range.start),
+            _ => None,
+        }
+    }
+
+    /// Makes the commit fail if the entries change.
+    pub(crate) fn guard(&self, transaction: &Transaction) {
+        for range in &self.ranges {
+            if self.are_keys {
+                transaction.guard_key(&range.start);
+            } else {
+                transaction.guard_range(range);
+            }
+        }
+    }
+
+    /// Returns the key and the encoding of each row, without recording the read.
+    pub(crate) fn peek(&self, transaction: &Transaction, table: &Arc<Table>) -> Entries {
+        let (view, are_keys) = (transaction.clone(), self.are_keys);
+        let entries = self.ranges.clone().into_iter().flat_map(move |range| -> Entries {
+            if !are_keys {
+                return view.peek_range(range);
+            }
+            let entry = view.peek(&range.start).map(|value| Some((range.start.into(), value?)));
+            Box::new(entry.transpose().into_iter())
+        });
+        let rows: Entries = if self.index == 0 {
+            Box::new(entries)
+        } else {
+            let view = transaction.clone();
+            Box::new(entries.map(move |entry| {
+                let (_, key) = entry?;
+                let row = view.peek(&key)?.ok_or_else(|| storage("an index entry has no row"))?;
+                Ok((key, row))
+            }))
+        };
+        let (table, time_us) = (Arc::clone(table), transaction.time_us);
+        Box::new(rows.filter(move |entry| {
+            !entry.as_ref().is_ok_and(|(_, row)| table.has_expired(row, time_us))
+        }))
+    }
+
+    /// Returns the rows like [`Self::peek`], and records the read if `isolation` requires it.
+    pub(crate) fn read(
+        &self,
+        transaction: &Transaction,
+        table: &Arc<Table>,
+        isolation: Isolation,
+    ) -> Entries {
+        let rows = self.peek(transaction, table);
+        if isolation == Isolation::Snapshot {
+            return rows;
+        }
+        self.guard(transaction);
+        if self.index == 0 {
+            return rows;
+        }
+        let view = transaction.clone();
+        Box::new(rows.inspect(move |entry| entry.iter().for_each(|(key, _)| view.guard_key(key))))
+    }
+}

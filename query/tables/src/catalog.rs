@@ -1,0 +1,339 @@
+//! The definitions of a database's tables. They are stored as JSON under keys of the database, so changing them is
+//! transactional.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, Schema};
+use pyralog_engine::bridge::SharedCell;
+use serde::{Deserialize, Serialize};
+
+use crate::cell::{self, Bytes, StorageId};
+use crate::column_type::{ColumnType, TYPE_KEY};
+use crate::error::{Result, fail};
+use crate::rules::RowRules;
+use crate::storage::Transaction;
+
+const TABLE_KIND: &str = "table";
+
+/// The definitions in one state of a database.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    /// The tables, collections and keyspaces, by name.
+    pub tables: BTreeMap<String, Arc<Table>>,
+}
+
+/// The data model of a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Model {
+    /// Rows with declared columns.
+    #[default]
+    Relational,
+    /// Documents, with the columns `id` and `doc`.
+    Collection,
+    /// Keys and values, with the columns `key`, `value`, `version` and `expires_at`.
+    Keyspace,
+}
+
+/// The definition of a table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Table {
+    /// The name.
+    pub name: String,
+    /// The data model.
+    pub model: Model,
+    /// The columns. A column's position is its *slot*, which is also the position of its cell in a row. It never changes.
+    pub columns: Vec<Column>,
+    /// The indexes. The first is the primary key, whose entries hold the rows.
+    pub indexes: Vec<Index>,
+    /// The `CHECK` constraints: their SQL expressions by name.
+    pub checks: BTreeMap<String, String>,
+    /// The foreign keys.
+    pub foreign_keys: Vec<ForeignKey>,
+    /// The slots by which the columnar file is sorted.
+    pub cluster_by: Vec<usize>,
+    /// The log that receives the table's changes.
+    pub feed: Option<String>,
+    /// The privileges of accounts and roles.
+    pub grants: BTreeMap<String, BTreeSet<Privilege>>,
+    #[serde(skip)]
+    pub(crate) rules: SharedCell<Option<Arc<RowRules>>>,
+}
+
+/// The definition of a column.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Column {
+    /// The name, or `None` if the column is internal or has been dropped.
+    pub name: Option<String>,
+    /// The type.
+    pub column_type: ColumnType,
+    /// Whether null is rejected.
+    pub is_required: bool,
+    /// The source of values that a statement does not supply.
+    pub fill: Fill,
+}
+
+/// The source of a column's values.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Fill {
+    /// Null.
+    Null,
+    /// A default, as an SQL expression.
+    Default(String),
+    /// The next value of a sequence.
+    Identity(Identity),
+    /// An SQL expression over the other columns, which statements cannot override.
+    Generated(String),
+    /// A number that grows with every change of the row.
+    Version,
+    /// Null, because the column has been dropped.
+    Dropped,
+}
+
+/// The sequence of an identity column.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Identity {
+    pub(crate) sequence: StorageId,
+    /// The first value.
+    pub start: i64,
+    /// The difference between consecutive values.
+    pub increment: i64,
+    /// Whether statements cannot supply a value.
+    pub is_always: bool,
+}
+
+/// The definition of an index.
+///
+/// The key of an entry is the index's id and the cells of its columns. Unless these identify the row, the row's key follows.
+/// The value is the row's key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Index {
+    pub(crate) id: StorageId,
+    /// The name, or `None` for an index that the table needs but the user has not declared.
+    pub name: Option<String>,
+    /// The indexed columns. An expression is an internal generated column.
+    pub slots: Vec<usize>,
+    /// Whether no two rows may have the same values, unless one of these is null.
+    pub is_unique: bool,
+    /// Whether the index was declared as a constraint, instead of by `CREATE INDEX`.
+    pub is_constraint: bool,
+}
+
+/// The definition of a foreign key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ForeignKey {
+    /// The name of the constraint.
+    pub name: String,
+    /// The referencing columns, in the order of the parent's index.
+    pub slots: Vec<usize>,
+    /// The name of the referenced table.
+    pub parent: String,
+    /// The referenced columns, which are those of a unique index.
+    pub parent_slots: Vec<usize>,
+    /// The action when a referenced row is deleted.
+    pub on_delete: ReferentialAction,
+    /// The action when a referenced key changes.
+    pub on_update: ReferentialAction,
+    /// Whether the constraint is checked at commit, instead of after each statement.
+    pub is_deferred: bool,
+}
+
+/// The effect that a change of a referenced row has on the referencing rows.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ReferentialAction {
+    /// The change fails, unless the key exists again when the constraint is checked.
+    NoAction,
+    /// The change fails.
+    Restrict,
+    /// The rows are deleted, or get the new key.
+    Cascade,
+    /// The referencing columns become null.
+    SetNull,
+    /// The referencing columns get their defaults.
+    SetDefault,
+}
+
+/// An operation on a table that can be granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Privilege {
+    /// Reading rows.
+    Select,
+    /// Adding rows.
+    Insert,
+    /// Changing rows.
+    Update,
+    /// Removing rows.
+    Delete,
+}
+
+/// A value of a foreign key. If any row has it, the referenced row must exist.
+#[derive(Clone)]
+pub(crate) struct Reference {
+    pub(crate) child: Arc<Table>,
+    /// The position in the child's foreign keys.
+    pub(crate) key: usize,
+    pub(crate) cells: Vec<u8>,
+}
+
+/// Returns the key of a definition.
+fn key(kind: &str, name: &str) -> Vec<u8> {
+    let mut key = StorageId::CATALOG.key();
+    cell::push_bytes(&mut key, kind.as_bytes());
+    cell::push_bytes(&mut key, name.as_bytes());
+    key
+}
+
+impl Catalog {
+    pub(crate) fn load(entries: impl Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Self> {
+        let mut catalog = Self::default();
+        for entry in entries {
+            let (key, json) = entry?;
+            let unreadable = |error| {
+                fail("XX001", format!("a definition in the database is unreadable: {error}"))
+            };
+            if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(TABLE_KIND.as_bytes()) {
+                let table: Table = serde_json::from_slice(&json).map_err(unreadable)?;
+                catalog.tables.insert(table.name.clone(), Arc::new(table));
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// Returns the table with this name, or else with the name in lower case.
+    pub(crate) fn find(&self, name: &str) -> Option<&Arc<Table>> {
+        self.tables.get(name).or_else(|| self.tables.get(&name.to_lowercase()))
+    }
+
+    /// Returns the foreign keys that refer to a table, each as its table and its position there.
+    pub(crate) fn references_to(&self, parent: &str) -> Vec<(Arc<Table>, usize)> {
+        let keys = self.tables.values().flat_map(|child| {
+            let keys =
+                child.foreign_keys.iter().enumerate().filter(|(_, key)| key.parent == parent);
+            keys.map(|(position, _)| (Arc::clone(child), position))
+        });
+        keys.collect()
+    }
+}
+
+impl Transaction {
+    /// Returns a table. The commit fails if another transaction changes its definition.
+    pub(crate) fn table(&self, name: &str) -> Result<Arc<Table>> {
+        self.guard_key(&key(TABLE_KIND, name));
+        self.catalog
+            .tables
+            .get(name)
+            .cloned()
+            .ok_or_else(|| fail("42P01", format!("there is no table `{name}`")))
+    }
+
+    pub(crate) fn save_table(&mut self, table: Table) -> Result<Arc<Table>> {
+        let json = serde_json::to_vec(&table).expect("the keys of its maps are strings");
+        self.put(&key(TABLE_KIND, &table.name), json.into())?;
+        let table = Arc::new(Table { rules: SharedCell::default(), ..table });
+        Arc::make_mut(&mut self.catalog).tables.insert(table.name.clone(), Arc::clone(&table));
+        Ok(table)
+    }
+
+    pub(crate) fn remove_table(&mut self, name: &str) -> Result<()> {
+        Arc::make_mut(&mut self.catalog).tables.remove(name);
+        self.delete(&key(TABLE_KIND, name))
+    }
+}
+
+impl Table {
+    /// The slot of a collection's documents and of a keyspace's values.
+    pub(crate) const CONTENT_SLOT: usize = 1;
+    /// The slot of a keyspace's expiry times.
+    pub(crate) const EXPIRY_SLOT: usize = 3;
+
+    pub(crate) fn primary(&self) -> &Index {
+        &self.indexes[0]
+    }
+
+    /// Returns the slot and name of each column that users see.
+    pub fn visible(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.columns
+            .iter()
+            .enumerate()
+            .filter_map(|(slot, column)| Some((slot, column.name.as_deref()?)))
+    }
+
+    pub(crate) fn find_slot(&self, name: &str) -> Option<usize> {
+        self.visible().find(|(_, known)| *known == name).map(|(slot, _)| slot)
+    }
+
+    pub(crate) fn slot(&self, name: &str) -> Result<usize> {
+        self.find_slot(name)
+            .ok_or_else(|| fail("42703", format!("table `{}` has no column `{name}`", self.name)))
+    }
+
+    /// Returns the name of a column, or the expression of an internal one.
+    #[must_use]
+    pub fn label(&self, slot: usize) -> &str {
+        match &self.columns[slot] {
+            Column { name: Some(label), .. } | Column { fill: Fill::Generated(label), .. } => label,
+            _ => "",
+        }
+    }
+
+    pub(crate) fn field(&self, slot: usize, time_zone: &Arc<str>) -> Field {
+        let column_type = self.columns[slot].column_type;
+        let field = Field::new(self.label(slot), column_type.arrow(time_zone), true);
+        field.with_metadata(
+            column_type
+                .tag()
+                .map(|tag| (TYPE_KEY.to_owned(), tag.to_owned()))
+                .into_iter()
+                .collect(),
+        )
+    }
+
+    /// Returns the columns that users see.
+    #[must_use]
+    pub fn schema(&self, time_zone: &Arc<str>) -> Schema {
+        Schema::new(self.visible().map(|(slot, _)| self.field(slot, time_zone)).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn unique_index(&self, slots: &[usize]) -> Option<&Index> {
+        self.indexes.iter().find(|index| index.is_unique && index.slots == slots)
+    }
+
+    /// Returns whether a row of a keyspace has expired at this time.
+    pub(crate) fn has_expired(&self, row: &[u8], time_us: i64) -> bool {
+        self.model == Model::Keyspace
+            && cell::integer(cell::cell(row, Self::EXPIRY_SLOT))
+                .is_some_and(|end| end <= time_us.into())
+    }
+}
+
+/// Appends some cells of a row, and returns whether none is null.
+pub(crate) fn push_cells(out: &mut Vec<u8>, row: &[u8], slots: &[usize]) -> bool {
+    slots.iter().fold(true, |is_complete, slot| {
+        let cell = cell::cell(row, *slot);
+        out.extend_from_slice(cell);
+        is_complete && cell != cell::NULL
+    })
+}
+
+impl Index {
+    /// Returns the start of the keys of the rows that have these first cells.
+    pub(crate) fn prefix(&self, cells: &[u8]) -> Vec<u8> {
+        let mut key = self.id.key();
+        key.extend_from_slice(cells);
+        key
+    }
+
+    /// Returns the key of a row's entry if the row's values identify it, and otherwise the prefix of that key as an error.
+    pub(crate) fn unique_key(&self, row: &[u8]) -> std::result::Result<Vec<u8>, Vec<u8>> {
+        let mut key = self.id.key();
+        if push_cells(&mut key, row, &self.slots) && self.is_unique { Ok(key) } else { Err(key) }
+    }
+
+    /// Returns the key of a row's entry.
+    pub(crate) fn key(&self, row: &[u8], table: &Table) -> Vec<u8> {
+        self.unique_key(row).unwrap_or_else(|mut key| {
+            push_cells(&mut key, row, &table.primary().slots);
+            key
+        })
+    }
+}

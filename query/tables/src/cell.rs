@@ -1,0 +1,208 @@
+//! The encoding of values. A *cell* is one encoded value, and rows and keys are sequences of cells.
+//!
+//! Cells delimit themselves, and their byte order is the order of their values. An index key is therefore a concatenation of
+//! a row's cells, and equal values have equal bytes.
+//!
+//! | first byte | rest | value |
+//! |---|---|---|
+//! | `01` | | null |
+//! | `20` + n, or `20` - n if negative | the n low bytes, big-endian | an integer, which also represents all other fixed-size types |
+//! | `40` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` | text or binary data |
+//! | `F8` | 4 bytes | the id of a table or index; every key begins with one |
+//! | `F9` | 8 bytes | a position, such as an offset |
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// Reference-counted bytes.
+pub(crate) type Bytes = fjall::Slice;
+
+/// A half-open range of keys.
+pub(crate) type KeyRange = Range<Vec<u8>>;
+
+pub(crate) const NULL: &[u8] = &[0x01];
+const ZERO: u8 = 0x20;
+const TEXT: u8 = 0x40;
+const ID: u8 = 0xF8;
+const POSITION: u8 = 0xF9;
+
+/// A byte above the first byte of every cell, and above every byte of UTF-8.
+pub(crate) const AFTER: u8 = 0xFF;
+
+/// The id of a table or index, which is the prefix of its keys.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+pub(crate) struct StorageId(pub(crate) u32);
+
+impl StorageId {
+    /// The definitions of tables and schema categories.
+    pub(crate) const CATALOG: Self = Self(0);
+    /// The last reserved value of each sequence.
+    pub(crate) const SEQUENCES: Self = Self(1);
+    /// The ids of dropped tables and indexes whose keys still exist.
+    pub(crate) const GARBAGE: Self = Self(2);
+    /// Change events that have not reached their feed, by position.
+    pub(crate) const OUTBOX: Self = Self(3);
+    /// Change events of an open transaction. Its commit moves them to [`Self::OUTBOX`].
+    pub(crate) const NEW_EVENTS: Self = Self(4);
+    /// Local only: the previous value of each changed key, by storage id and offset.
+    pub(crate) const UNDO: Self = Self(5);
+    /// Local only: the time of each commit, by offset.
+    pub(crate) const COMMITS: Self = Self(6);
+    /// Local only: the progress of the store.
+    pub(crate) const PROGRESS: Self = Self(7);
+    /// The lowest id of a table or index.
+    pub(crate) const FIRST_TABLE: Self = Self(16);
+
+    /// Returns the id with which a key begins.
+    pub(crate) fn of(key: &[u8]) -> Option<Self> {
+        let (&[ID, id @ ..], _) = key.split_first_chunk::<5>()? else { return None };
+        Some(Self(u32::from_be_bytes(id)))
+    }
+
+    pub(crate) fn key(self) -> Vec<u8> {
+        let mut key = Vec::with_capacity(32);
+        self.push(&mut key);
+        key
+    }
+
+    pub(crate) fn push(self, out: &mut Vec<u8>) {
+        out.push(ID);
+        out.extend_from_slice(&self.0.to_be_bytes());
+    }
+
+    pub(crate) fn range(self) -> KeyRange {
+        with_prefix(self.key())
+    }
+}
+
+/// Returns the range of the keys that begin with these cells.
+pub(crate) fn with_prefix(prefix: Vec<u8>) -> KeyRange {
+    let end = [&prefix[..], &[AFTER]].concat();
+    prefix..end
+}
+
+pub(crate) fn contains(range: &KeyRange, key: &[u8]) -> bool {
+    range.start[..] <= *key && *key < range.end[..]
+}
+
+/// Appends a position to a key.
+pub(crate) fn at(mut key: Vec<u8>, position: u64) -> Vec<u8> {
+    key.push(POSITION);
+    key.extend_from_slice(&position.to_be_bytes());
+    key
+}
+
+/// Returns the position with which a key ends.
+pub(crate) fn position(key: &[u8]) -> u64 {
+    key.last_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+/// Returns whether a cell holds a user's value, instead of an id or a position.
+pub(crate) fn is_value(cell: &[u8]) -> bool {
+    cell[0] < ID
+}
+
+pub(crate) fn push_integer(out: &mut Vec<u8>, value: i128) {
+    let magnitude = if value < 0 { !value | 1 } else { value };
+    let len = u8::try_from(16 - magnitude.leading_zeros() / 8).expect("it is at most 16");
+    out.push(if value < 0 { ZERO - len } else { ZERO + len });
+    out.extend_from_slice(&value.to_be_bytes()[usize::from(16 - len)..]);
+}
+
+/// Decodes an integer. Returns `None` for null.
+pub(crate) fn integer(cell: &[u8]) -> Option<i128> {
+    let (&tag, bytes) = cell.split_first().filter(|_| cell != NULL)?;
+    Some(bytes.iter().fold(-i128::from(tag < ZERO), |value, byte| value << 8 | i128::from(*byte)))
+}
+
+pub(crate) fn push_bytes(out: &mut Vec<u8>, mut bytes: &[u8]) {
+    out.push(TEXT);
+    while let Some(at) = memchr::memchr2(0, 1, bytes) {
+        out.extend_from_slice(&bytes[..at]);
+        out.extend_from_slice(&[1, bytes[at] + 1]);
+        bytes = &bytes[at + 1..];
+    }
+    out.extend_from_slice(bytes);
+    out.push(0);
+}
+
+/// Decodes text or binary data. Returns `None` for null.
+pub(crate) fn bytes(cell: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let [TEXT, escaped @ .., 0] = cell else { return None };
+    if memchr::memchr(1, escaped).is_none() {
+        return Some(escaped.into());
+    }
+    let mut rest = escaped.iter().copied();
+    let unescape = || match rest.next()? {
+        1 => rest.next().map(|byte| byte.wrapping_sub(1)),
+        byte => Some(byte),
+    };
+    Some(std::iter::from_fn(unescape).collect())
+}
+
+/// Splits a row or key into its cells. It ends before an incomplete cell.
+pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let len = match *rest.first()? {
+            0x01 => 1,
+            tag @ 0x10..=0x30 => 1 + usize::from(tag.abs_diff(ZERO)),
+            TEXT => memchr::memchr(0, rest)? + 1,
+            ID => 5,
+            POSITION => 9,
+            _ => return None,
+        };
+        rest.split_off(..len)
+    })
+}
+
+/// Returns a cell of a row. A row lacks the cells of the columns that were added after it was written, and these are null.
+pub(crate) fn cell(row: &[u8], slot: usize) -> &[u8] {
+    cells(row).nth(slot).unwrap_or(NULL)
+}
+
+#[cfg(test)]
+mod tests {
+    use quickcheck::quickcheck;
+
+    use super::*;
+
+    fn encode(number: i128, text: &[u8]) -> Vec<u8> {
+        let mut key = Vec::new();
+        push_bytes(&mut key, text);
+        push_integer(&mut key, number);
+        key
+    }
+
+    quickcheck! {
+        fn keys_decode_and_sort_like_their_values(values: Vec<(i64, u8, Vec<u8>)>) -> bool {
+            let values = values.into_iter().map(|(number, shift, text)| {
+                let text: Vec<u8> = text.into_iter().take(2).map(|byte| byte % 3).collect();
+                (text, (i128::from(number) << 64) >> (shift % 128))
+            });
+            let mut values: Vec<_> = values.collect();
+            let mut keys: Vec<_> = values.iter().map(|(text, number)| encode(*number, text)).collect();
+            values.sort();
+            keys.sort();
+            let decoded = keys.iter().map(|key| (bytes(cell(key, 0)).unwrap().to_vec(), integer(cell(key, 1)).unwrap()));
+            decoded.eq(values)
+        }
+    }
+
+    #[test]
+    fn the_format_is_stable() {
+        assert_eq!(encode(-257, b"a\0"), [0x40, b'a', 1, 1, 0, 0x1e, 0xfe, 0xff]);
+        assert_eq!(at(StorageId(16).key(), 2), [0xf8, 0, 0, 0, 16, 0xf9, 0, 0, 0, 0, 0, 0, 0, 2]);
+    }
+}

@@ -1,0 +1,477 @@
+//! Plans `INSERT`, `UPDATE` and `DELETE`. Each takes its rows from values, an index lookup or a query.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::sql::sqlparser::ast::{
+    Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Insert, ObjectName, OnConflict,
+    OnConflictAction, OnInsert, Query, SelectItem, SetExpr, Statement as Sql, TableFactor,
+    TableObject, TableWithJoins, UpdateTableFromKind,
+};
+
+use crate::catalog::{Fill, Identity, Privilege, Table};
+use crate::dialect::{has_subquery, last_name, literal, name, parameter, parse_query, quoted};
+use crate::error::{Result, fail, unsupported};
+use crate::expression::{Expression, Planner, Scope};
+use crate::lookup::{Lookup, Projection};
+use crate::provider::KEY_COLUMN;
+
+/// The name under which the query of an `UPDATE` or `DELETE` reads the target with its keys.
+pub(crate) const TARGET: &str = "$target";
+
+/// A planned change of one table.
+pub(crate) struct Change {
+    pub(crate) table: Arc<Table>,
+    pub(crate) action: Action,
+    /// The rows of `INSERT … VALUES`.
+    pub(crate) values: Vec<Vec<Value>>,
+    pub(crate) lookup: Option<Lookup>,
+    /// The query for the inserted rows, or for the keys of the changed rows and their [`Value::Queried`] values.
+    pub(crate) query: Option<Box<Query>>,
+    pub(crate) returning: Option<Projection>,
+}
+
+#[expect(clippy::large_enum_variant, reason = "a statement has one plan")]
+pub(crate) enum Action {
+    /// Inserts rows that have values for these slots.
+    Insert(Vec<usize>, Option<Upsert>),
+    Update(Vec<(usize, Value)>),
+    Delete,
+}
+
+/// A value that is assigned to a column.
+pub(crate) enum Value {
+    Default,
+    Planned(Expression),
+    /// The column of the query with this position.
+    Queried(usize),
+}
+
+/// An `ON CONFLICT` clause.
+pub(crate) struct Upsert {
+    /// The positions of the unique indexes whose conflicts it handles.
+    pub(crate) indexes: Vec<usize>,
+    /// The assignments of `DO UPDATE`, or none for `DO NOTHING`.
+    pub(crate) assignments: Vec<(usize, Value)>,
+    pub(crate) condition: Option<Expression>,
+}
+
+/// The clauses that the three statements share.
+pub(crate) struct Clauses<'a> {
+    pub(crate) table: &'a ObjectName,
+    alias: String,
+    assignments: Option<&'a [Assignment]>,
+    others: &'a [TableWithJoins],
+    condition: Option<&'a Expr>,
+    returning: Option<&'a [SelectItem]>,
+}
+
+/// Returns the name and alias of a plain table.
+pub(crate) fn plain_table(from: &TableWithJoins) -> Option<(&ObjectName, String)> {
+    let TableFactor::Table { name: table, alias, args: None, sample: None, .. } = &from.relation
+    else {
+        return None;
+    };
+    let is_plain = from.joins.is_empty() && alias.as_ref().is_none_or(|it| it.columns.is_empty());
+    is_plain.then(|| (table, alias.as_ref().map_or_else(|| last_name(table), |it| name(&it.name))))
+}
+
+impl<'a> Clauses<'a> {
+    /// Returns the clauses of a change, or `None` for another statement or one with a clause of another dialect.
+    pub(crate) fn of(sql: &'a Sql) -> Option<Self> {
+        Some(match sql {
+            Sql::Insert(
+                insert @ Insert {
+                    table: TableObject::TableName(table),
+                    or: None,
+                    ignore: false,
+                    overwrite: false,
+                    replace_into: false,
+                    ..
+                },
+            ) => {
+                let alias = insert
+                    .table_alias
+                    .as_ref()
+                    .map_or_else(|| last_name(table), |it| name(&it.alias));
+                let returning = insert.returning.as_deref();
+                insert.assignments.is_empty().then_some(Self {
+                    table,
+                    alias,
+                    assignments: None,
+                    others: &[],
+                    condition: None,
+                    returning,
+                })?
+            }
+            Sql::Update(update)
+                if update.or.is_none() && update.limit.is_none() && update.order_by.is_empty() =>
+            {
+                let (table, alias) = plain_table(&update.table)?;
+                let others = match &update.from {
+                    Some(
+                        UpdateTableFromKind::AfterSet(others)
+                        | UpdateTableFromKind::BeforeSet(others),
+                    ) => &others[..],
+                    None => &[],
+                };
+                let (condition, returning) =
+                    (update.selection.as_ref(), update.returning.as_deref());
+                Self {
+                    table,
+                    alias,
+                    assignments: Some(&update.assignments),
+                    others,
+                    condition,
+                    returning,
+                }
+            }
+            Sql::Delete(delete)
+                if delete.tables.is_empty()
+                    && delete.limit.is_none()
+                    && delete.order_by.is_empty() =>
+            {
+                let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) =
+                    &delete.from;
+                let (table, alias) = plain_table(from.first().filter(|_| from.len() == 1)?)?;
+                let (others, condition) =
+                    (delete.using.as_deref().unwrap_or_default(), delete.selection.as_ref());
+                Self {
+                    table,
+                    alias,
+                    assignments: None,
+                    others,
+                    condition,
+                    returning: delete.returning.as_deref(),
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn has_other_tables(&self) -> bool {
+        !self.others.is_empty()
+    }
+
+    /// Returns the query for the keys of the changed rows, followed by some values.
+    pub(crate) fn query(&self, values: &[&Expr]) -> Result<Box<Query>> {
+        let (alias, key, target) = (quoted(&self.alias), quoted(KEY_COLUMN), quoted(TARGET));
+        let mut query = parse_query(&format!("SELECT {alias}.{key} FROM {target} AS {alias}"))?;
+        if let SetExpr::Select(select) = &mut *query.body {
+            select.projection.extend(numbered(values.iter().copied()));
+            select.from.extend_from_slice(self.others);
+            select.selection = self.condition.cloned();
+        }
+        Ok(query)
+    }
+}
+
+fn numbered<'a>(values: impl Iterator<Item = &'a Expr>) -> impl Iterator<Item = SelectItem> {
+    values.enumerate().map(|(number, expr)| SelectItem::ExprWithAlias {
+        expr: expr.clone(),
+        alias: quoted(&format!("$value{number}")),
+    })
+}
+
+fn is_default(expr: &Expr) -> bool {
+    matches!(expr, Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"))
+}
+
+/// Returns the slot and expression of each assignment.
+pub(crate) fn assigned<'a>(
+    table: &Table,
+    assignments: &'a [Assignment],
+) -> Result<Vec<(usize, &'a Expr)>> {
+    let mut all = Vec::new();
+    for Assignment { target, value } in assignments {
+        let (columns, values) = match (target, value) {
+            (AssignmentTarget::ColumnName(column), value) => {
+                (std::slice::from_ref(column), std::slice::from_ref(value))
+            }
+            (AssignmentTarget::Tuple(columns), Expr::Tuple(values))
+                if columns.len() == values.len() =>
+            {
+                (&columns[..], &values[..])
+            }
+            _ => return Err(unsupported(format!("the assignment to {target}"))),
+        };
+        for (column, value) in columns.iter().zip(values) {
+            let slot = table.slot(&last_name(column))?;
+            if all.iter().any(|(known, _)| *known == slot) {
+                return Err(fail("42601", format!("the column `{column}` is assigned twice")));
+            }
+            all.push((slot, value));
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the slots of a column list. An empty list means all columns.
+pub(crate) fn listed_slots(
+    table: &Table,
+    columns: impl Iterator<Item = String>,
+) -> Result<Vec<usize>> {
+    let mut slots = Vec::new();
+    for column in columns {
+        let slot = table.slot(&column)?;
+        if slots.contains(&slot) {
+            return Err(fail("42701", format!("the column `{column}` is listed twice")));
+        }
+        slots.push(slot);
+    }
+    Ok(if slots.is_empty() { table.visible().map(|it| it.0).collect() } else { slots })
+}
+
+/// Checks that a statement may supply values of a type for a column.
+pub(crate) fn check_writable(table: &Table, slot: usize, data_type: &DataType) -> Result<()> {
+    let column = &table.columns[slot];
+    if matches!(
+        column.fill,
+        Fill::Generated(_) | Fill::Version | Fill::Identity(Identity { is_always: true, .. })
+    ) {
+        return Err(fail(
+            "428C9",
+            format!("the column `{}` is generated, and accepts only DEFAULT", table.label(slot)),
+        ));
+    }
+    column
+        .column_type
+        .accept(data_type)
+        .map_err(|failure| failure.within(&format!("column `{}`", table.label(slot))))
+}
+
+/// Checks the number of values of an inserted row. Without a column list, the last columns may be omitted.
+pub(crate) fn check_width(slots: &[usize], has_list: bool, width: usize) -> Result<()> {
+    if width > slots.len() || has_list && width < slots.len() {
+        return Err(fail(
+            "42601",
+            format!("INSERT has {width} values for {} columns", slots.len()),
+        ));
+    }
+    Ok(())
+}
+
+fn plan_value(scope: Scope<'_>, table: &Table, slot: usize, expr: &Expr) -> Result<Value> {
+    if is_default(expr) {
+        return Ok(Value::Default);
+    }
+    let value = scope.value(expr)?;
+    check_writable(table, slot, value.field.data_type()).map(|()| Value::Planned(value))
+}
+
+impl Change {
+    pub(crate) fn plan(
+        sql: &Sql,
+        table: &Arc<Table>,
+        planner: &Planner,
+        parameters: &[DataType],
+    ) -> Result<Self> {
+        let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
+        let scope = Scope { planner, tables: &[(&clauses.alias, table)], parameters };
+        let returning =
+            clauses.returning.map(|items| Projection::plan(scope, items)).transpose()?;
+        let mut change = Self {
+            table: Arc::clone(table),
+            action: Action::Delete,
+            values: Vec::new(),
+            lookup: None,
+            query: None,
+            returning,
+        };
+        if let Sql::Insert(insert) = sql {
+            change.plan_insert(scope, insert)?;
+            return Ok(change);
+        }
+        let mut queried = Vec::new();
+        if let Some(assignments) = clauses.assignments {
+            let values = assigned(table, assignments)?.into_iter().map(|(slot, expr)| {
+                let is_constant =
+                    is_default(expr) || literal(expr).is_some() || parameter(expr).is_some();
+                if is_constant || clauses.others.is_empty() && !has_subquery(expr) {
+                    return Ok((slot, plan_value(scope, table, slot, expr)?));
+                }
+                queried.push(expr);
+                check_writable(table, slot, &DataType::Null)
+                    .map(|()| (slot, Value::Queried(queried.len())))
+            });
+            change.action = Action::Update(values.collect::<Result<_>>()?);
+        }
+        let condition =
+            clauses.condition.filter(|_| queried.is_empty() && clauses.others.is_empty());
+        change.lookup = condition.and_then(|condition| Lookup::plan(scope, condition));
+        change.query = Some(clauses.query(&queried)?);
+        Ok(change)
+    }
+
+    fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert) -> Result<()> {
+        let (table, has_list) = (scope.tables[0].1, !insert.columns.is_empty());
+        let mut slots = listed_slots(table, insert.columns.iter().map(last_name))?;
+        match insert.source.as_deref() {
+            None => self.values.push(Vec::new()),
+            Some(query @ Query { body, with: None, order_by: None, limit_clause: None, .. })
+                if let SetExpr::Values(values) = &**body =>
+            {
+                let width = values.rows.first().map_or(0, |row| row.len());
+                check_width(&slots, has_list, width)?;
+                slots.truncate(width);
+                if let [row] = &values.rows[..]
+                    && row.iter().any(has_subquery)
+                {
+                    let mut query = parse_query("SELECT 1")?;
+                    let given: Vec<_> = slots
+                        .iter()
+                        .copied()
+                        .zip(row.iter())
+                        .filter(|it| !is_default(it.1))
+                        .collect();
+                    if let SetExpr::Select(select) = &mut *query.body {
+                        select.projection = numbered(given.iter().map(|it| it.1)).collect();
+                    }
+                    (self.query, slots) = (Some(query), given.iter().map(|it| it.0).collect());
+                } else if values.rows.iter().flat_map(|row| row.iter()).any(has_subquery) {
+                    self.query = Some(Box::new(query.clone()));
+                } else {
+                    let scope = Scope { tables: &[], ..scope };
+                    for row in &values.rows {
+                        check_width(&slots, true, row.len())?;
+                        let row = slots
+                            .iter()
+                            .zip(row.iter())
+                            .map(|(slot, expr)| plan_value(scope, table, *slot, expr));
+                        self.values.push(row.collect::<Result<_>>()?);
+                    }
+                }
+            }
+            Some(query) => self.query = Some(Box::new(distinct_names(query))),
+        }
+        let upsert = match &insert.on {
+            None => None,
+            Some(OnInsert::OnConflict(clause)) => Some(Upsert::plan(scope, clause)?),
+            Some(other) => return Err(unsupported(other.to_string().trim())),
+        };
+        self.action = Action::Insert(slots, upsert);
+        Ok(())
+    }
+
+    /// Returns the privileges that the statement needs.
+    pub(crate) fn privileges(&self) -> &'static [Privilege] {
+        use Privilege::{Delete, Insert, Select, Update};
+        match &self.action {
+            Action::Insert(_, Some(upsert)) if !upsert.assignments.is_empty() => {
+                &[Insert, Update, Select]
+            }
+            Action::Insert(..) if self.returning.is_some() => &[Insert, Select],
+            Action::Insert(..) => &[Insert],
+            Action::Update(_) => &[Update, Select],
+            Action::Delete => &[Delete, Select],
+        }
+    }
+}
+
+/// Names the unnamed expressions of a select list, because the engine rejects two columns with the same name.
+fn distinct_names(query: &Query) -> Query {
+    let mut query = query.clone();
+    if let SetExpr::Select(select) = &mut *query.body {
+        let mut seen = std::collections::BTreeSet::new();
+        for (number, item) in select.projection.iter_mut().enumerate() {
+            if let SelectItem::UnnamedExpr(expr) = item
+                && (!matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+                    || !seen.insert(expr.clone()))
+            {
+                *item = SelectItem::ExprWithAlias {
+                    expr: expr.clone(),
+                    alias: quoted(&format!("$value{number}")),
+                };
+            }
+        }
+    }
+    query
+}
+
+impl Upsert {
+    fn plan(scope: Scope<'_>, clause: &OnConflict) -> Result<Self> {
+        let (alias, table) = scope.tables[0];
+        let unique = table.indexes.iter().enumerate().filter(|(_, index)| index.is_unique);
+        let indexes: Vec<usize> = match &clause.conflict_target {
+            None => unique.map(|it| it.0).collect(),
+            Some(ConflictTarget::OnConstraint(constraint)) => unique
+                .filter(|it| it.1.name == Some(last_name(constraint)))
+                .map(|it| it.0)
+                .collect(),
+            Some(ConflictTarget::Columns(columns)) => {
+                let slots = columns
+                    .iter()
+                    .map(|it| table.slot(&name(it)))
+                    .collect::<Result<std::collections::BTreeSet<_>>>()?;
+                unique
+                    .filter(|it| {
+                        it.1.slots.iter().copied().collect::<std::collections::BTreeSet<_>>()
+                            == slots
+                    })
+                    .map(|it| it.0)
+                    .collect()
+            }
+        };
+        if indexes.is_empty() {
+            return Err(fail("42P10", "no unique constraint matches the ON CONFLICT clause"));
+        }
+        let OnConflictAction::DoUpdate(update) = &clause.action else {
+            return Ok(Self { indexes, assignments: Vec::new(), condition: None });
+        };
+        if clause.conflict_target.is_none() {
+            return Err(fail("42601", "ON CONFLICT DO UPDATE needs columns or a constraint"));
+        }
+        let scope = Scope { tables: &[(alias, table), ("excluded", table)], ..scope };
+        let assignments = assigned(table, &update.assignments)?.into_iter();
+        let assignments = assignments
+            .map(|(slot, expr)| Ok((slot, plan_value(scope, table, slot, expr)?)))
+            .collect::<Result<_>>()?;
+        Ok(Self {
+            indexes,
+            assignments,
+            condition: update.selection.as_ref().map(|it| scope.condition(it)).transpose()?,
+        })
+    }
+}
+
+/// Returns the parameters that a change assigns directly to a column, each with the column's slot.
+pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize, usize)>> {
+    let mut pairs = Vec::new();
+    if let Sql::Update(update) = sql {
+        pairs = assigned(table, &update.assignments)?;
+    } else if let Sql::Insert(insert) = sql {
+        let slots = listed_slots(table, insert.columns.iter().map(last_name))?;
+        match insert.source.as_ref().map(|query| &*query.body) {
+            Some(SetExpr::Values(values)) => pairs
+                .extend(values.rows.iter().flat_map(|row| slots.iter().copied().zip(row.iter()))),
+            Some(SetExpr::Select(select)) => {
+                pairs.extend(slots.iter().zip(&select.projection).map_while(|(slot, item)| {
+                    match item {
+                        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => {
+                            Some((*slot, expr))
+                        }
+                        _ => None,
+                    }
+                }));
+            }
+            _ => {}
+        }
+        if let Some(OnInsert::OnConflict(OnConflict {
+            action: OnConflictAction::DoUpdate(update),
+            ..
+        })) = &insert.on
+        {
+            pairs.extend(assigned(table, &update.assignments)?);
+        }
+    }
+    let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
+        // As in `SET n = n + $1`.
+        Expr::BinaryOp { left, right, .. }
+            if table.field(slot, &Arc::default()).data_type().is_numeric() =>
+        {
+            vec![(slot, &**left), (slot, &**right)]
+        }
+        _ => vec![(slot, expr)],
+    });
+    Ok(operands.filter_map(|(slot, expr)| Some((parameter(expr)?, slot))).collect())
+}

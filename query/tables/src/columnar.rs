@@ -1,0 +1,311 @@
+//! Parquet files that speed up scans of large tables.
+//!
+//! A file holds a table as of one offset, with the key of each row. A scan masks the rows that have changed since then, and
+//! reads their current versions from the LSM tree. The file is written again once a tenth of the table has changed.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use datafusion::arrow::array::{AsArray as _, BooleanArray};
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::catalog::streaming::StreamingTable;
+use datafusion::common::Statistics;
+use datafusion::common::stats::Precision;
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetSource};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::logical_expr::{ColumnarValue, Volatility, col, create_udf};
+use datafusion::parquet::arrow::ArrowWriter;
+use datafusion::parquet::basic::Compression;
+use datafusion::parquet::file::properties::WriterProperties;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::prelude::SessionContext;
+use futures_util::TryStreamExt as _;
+use pyralog_engine::bridge::{SharedCell, run_blocking};
+use tokio::sync::Mutex;
+
+use crate::access::Access;
+use crate::catalog::Model;
+use crate::cell::{Bytes, StorageId};
+use crate::error::{Result, arrow, storage};
+use crate::limits::{
+    COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_GROUP_ROWS, COLUMNAR_ROWS_MIN,
+};
+use crate::provider::{ScanOutput, TableScan};
+use crate::storage::{Isolation, Snapshot, Transaction};
+
+/// The columnar files of a database.
+pub(crate) struct Columnar {
+    /// The directory, or `None` if the database is encrypted.
+    folder: Option<PathBuf>,
+    files: SharedCell<BTreeMap<StorageId, Arc<ColumnarFile>>>,
+    /// Admits one writer.
+    writing: Arc<Mutex<()>>,
+}
+
+/// A file named `GENERATION-ID-OFFSET-ROWS.parquet`. Its columns are named by slot, so that they survive a rename.
+struct ColumnarFile {
+    path: PathBuf,
+    generation: String,
+    id: StorageId,
+    offset: u64,
+    rows: u64,
+    is_obsolete: AtomicBool,
+}
+
+/// A file, and the keys of the rows in which a transaction's view differs from it.
+pub(crate) struct MaskedFile {
+    file: Arc<ColumnarFile>,
+    changed: Arc<HashSet<Bytes>>,
+}
+
+impl Drop for ColumnarFile {
+    fn drop(&mut self) {
+        if *self.is_obsolete.get_mut() {
+            fs::remove_file(&self.path).ok(); // The next process that opens the database tries again.
+        }
+    }
+}
+
+impl ColumnarFile {
+    fn new(folder: &Path, snapshot: &Snapshot, id: StorageId, rows: u64) -> Self {
+        let (generation, offset) = (snapshot.generation().to_owned(), snapshot.offset);
+        let path = folder.join(format!("{generation}-{}-{offset}-{rows}.parquet", id.0));
+        Self { path, generation, id, offset, rows, is_obsolete: AtomicBool::new(false) }
+    }
+
+    fn parse(path: PathBuf) -> Option<Self> {
+        let name = path.file_name()?.to_str()?.strip_suffix(".parquet")?;
+        let [generation, id, offset, rows] = name.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (id, offset, rows) =
+            (StorageId(id.parse().ok()?), offset.parse().ok()?, rows.parse().ok()?);
+        Some(Self {
+            generation: generation.to_owned(),
+            id,
+            offset,
+            rows,
+            path,
+            is_obsolete: AtomicBool::new(false),
+        })
+    }
+
+    fn serves(&self, snapshot: &Snapshot) -> bool {
+        self.generation == snapshot.generation()
+            && (snapshot.horizon..=snapshot.offset).contains(&self.offset)
+    }
+}
+
+impl Columnar {
+    pub(crate) fn open(folder: Option<PathBuf>) -> Self {
+        let columnar = Self { folder, files: SharedCell::default(), writing: Arc::default() };
+        for entry in columnar.folder.iter().flat_map(fs::read_dir).flatten().flatten() {
+            match ColumnarFile::parse(entry.path()) {
+                Some(file) => columnar.replace(file.id, Some(file)),
+                None => drop(fs::remove_file(entry.path())), // A crash has left it incomplete.
+            }
+        }
+        columnar
+    }
+
+    fn replace(&self, id: StorageId, file: Option<ColumnarFile>) {
+        self.files.change(|files| {
+            let path = file.as_ref().map(|it| it.path.clone());
+            let replaced = files.remove(&id);
+            files.extend(file.map(|file| (id, Arc::new(file))));
+            replaced.inspect(|it| {
+                it.is_obsolete.store(Some(&it.path) != path.as_ref(), Ordering::Relaxed);
+            });
+        });
+    }
+
+    /// Returns the file that a scan can use.
+    pub(crate) fn find(&self, scan: &TableScan) -> Result<Option<MaskedFile>> {
+        let (transaction, id) = (&scan.transaction, scan.table.primary().id);
+        let file = self.files.read(|files| files.get(&id).cloned());
+        let Some(file) = file.filter(|it| it.serves(&transaction.snapshot) && it.path.exists())
+        else {
+            return Ok(None);
+        };
+        let committed =
+            transaction.snapshot.changes(id, file.offset).map(|change| change.map(|it| it.0));
+        let keys = committed.chain(transaction.changes(id).map(|change| change.map(|it| it.0)));
+        let keys: Vec<Bytes> = keys.take(COLUMNAR_CHANGES_MAX + 1).collect::<Result<_>>()?;
+        if keys.len() as u64 > file.rows / 10 && !transaction.has_changed(id) {
+            self.build_later(scan);
+        }
+        Ok((keys.len() <= COLUMNAR_CHANGES_MAX)
+            .then(|| MaskedFile { file, changed: Arc::new(keys.into_iter().collect()) }))
+    }
+
+    /// Starts writing the file of a table, unless another file is being written.
+    pub(crate) fn build_later(&self, scan: &TableScan) {
+        let (Ok(turn), scan) = (Arc::clone(&self.writing).try_lock_owned(), scan.clone()) else {
+            return;
+        };
+        tokio::spawn(async move {
+            scan.database.columnar.write(&scan).await.ok(); // Scans read the LSM tree instead.
+            drop(turn);
+        });
+    }
+
+    /// Writes the file of a table, and returns the number of its rows.
+    pub(crate) async fn build(&self, scan: &TableScan) -> Result<u64> {
+        let _turn = self.writing.lock().await;
+        self.write(scan).await
+    }
+
+    async fn write(&self, scan: &TableScan) -> Result<u64> {
+        let (snapshot, id) = (scan.database.storage.follower.latest(), scan.table.primary().id);
+        let table = snapshot
+            .catalog
+            .tables
+            .get(&scan.table.name)
+            .filter(|it| it.primary().id == id && it.model != Model::Keyspace);
+        let (Some(folder), Some(table)) = (&self.folder, table.cloned()) else { return Ok(0) };
+        let transaction = Transaction::new(Arc::clone(&snapshot), Isolation::Snapshot, 0);
+        let order: Vec<_> = table
+            .cluster_by
+            .iter()
+            .map(|slot| col(column_name(Some(*slot))).sort(true, false))
+            .collect();
+        let output = by_slot(
+            &TableScan { table: Arc::clone(&table), has_keys: true, ..scan.clone() }.output(),
+        );
+        let rows = output.partition(move || Access::all(&table).peek(&transaction, &table));
+        let source = StreamingTable::try_new(Arc::clone(&output.schema), vec![rows])?;
+        let frame = SessionContext::new_with_state(scan.planner.state.clone())
+            .read_table(Arc::new(source))?;
+        let mut batches =
+            if order.is_empty() { frame } else { frame.sort(order)? }.execute_stream().await?;
+        let (part, mut rows) = (folder.join("part"), 0);
+        let file =
+            fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
+        let properties = WriterProperties::builder().set_compression(Compression::LZ4_RAW);
+        let properties = properties.set_max_row_group_row_count(Some(COLUMNAR_GROUP_ROWS)).build();
+        let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties))
+            .map_err(storage)?;
+        while let Some(batch) = batches.try_next().await? {
+            rows += batch.num_rows() as u64;
+            writer.write(&batch).map_err(storage)?;
+            if writer.in_progress_size() > COLUMNAR_GROUP_BYTES {
+                writer.flush().map_err(storage)?;
+            }
+        }
+        let written = writer.into_inner().map_err(storage)?;
+        let file =
+            (rows >= COLUMNAR_ROWS_MIN).then(|| ColumnarFile::new(folder, &snapshot, id, rows));
+        match &file {
+            Some(file) => {
+                run_blocking(|| written.sync_all()).and_then(|()| fs::rename(&part, &file.path))
+            }
+            None => fs::remove_file(&part),
+        }
+        .map_err(storage)?;
+        self.replace(id, file);
+        Ok(rows)
+    }
+
+    /// Prepares for the removal of the history before `horizon`. The file of an unchanged table moves to the latest offset.
+    /// Files that would become unusable, and those of dropped tables, are removed.
+    pub(crate) fn keep_current(&self, latest: &Snapshot, horizon: u64) {
+        let (Some(folder), Ok(_turn)) = (&self.folder, self.writing.try_lock()) else { return };
+        for (id, file) in self.files.read(Clone::clone) {
+            let is_used = file.serves(latest)
+                && latest.catalog.tables.values().any(|it| it.primary().id == id);
+            if is_used && file.offset >= horizon {
+                continue;
+            }
+            let moved = (is_used && latest.changes(id, file.offset).next().is_none())
+                .then(|| ColumnarFile::new(folder, latest, id, file.rows));
+            self.replace(id, moved.filter(|moved| fs::hard_link(&file.path, &moved.path).is_ok()));
+        }
+    }
+}
+
+fn column_name(slot: Option<usize>) -> String {
+    slot.map_or("key".to_owned(), |slot| format!("slot{slot}"))
+}
+
+/// Returns the same columns under their names in a file.
+fn by_slot(output: &ScanOutput) -> ScanOutput {
+    let fields = output.slots.iter().zip(output.schema.fields());
+    let fields = fields.map(|(slot, field)| field.as_ref().clone().with_name(column_name(*slot)));
+    ScanOutput {
+        slots: output.slots.clone(),
+        schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+    }
+}
+
+impl MaskedFile {
+    /// Returns the keys of the masked rows, in order.
+    pub(crate) fn changed_keys(&self) -> Vec<Bytes> {
+        let mut keys: Vec<_> = self.changed.iter().cloned().collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    /// Returns a plan that reads the unchanged rows.
+    pub(crate) fn scan(&self, output: &ScanOutput) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut fields = by_slot(output).schema.fields().to_vec();
+        if !self.changed.is_empty() && !output.slots.contains(&None) {
+            fields.push(Arc::new(datafusion::arrow::datatypes::Field::new(
+                column_name(None),
+                DataType::Binary,
+                true,
+            )));
+        }
+        let (schema, path) = (Arc::new(Schema::new(fields)), &self.file.path);
+        let mut file = PartitionedFile::new("", path.metadata().map_err(storage)?.len());
+        file.object_meta.location =
+            object_store::path::Path::from_filesystem_path(path).map_err(storage)?;
+        let rows = Precision::Inexact(usize::try_from(self.file.rows).unwrap_or(usize::MAX));
+        let source = Arc::new(ParquetSource::new(Arc::clone(&schema)));
+        let config =
+            FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source).with_file(file);
+        let config =
+            config.with_statistics(Statistics::new_unknown(&schema).with_num_rows(rows)).build();
+        let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);
+        if !self.changed.is_empty() {
+            let changed = Arc::clone(&self.changed);
+            let is_current = move |arguments: &[ColumnarValue]| {
+                let keys = ColumnarValue::values_to_arrays(arguments)?;
+                let mask = BooleanArray::from_unary(keys[0].as_binary::<i32>(), |key| {
+                    !changed.contains(key)
+                });
+                Ok(ColumnarValue::Array(Arc::new(mask)))
+            };
+            let function = create_udf(
+                "is_current",
+                vec![DataType::Binary],
+                DataType::Boolean,
+                Volatility::Volatile,
+                Arc::new(is_current),
+            );
+            let key = Arc::new(Column::new("key", schema.index_of("key").map_err(arrow)?));
+            let call = ScalarFunctionExpr::try_new(
+                Arc::new(function),
+                vec![key],
+                &schema,
+                Arc::default(),
+            )?;
+            plan = Arc::new(FilterExec::try_new(Arc::new(call), plan)?);
+        }
+        let columns = output.schema.fields().iter().enumerate().map(|(index, field)| {
+            (
+                Arc::new(Column::new(schema.field(index).name(), index)) as Arc<dyn PhysicalExpr>,
+                field.name().clone(),
+            )
+        });
+        Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Vec<_>>(), plan)?))
+    }
+}

@@ -1,0 +1,246 @@
+//! The state of one client: its database and its open transaction.
+
+mod attempts;
+mod control;
+mod read;
+mod run_point;
+mod write;
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use pyralog_client::{Rights, Scope};
+use pyralog_engine::failure::Status;
+use pyralog_engine::session::{Session, Sink};
+use tokio::sync::Mutex;
+
+use crate::catalog::Catalog;
+use crate::databases::{DEFAULT_DATABASE, Databases, OpenDatabase, log_name, unknown_database};
+use crate::error::{Result, arrow, fail};
+use crate::execution::Outcome;
+use crate::statement::{Command, Statement};
+use crate::storage::{Isolation, Transaction};
+use control::{Modes, OpenTransaction};
+pub use write::CopyInput;
+
+/// The kind of client, which determines the meaning of names and statements that are not those of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interface {
+    /// Other statements go to the engine, which can write to logs and files.
+    CommandLine,
+    /// Only databases can be changed.
+    Server,
+}
+
+/// A client's view of the databases. Clones share their state.
+#[derive(Clone)]
+pub struct Connection {
+    databases: Arc<Databases>,
+    interface: Interface,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The selected database. The command line has none at first.
+    database: Option<String>,
+    /// Whether the default database replaces the selected one if that does not exist at its first use.
+    is_tentative: bool,
+    defaults: Modes,
+    open: Option<OpenTransaction>,
+}
+
+/// A transaction and its database.
+#[derive(Clone)]
+struct View {
+    database: Arc<OpenDatabase>,
+    transaction: Transaction,
+}
+
+impl Connection {
+    /// Creates a connection to a database. On a server, no name means the default database.
+    #[must_use]
+    pub fn new(databases: Arc<Databases>, interface: Interface, database: Option<String>) -> Self {
+        let database = database
+            .or_else(|| (interface == Interface::Server).then(|| DEFAULT_DATABASE.to_owned()));
+        Self {
+            databases,
+            interface,
+            state: Arc::new(Mutex::new(State { database, ..State::default() })),
+        }
+    }
+
+    /// Selects a database that the default database replaces if it does not exist. `PostgreSQL` clients send a name even if
+    /// their user has not chosen one.
+    pub async fn prefer(&self, database: &str) {
+        let state = &mut *self.state.lock().await;
+        (state.database, state.is_tentative) = (Some(database.to_owned()), true);
+    }
+
+    /// Returns the name of the selected database, and the definitions that a user may see in it.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read.
+    pub async fn catalog(&self, rights: &Rights) -> Result<(Option<String>, Catalog)> {
+        let state = &mut *self.state.lock().await;
+        let catalog = self.view(state).await?.map(|view| view.visible(rights)).unwrap_or_default();
+        Ok((state.database.clone(), catalog))
+    }
+
+    /// Runs a statement. Returns `None` if its result has been written to `sink`.
+    ///
+    /// # Errors
+    /// Fails if the statement does. An open transaction can then only be rolled back.
+    pub async fn run(
+        &self,
+        session: &mut Session,
+        statement: &Statement,
+        sink: &mut impl Sink,
+    ) -> Result<Option<Outcome>> {
+        if let Some(sql) = statement.standard().filter(|_| statement.is_transaction_control()) {
+            return self.control(sql).await.map(|tag| Some(Outcome::done(tag)));
+        }
+        let result = match statement {
+            Statement::Command(command) => Box::pin(self.command(session, command)).await.map(Some),
+            Statement::Sql(sql) if statement.is_write() => {
+                Box::pin(self.write(session, sql, sink)).await
+            }
+            Statement::Sql(sql) => Box::pin(self.read(session, sql, sink)).await.map(|()| None),
+        };
+        if result.as_ref().is_err_and(|failure| failure.status() != Status::Ok) {
+            self.fail().await;
+        }
+        result
+    }
+
+    async fn command(&self, session: &mut Session, command: &Command) -> Result<Outcome> {
+        let rights = session.rights().await?;
+        match command {
+            Command::CreateModel(..) | Command::CreateFeed(..) | Command::DropFeed(_) => {
+                return self.define(session, command, &rights).await;
+            }
+            Command::Copy(copy) => return self.copy_file(session, copy, &rights).await,
+            Command::ShowDatabases => {
+                let names = self
+                    .databases
+                    .names()
+                    .await?
+                    .into_iter()
+                    .filter(|it| rights.show(Scope::Log, &log_name(it)));
+                let names: ArrayRef = Arc::new(StringArray::from_iter_values(names));
+                return Ok(Outcome::table(
+                    "SELECT",
+                    RecordBatch::try_from_iter([("name", names)]).map_err(arrow)?,
+                ));
+            }
+            _ => {}
+        }
+        let state = &mut *self.state.lock().await;
+        if state.open.as_ref().is_some_and(|open| !open.is_implicit || open.view.is_some()) {
+            return Err(fail("25001", "this statement cannot run in a transaction"));
+        }
+        Ok(Outcome::done(match command {
+            Command::CreateDatabase(name, may_exist, options) => {
+                if !self.databases.create(name, options, &rights).await? && !may_exist {
+                    return Err(fail("42P04", format!("the database `{name}` already exists")));
+                }
+                "CREATE DATABASE"
+            }
+            Command::SetHistory(name, history) => self
+                .databases
+                .set_history(name, *history, &rights)
+                .await
+                .map(|()| "ALTER DATABASE")?,
+            Command::DropDatabase(name, may_be_missing) => {
+                if !self.databases.delete(name, &rights).await? && !may_be_missing {
+                    return Err(unknown_database(name));
+                }
+                "DROP DATABASE"
+            }
+            Command::Use(name) => {
+                if self.databases.find(name).await?.is_none() && name != DEFAULT_DATABASE {
+                    return Err(unknown_database(name));
+                }
+                (state.database, state.is_tentative) = (Some(name.clone()), false);
+                "USE"
+            }
+            _ => {
+                if let Some(database) = self.database(state).await? {
+                    database.require(&rights, pyralog_client::Permission::Write)?;
+                    Box::pin(self.databases.sweep(&database)).await.or_else(|it| {
+                        if crate::error::is_conflict(&it) { Ok(()) } else { Err(it) }
+                    })?;
+                }
+                "VACUUM"
+            }
+        }))
+    }
+
+    /// Opens the selected database. Returns `None` if there is none, or if it is the default database and does not exist yet.
+    async fn database(&self, state: &mut State) -> Result<Option<Arc<OpenDatabase>>> {
+        loop {
+            let Some(name) = &state.database else { return Ok(None) };
+            let found = self.databases.find(name).await?;
+            let was_tentative = std::mem::take(&mut state.is_tentative);
+            match found {
+                None if name != DEFAULT_DATABASE && was_tentative => {
+                    state.database = Some(DEFAULT_DATABASE.to_owned());
+                }
+                None if name != DEFAULT_DATABASE => return Err(unknown_database(name)),
+                found => return Ok(found),
+            }
+        }
+    }
+
+    /// Returns the state of the open transaction, and takes its snapshot if it has none. Outside a transaction, returns a new
+    /// snapshot.
+    async fn view(&self, state: &mut State) -> Result<Option<View>> {
+        if let Some(view) = state.open.as_ref().map(OpenTransaction::usable).transpose()?.flatten()
+        {
+            return Ok(Some(view.clone()));
+        }
+        let (isolation, mut may_reopen) = (state.modes().isolation, true);
+        loop {
+            let Some(database) = self.database(state).await? else { return Ok(None) };
+            match database.storage.begin(isolation).await {
+                Err(failure)
+                    if self.databases.close_if_gone(&database, &failure)
+                        && std::mem::take(&mut may_reopen) => {}
+                begun => {
+                    let view = View { database, transaction: begun? };
+                    state.open.iter_mut().for_each(|open| open.start(&view));
+                    return Ok(Some(view));
+                }
+            }
+        }
+    }
+}
+
+impl State {
+    fn modes(&self) -> Modes {
+        self.open.as_ref().map_or(self.defaults, |open| open.modes)
+    }
+
+    /// Returns the level at which reads must be recorded. Those of a statement that only reads need no validation.
+    fn read_isolation(&self, is_locking: bool) -> Isolation {
+        match &self.open {
+            Some(open) if !open.modes.is_read_only && is_locking => Isolation::Serializable,
+            Some(open) if !open.modes.is_read_only => open.modes.isolation,
+            _ => Isolation::Snapshot,
+        }
+    }
+}
+
+impl View {
+    /// Returns the tables on which a user has a privilege.
+    fn visible(&self, rights: &Rights) -> Catalog {
+        use crate::catalog::Privilege::{Delete, Insert, Select, Update};
+        let mut catalog = (*self.transaction.catalog).clone();
+        catalog.tables.retain(|_, table| {
+            [Select, Insert, Update, Delete]
+                .iter()
+                .any(|it| self.database.authorize(rights, table, &[*it]).is_ok())
+        });
+        catalog
+    }
+}

@@ -1,0 +1,95 @@
+//! Runs a statement that writes, either in the open transaction or in transactions of its own until one commits.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedRwLockWriteGuard;
+use tokio::time::Instant;
+
+use super::{Connection, State, View};
+use crate::cell::StorageId;
+use crate::error::{Result, fail, is_conflict};
+use crate::limits::{RETRY_TIME_MAX, SHARED_ATTEMPTS_MAX};
+use crate::writer::check_deferred;
+
+/// The attempts of one statement.
+pub(super) struct Attempts<'a> {
+    connection: &'a Connection,
+    state: &'a mut State,
+    began: Instant,
+    conflicts: u32,
+    /// Whether the statement's input can be read only once.
+    pub(super) is_single: bool,
+    /// Keeps the other writers of this process from committing.
+    exclusive: Option<OwnedRwLockWriteGuard<()>>,
+}
+
+impl<'a> Attempts<'a> {
+    pub(super) fn new(connection: &'a Connection, state: &'a mut State) -> Self {
+        Self {
+            connection,
+            state,
+            began: Instant::now(),
+            conflicts: 0,
+            is_single: false,
+            exclusive: None,
+        }
+    }
+
+    /// Returns the state in which the next attempt runs, or `None` if there is no database.
+    pub(super) async fn begin(&mut self) -> Result<Option<View>> {
+        let view = self.connection.view(self.state).await?;
+        if self.state.modes().is_read_only {
+            return Err(fail("25006", "the transaction is read-only"));
+        }
+        // Without the other reference to its changes, the statement need not copy them.
+        if let Some(open) = self.state.open.as_mut().filter(|_| view.is_some()) {
+            open.has_failed = true;
+            open.view.iter_mut().for_each(|view| view.transaction.release());
+        }
+        Ok(view)
+    }
+
+    /// Ends an attempt. Returns `None` if the statement must run again.
+    pub(super) async fn end<T>(&mut self, view: View, result: Result<T>) -> Result<Option<T>> {
+        if let Some(open) = &mut self.state.open {
+            (open.view, open.has_failed) = (Some(view), result.is_err());
+            return result.map(Some);
+        }
+        let gate = Arc::clone(&view.database.gate);
+        let result = match result {
+            Ok(outcome) if view.transaction.has_changes() => {
+                let _shared = if self.exclusive.is_none() { Some(gate.read().await) } else { None };
+                self.connection.commit(view).await.map(|()| outcome)
+            }
+            result => result,
+        };
+        match result {
+            Err(failure)
+                if is_conflict(&failure)
+                    && !self.is_single
+                    && (self.conflicts < SHARED_ATTEMPTS_MAX + 1
+                        || self.began.elapsed() < RETRY_TIME_MAX) =>
+            {
+                self.conflicts += 1;
+                if self.conflicts >= SHARED_ATTEMPTS_MAX && self.exclusive.is_none() {
+                    self.exclusive = Some(gate.write_owned().await);
+                }
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+}
+
+impl Connection {
+    /// Checks the deferred constraints of a transaction, and commits it.
+    pub(super) async fn commit(&self, View { database, mut transaction }: View) -> Result<()> {
+        check_deferred(&mut transaction)?;
+        let has_events = transaction.has_changed(StorageId::NEW_EVENTS);
+        database.storage.commit(transaction).await?;
+        if has_events {
+            self.databases.events.notify_one();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,288 @@
+//! Makes the tables of a database available to the engine for the duration of one statement.
+
+use std::sync::Arc;
+
+use datafusion::common::TableReference;
+use datafusion::sql::parser::Statement as EngineStatement;
+use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
+use pyralog_client::Rights;
+use pyralog_engine::moment::{self, Moment};
+use pyralog_engine::session::{Description, Session, Sink};
+use pyralog_engine::statement::lists_tables;
+
+use super::{Connection, View};
+use crate::catalog::{Catalog, Privilege, Table};
+use crate::change::{Change, Clauses, TARGET, assigned_parameters};
+use crate::dialect::{adapt, table_name};
+use crate::error::{Result, fail};
+use crate::provider::TableScan;
+use crate::storage::{Isolation, Transaction};
+
+/// The tables that are registered in a session. They are removed when this value is dropped.
+pub(super) struct Attached {
+    context: datafusion::prelude::SessionContext,
+    names: Vec<TableReference>,
+    /// The statement as the engine must run it.
+    pub(super) statement: EngineStatement,
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        for name in self.names.drain(..) {
+            self.context.deregister_table(name).ok(); // It fails only for a schema that does not exist.
+        }
+    }
+}
+
+pub(super) fn query_statement(query: &Query) -> EngineStatement {
+    EngineStatement::Statement(Box::new(Sql::Query(Box::new(query.clone()))))
+}
+
+/// Returns whether a query has `FOR UPDATE` or `FOR SHARE`.
+fn is_locking(statement: &EngineStatement) -> bool {
+    struct Locks;
+    impl Visitor for Locks {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, query: &Query) -> std::ops::ControlFlow<()> {
+            if query.locks.is_empty() {
+                std::ops::ControlFlow::Continue(())
+            } else {
+                std::ops::ControlFlow::Break(())
+            }
+        }
+    }
+    matches!(statement, EngineStatement::Statement(sql) if sql.visit(&mut Locks).is_break())
+}
+
+impl Connection {
+    /// Runs a statement that changes no table.
+    pub(super) async fn read(
+        &self,
+        session: &mut Session,
+        statement: &EngineStatement,
+        sink: &mut impl Sink,
+    ) -> Result<()> {
+        match self.attach_for_read(session, statement).await? {
+            Some(attached) => session.run(&attached.statement, sink).await,
+            None => session.run(statement, sink).await,
+        }
+    }
+
+    /// Attaches the tables that a statement reads. The connection stays free for other statements while it runs.
+    async fn attach_for_read(
+        &self,
+        session: &mut Session,
+        statement: &EngineStatement,
+    ) -> Result<Option<Attached>> {
+        let state = &mut *self.state.lock().await;
+        state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
+        if state.database.is_none()
+            || session.referenced(statement)?.iter().all(|name| session.has_table(name))
+                && !lists_tables(statement, &session.referenced(statement)?)
+        {
+            return Ok(None);
+        }
+        let Some(mut view) = self.view(state).await? else { return Ok(None) };
+        view.transaction.isolation = state.read_isolation(is_locking(statement));
+        self.attach(session, statement, &view, None).await.map(Some)
+    }
+
+    /// Registers the tables that a statement names, and the target of a change.
+    pub(super) async fn attach(
+        &self,
+        session: &mut Session,
+        statement: &EngineStatement,
+        view: &View,
+        target: Option<&Arc<Table>>,
+    ) -> Result<Attached> {
+        let (rights, planner) =
+            (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
+        let mut attached = Attached {
+            context: session.context().clone(),
+            names: Vec::new(),
+            statement: statement.clone(),
+        };
+        let mut references = session.referenced(statement)?;
+        if lists_tables(statement, &references) {
+            references.extend(view.visible(&rights).tables.into_keys().map(TableReference::bare));
+        }
+        for reference in
+            references.into_iter().filter(|it| it.schema().is_none_or(|schema| schema == "public"))
+        {
+            let has_keys = reference.table() == TARGET;
+            let found = match (moment::split(reference.table()), target) {
+                _ if session.has_table(&reference) => None,
+                (_, Some(target)) if has_keys => {
+                    Some((view.transaction.clone(), Arc::clone(target)))
+                }
+                ((name, Some(moment)), _) => {
+                    view.earlier(name, &session.moment(moment).await?, &rights).await?
+                }
+                ((name, None), _) => match view.transaction.catalog.find(name) {
+                    Some(table) => {
+                        Some((view.transaction.clone(), view.transaction.table(&table.name)?))
+                    }
+                    None => None,
+                },
+            };
+            let Some((transaction, table)) = found else { continue };
+            if !lists_tables(statement, &session.referenced(statement)?)
+                && moment::split(reference.table()).1.is_none()
+            {
+                view.database.authorize(&rights, &table, &[Privilege::Select])?;
+            }
+            let scan = TableScan {
+                database: Arc::clone(&view.database),
+                planner: Arc::clone(&planner),
+                transaction,
+                table,
+                has_keys,
+            };
+            session.ensure_schema(&reference);
+            attached.context.register_table(reference.clone(), Arc::new(scan))?;
+            attached.names.push(reference);
+        }
+        if !attached.names.is_empty() {
+            adapt(&mut attached.statement, &view.transaction.catalog);
+        }
+        Ok(attached)
+    }
+
+    /// Returns the parameter types and result columns of a statement without running it.
+    ///
+    /// # Errors
+    /// Fails if the statement cannot be planned.
+    pub async fn describe(
+        &self,
+        session: &mut Session,
+        statement: &EngineStatement,
+    ) -> Result<Description> {
+        if let EngineStatement::Statement(sql) = statement
+            && let Some(clauses) = Clauses::of(sql)
+        {
+            return Box::pin(self.describe_change(session, sql, &clauses)).await;
+        }
+        let attached = self.attach_for_read(session, statement).await?;
+        session.describe(attached.as_ref().map_or(statement, |it| &it.statement)).await
+    }
+
+    async fn describe_change(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+        clauses: &Clauses<'_>,
+    ) -> Result<Description> {
+        let (view, name) =
+            (self.view(&mut *self.state.lock().await).await?, table_name(clauses.table)?);
+        let Some(view) = view.filter(|view| view.transaction.catalog.tables.contains_key(&name))
+        else {
+            return Err(self.no_table(session, &name).await);
+        };
+        let (table, planner) =
+            (view.transaction.table(&name)?, self.databases.planner(&session.time_zone().into())?);
+        let types: Vec<_> =
+            session.parameters().iter().map(datafusion::common::ScalarValue::data_type).collect();
+        let change = Change::plan(sql, &table, &planner, &types)?;
+        view.database.authorize(&session.rights().await?, &table, change.privileges())?;
+        let schema = change.returning.map_or_else(
+            || Arc::new(datafusion::arrow::datatypes::Schema::empty()),
+            |it| it.schema,
+        );
+        let mut description = Description {
+            arguments: std::collections::BTreeMap::new(),
+            mixed_operands: std::collections::BTreeSet::new(),
+            schema,
+        };
+        if let Some(query) = change.query.filter(|_| !types.is_empty()) {
+            let attached =
+                self.attach(session, &query_statement(&query), &view, Some(&table)).await?;
+            // Some queries can be planned only with their values.
+            description.arguments = session
+                .describe(&attached.statement)
+                .await
+                .map(|it| it.arguments)
+                .unwrap_or_default();
+        }
+        for (number, slot) in assigned_parameters(sql, &table)? {
+            description.arguments.insert(
+                format!("${}", number + 1),
+                Some(table.field(slot, &planner.time_zone).data_type().clone()),
+            );
+        }
+        Ok(description)
+    }
+}
+
+impl View {
+    /// Returns a table and the state of its rows at an earlier moment, or `None` if the name has not been that of a table.
+    async fn earlier(
+        &self,
+        name: &str,
+        moment: &Moment,
+        rights: &Rights,
+    ) -> Result<Option<(Transaction, Arc<Table>)>> {
+        let (snapshot, current) = (&self.transaction.snapshot, self.transaction.catalog.find(name));
+        let history = self.database.history().await?;
+        let oldest_us = u64::try_from(self.database.storage.follower.client.now().get())
+            .unwrap_or(0)
+            .saturating_sub(history.as_micros().try_into().unwrap_or(u64::MAX));
+        let offset = match moment {
+            Moment::Time(time_us) => u64::try_from(*time_us)
+                .ok()
+                .filter(|it| *it >= oldest_us)
+                .map(|it| snapshot.offset_at(it))
+                .transpose()?
+                .flatten(),
+            Moment::Offsets(offsets)
+                if let [offset] = offsets[..]
+                    && offset <= snapshot.offset =>
+            {
+                let oldest = snapshot.offset_at(oldest_us)?.unwrap_or(snapshot.horizon);
+                (offset >= oldest).then(|| snapshot.boundary(offset)).transpose()?
+            }
+            Moment::Offsets(_) => None,
+        };
+        let Some(offset) = offset else {
+            let text = format!(
+                "`{name}` has no state at that time or offset: its history is {}",
+                humantime::format_duration(history)
+            );
+            return current.map_or(Ok(None), |_| {
+                Err(fail("72000", text)
+                    .hint("ALTER DATABASE … SET (history = '7d') keeps more from now on"))
+            });
+        };
+        let mut past =
+            Transaction::new(Arc::clone(snapshot), Isolation::Snapshot, self.transaction.time_us);
+        if let Moment::Time(time_us) = moment {
+            past.time_us = *time_us;
+        }
+        past.rewind(crate::cell::StorageId::CATALOG, offset)?;
+        let Some(table) = Catalog::load(past.peek_range(crate::cell::StorageId::CATALOG.range()))?
+            .find(name)
+            .cloned()
+        else {
+            return current.map_or(Ok(None), |_| {
+                Err(fail(
+                    "42P01",
+                    format!("the table `{name}` did not exist at that time or offset"),
+                ))
+            });
+        };
+        // Today's grants apply, and only to the same rows.
+        let grants = current
+            .filter(|it| it.primary().id == table.primary().id)
+            .map(|it| it.grants.clone())
+            .unwrap_or_default();
+        self.database.authorize(
+            rights,
+            &Table { grants, ..(*table).clone() },
+            &[Privilege::Select],
+        )?;
+        pyralog_engine::bridge::run_blocking(|| {
+            table.indexes.iter().try_for_each(|index| past.rewind(index.id, offset))
+        })?;
+        Ok(Some((past, table)))
+    }
+}

@@ -1,0 +1,182 @@
+//! Runs point statements.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::ScalarValue;
+use pyralog_client::Rights;
+
+use super::attempts::Attempts;
+use super::{Connection, State, View};
+use crate::catalog::{Privilege, Table};
+use crate::databases::OpenDatabase;
+use crate::error::Result;
+use crate::execution::{Execution, Outcome};
+use crate::expression::{Inputs, Planner};
+use crate::point::{PointPlan, Shape};
+use crate::storage::Isolation;
+use crate::writer::Writer;
+
+/// A point statement with the values of all its parameters.
+struct PointCall<'a> {
+    shape: &'a Shape,
+    parameters: Vec<ScalarValue>,
+    planner: Arc<Planner>,
+    rights: &'a Rights,
+}
+
+impl Connection {
+    /// Returns the open database and its table with this name, as far as they are known without a request.
+    fn known_table(&self, state: &State, name: &str) -> Option<(Arc<OpenDatabase>, Arc<Table>)> {
+        if let Some(View { database, transaction }) =
+            state.open.as_ref().and_then(|open| open.view.as_ref())
+        {
+            return Some((Arc::clone(database), Arc::clone(transaction.catalog.tables.get(name)?)));
+        }
+        let database = self.databases.opened(state.database.as_ref()?)?;
+        let table = Arc::clone(database.storage.follower.latest().catalog.tables.get(name)?);
+        Some((database, table))
+    }
+
+    /// Returns the column that each parameter of a point statement is assigned to or compared with. `types` has the types
+    /// that are known, and null for the others. Returns `None` if the statement needs the engine.
+    pub async fn point_parameters(
+        &self,
+        shape: &Shape,
+        types: Vec<DataType>,
+        time_zone: &Arc<str>,
+        rights: &Rights,
+    ) -> Option<Vec<Option<Field>>> {
+        let (database, table) = self.known_table(&*self.state.lock().await, &shape.table)?;
+        let mut fields = vec![None; types.len()];
+        let types =
+            types.into_iter().chain(shape.literals.iter().map(ScalarValue::data_type)).collect();
+        let plan =
+            database.plans.plan(shape, &table, &*self.databases.planner(time_zone).ok()?, types)?;
+        database.authorize(rights, &table, plan.privileges()).ok()?;
+        for (number, slot) in plan.typed_parameters(shape, &table) {
+            fields
+                .get_mut(number)
+                .into_iter()
+                .for_each(|field| *field = Some(table.field(slot, time_zone)));
+        }
+        Some(fields)
+    }
+
+    /// Runs a statement on the calling task. Returns `None`, without any effect, if it needs the engine.
+    ///
+    /// # Errors
+    /// Fails like [`Connection::run`].
+    pub async fn run_point(
+        &self,
+        shape: &Shape,
+        parameters: &[ScalarValue],
+        time_zone: &Arc<str>,
+        rights: &Rights,
+    ) -> Result<Option<Outcome>> {
+        let state = &mut *self.state.lock().await;
+        if self.known_table(state, &shape.table).is_none() {
+            return Ok(None);
+        }
+        let call = PointCall {
+            shape,
+            parameters: [parameters, &shape.literals].concat(),
+            planner: self.databases.planner(time_zone)?,
+            rights,
+        };
+        if !shape.is_change() {
+            let Some(view) = self.view(state).await? else { return Ok(None) };
+            return call.select(&view, state);
+        }
+        let mut attempts = Attempts::new(self, state);
+        loop {
+            let Some(mut view) = attempts.begin().await? else { return Ok(None) };
+            let result = call.change(&mut view).await;
+            if let Some(outcome) = attempts.end(view, result).await? {
+                return Ok(outcome);
+            }
+        }
+    }
+}
+
+impl PointPlan {
+    fn privileges(&self) -> &'static [Privilege] {
+        match self {
+            Self::Select(_) => &[Privilege::Select],
+            Self::Change(change) => change.privileges(),
+        }
+    }
+}
+
+impl PointCall<'_> {
+    /// Returns the table and the plan, if the user may run it.
+    fn plan(
+        &self,
+        View { database, transaction }: &View,
+    ) -> Result<Option<(Arc<Table>, Arc<PointPlan>)>> {
+        let Ok(table) = transaction.table(&self.shape.table) else { return Ok(None) };
+        let types = self.parameters.iter().map(ScalarValue::data_type).collect();
+        let Some(plan) = database.plans.plan(self.shape, &table, &self.planner, types) else {
+            return Ok(None);
+        };
+        database.authorize(self.rights, &table, plan.privileges()).map(|()| Some((table, plan)))
+    }
+
+    fn inputs(&self, view: &View) -> Inputs<'_> {
+        Inputs { rows: [&[], &[]], parameters: &self.parameters, time_us: view.transaction.time_us }
+    }
+
+    fn select(&self, view: &View, state: &State) -> Result<Option<Outcome>> {
+        let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
+        let (PointPlan::Select(select), inputs) = (&*plan, self.inputs(view)) else {
+            return Ok(None);
+        };
+        let lookup = select.lookup.bind(&table, &self.planner, inputs)?;
+        let Some(mut rows) = lookup.rows(
+            &view.transaction,
+            &table,
+            state.read_isolation(select.is_locking),
+            inputs,
+        )?
+        else {
+            return Ok(None);
+        };
+        rows.truncate(select.limit);
+        Ok(Some(Outcome::table("SELECT", select.projection.evaluate(inputs.on(&rows))?)))
+    }
+
+    async fn change(&self, view: &mut View) -> Result<Option<Outcome>> {
+        let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
+        let (PointPlan::Change(change), inputs) = (&*plan, self.inputs(view)) else {
+            return Ok(None);
+        };
+        let (storage, transaction, mut rows) =
+            (&view.database.storage, &mut view.transaction, None);
+        if let Some(lookup) = &change.lookup {
+            let lookup = lookup.bind(&table, &self.planner, inputs)?;
+            if let Some(key) = lookup
+                .access
+                .as_ref()
+                .and_then(|access| access.row_key())
+                .filter(|_| transaction.isolation == Isolation::Serializable)
+            {
+                storage.refresh(transaction, key).await?;
+            }
+            let Some(found) = lookup.rows(transaction, &table, transaction.isolation, inputs)?
+            else {
+                return Ok(None);
+            };
+            rows = Some(found);
+        }
+        let mut execution = Execution::new(
+            change,
+            Writer::new(transaction, storage, &self.planner),
+            &self.parameters,
+        );
+        match rows {
+            Some(rows) => execution.modify(&rows, &[])?,
+            None => execution.insert_values()?,
+        }
+        execution.finish().map(Some)
+    }
+}

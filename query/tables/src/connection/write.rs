@@ -1,0 +1,483 @@
+//! Runs the statements that change tables or their definitions.
+
+use std::io::Read as _;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
+use datafusion::sql::parser::Statement as EngineStatement;
+use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, ObjectType, Statement as Sql};
+use pyralog_client::{Permission, Rights};
+use pyralog_engine::failure::Failure;
+use pyralog_engine::session::{Session, Sink};
+
+use super::attempts::Attempts;
+use super::read::query_statement;
+use super::{Connection, Interface, State, View};
+use crate::catalog::{Fill, Model, Privilege, Table};
+use crate::change::{Action, Change, Clauses, listed_slots};
+use crate::copy::{CopyFrom, CopyParser};
+use crate::databases::{DEFAULT_DATABASE, DatabaseOptions};
+use crate::ddl::Ddl;
+use crate::dialect::{last_name, name, table_name};
+use crate::error::{Result, fail};
+use crate::execution::{Execution, Outcome};
+use crate::expression::Planner;
+use crate::feed::create_feed_log;
+use crate::provider::TableScan;
+use crate::statement::Command;
+use crate::writer::Writer;
+
+/// The source of the data of `COPY … FROM`.
+pub trait CopyInput {
+    /// Signals that the statement is valid, and has this many columns.
+    fn start(&mut self, columns: usize) -> impl Future<Output = Result<()>> + Send;
+
+    /// Returns the next piece of data, or `None` at the end.
+    fn next(&mut self) -> impl Future<Output = Result<Option<Vec<u8>>>> + Send;
+}
+
+/// A local file as the source of `COPY … FROM`.
+struct CopyFile(Box<dyn std::io::Read + Send>);
+
+impl CopyInput for CopyFile {
+    async fn start(&mut self, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        let mut piece = Vec::new();
+        self.0
+            .by_ref()
+            .take(256 << 10)
+            .read_to_end(&mut piece)
+            .map_err(|error| fail("58030", format!("cannot read the input: {error}")))?;
+        tokio::task::yield_now().await; // Lets Ctrl-C and the time limit take effect.
+        Ok(Some(piece).filter(|piece| !piece.is_empty()))
+    }
+}
+
+/// Returns the tables that a statement changes, if it can also apply to logs, views or temporary tables.
+fn targets(sql: &Sql) -> Option<Vec<&ObjectName>> {
+    match sql {
+        Sql::Drop { object_type: ObjectType::Table, names, .. } => Some(names.iter().collect()),
+        Sql::Analyze(analyze) => Some(analyze.table_name.iter().collect()),
+        Sql::Insert(insert)
+            if let datafusion::sql::sqlparser::ast::TableObject::TableName(table) =
+                &insert.table =>
+        {
+            Some(vec![table])
+        }
+        other => Clauses::of(other).map(|clauses| vec![clauses.table]),
+    }
+}
+
+fn no_database() -> Failure {
+    fail("3D000", "no database is selected")
+        .hint("select one with --database NAME or USE name; CREATE DATABASE creates one")
+}
+
+impl Connection {
+    /// Runs a statement that changes something. Returns `None` if the engine has run it.
+    pub(super) async fn write(
+        &self,
+        session: &mut Session,
+        statement: &EngineStatement,
+        sink: &mut impl Sink,
+    ) -> Result<Option<Outcome>> {
+        let EngineStatement::Statement(sql) = statement else {
+            return session.run(statement, sink).await.map(|()| None);
+        };
+        if let Some(elsewhere) = Box::pin(self.outside(session, sql)).await? {
+            return match elsewhere {
+                Outside::Engine(sql) => {
+                    self.read(session, &EngineStatement::Statement(sql), sink).await.map(|()| None)
+                }
+                Outside::Nothing(tag) => Ok(Some(Outcome::done(tag))),
+            };
+        }
+        let (rights, state) = (session.rights().await?, &mut *self.state.lock().await);
+        let planner = self.databases.planner(&session.time_zone().into())?;
+        if let Sql::CreateTable(create) = &**sql {
+            self.prepare_creation(session, state, create).await?;
+        }
+        let mut attempts = Attempts::new(self, state);
+        loop {
+            let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
+            let result = Box::pin(self.attempt(session, sql, &mut view, (&planner, &rights))).await;
+            if let Some(outcome) = attempts.end(view, result).await? {
+                return Ok(Some(outcome));
+            }
+        }
+    }
+
+    /// Decides what to do with a statement that concerns no table of a database.
+    async fn outside(&self, session: &mut Session, sql: &Sql) -> Result<Option<Outside>> {
+        let (is_local, state) =
+            (self.interface == Interface::CommandLine, &mut *self.state.lock().await);
+        if let Sql::CreateTable(create) = sql
+            && is_local
+            && (create.temporary || state.database.is_none())
+        {
+            if !create.temporary {
+                session.warn(format!(
+                    "`{}` is a temporary table, because no database is selected: see --database",
+                    create.name
+                ));
+            }
+            return Ok(Some(Outside::Engine(Box::new(Sql::CreateTable(CreateTable {
+                temporary: false,
+                ..create.clone()
+            })))));
+        }
+        let Some(targets) = targets(sql) else { return Ok(None) };
+        let catalog =
+            self.view(state).await?.map(|view| view.transaction.catalog).unwrap_or_default();
+        let is_table = |it: &&ObjectName| {
+            table_name(it).is_ok_and(|name| {
+                catalog.tables.contains_key(&name) && !session.has_table(&name.into())
+            })
+        };
+        match sql {
+            _ if targets.iter().any(is_table) => Ok(None),
+            Sql::Analyze(_) if targets.is_empty() && !is_local => {
+                Ok(Some(Outside::Nothing("ANALYZE")))
+            }
+            _ if is_local
+                && !matches!(sql, Sql::Drop { .. } | Sql::Analyze(_))
+                && state.open.is_some() =>
+            {
+                Err(fail(
+                    "25001",
+                    format!(
+                        "`{}` is not a table of the database, so a transaction cannot change it",
+                        targets[0]
+                    ),
+                ))
+            }
+            _ if is_local => Ok(Some(Outside::Engine(Box::new(sql.clone())))),
+            _ => match self.no_table(session, &pyralog_engine::statement::dotted(targets[0])).await
+            {
+                failure
+                    if failure.sqlstate() == Some("42P01")
+                        && matches!(sql, Sql::Drop { if_exists: true, .. }) =>
+                {
+                    Ok(Some(Outside::Nothing("DROP TABLE")))
+                }
+                failure => Err(failure),
+            },
+        }
+    }
+
+    /// Returns the failure for a change of something that is not a table.
+    pub(super) async fn no_table(&self, session: &mut Session, name: &str) -> Failure {
+        if session
+            .tables()
+            .await
+            .is_ok_and(|logs| logs.iter().any(|log| log.eq_ignore_ascii_case(name)))
+        {
+            let text = format!(
+                "`{name}` is not a table of a database, and the query server is read-only for logs and their views"
+            );
+            return fail("25006", text).hint("`pyralog sql` runs all statements");
+        }
+        fail("42P01", format!("there is no table `{name}`"))
+    }
+
+    fn missing_database(&self) -> Failure {
+        match self.interface {
+            Interface::CommandLine => no_database(),
+            Interface::Server => fail(
+                "42P01",
+                "the database has no tables, or the query server's own account may not read it",
+            ),
+        }
+    }
+
+    /// Creates the default database if it is needed, and rejects the name of a log, which the table would hide.
+    async fn prepare_creation(
+        &self,
+        session: &mut Session,
+        state: &mut State,
+        create: &CreateTable,
+    ) -> Result<()> {
+        state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
+        if self.database(state).await?.is_none()
+            && state.database.is_some()
+            && !state.modes().is_read_only
+        {
+            self.databases
+                .create(DEFAULT_DATABASE, &DatabaseOptions::default(), &session.rights().await?)
+                .await?;
+        }
+        let (name, view) = (last_name(&create.name), self.view(state).await?);
+        let is_new = view.is_some_and(|view| !view.transaction.catalog.tables.contains_key(&name));
+        if is_new && session.tables().await?.iter().any(|log| log.eq_ignore_ascii_case(&name)) {
+            return Err(fail("42P07", format!("a log or view `{name}` already exists")));
+        }
+        Ok(())
+    }
+
+    async fn attempt(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+        view: &mut View,
+        (planner, rights): (&Arc<Planner>, &Rights),
+    ) -> Result<Outcome> {
+        let database = Arc::clone(&view.database);
+        match sql {
+            Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) => {
+                let table = view.transaction.table(&table_name(
+                    targets(sql)
+                        .ok_or_else(|| crate::error::unsupported("this form of the statement"))?[0],
+                )?)?;
+                let types: Vec<_> =
+                    session.parameters().iter().map(ScalarValue::data_type).collect();
+                let change = Change::plan(sql, &table, planner, &types)?;
+                database.authorize(rights, &table, change.privileges())?;
+                self.change(session, (sql, &change), view, planner).await
+            }
+            Sql::Analyze(analyze) => {
+                let table = view
+                    .transaction
+                    .table(&analyze.table_name.as_ref().map(last_name).unwrap_or_default())?;
+                database.authorize(rights, &table, &[Privilege::Select])?;
+                let scan = TableScan {
+                    database: Arc::clone(&database),
+                    planner: Arc::clone(planner),
+                    transaction: view.transaction.clone(),
+                    table,
+                    has_keys: true,
+                };
+                database.columnar.build(&scan).await.map(|_| Outcome::done("ANALYZE"))
+            }
+            Sql::CreateTable(create @ CreateTable { query: Some(query), .. }) => {
+                database.require(rights, Permission::Manage)?;
+                let attached = self.attach(session, &query_statement(query), view, None).await?;
+                let schema = session.result_schema(&attached.statement).await?;
+                drop(attached);
+                let mut ddl = Ddl::new(&mut view.transaction, &database.storage, planner)?;
+                let Some(table) = ddl.create_table(create, Model::Relational, Some(&schema))?
+                else {
+                    return Ok(Outcome::done("CREATE TABLE AS"));
+                };
+                let change = Change {
+                    query: Some(query.clone()),
+                    ..Change::insert(&table, listed_slots(&table, std::iter::empty())?)
+                };
+                Ok(Outcome {
+                    command: "SELECT",
+                    ..self.change(session, (sql, &change), view, planner).await?
+                })
+            }
+            _ => {
+                database.require(rights, Permission::Manage)?;
+                pyralog_engine::bridge::run_blocking(|| {
+                    Ddl::new(&mut view.transaction, &database.storage, planner)?
+                        .execute(sql)
+                        .map(Outcome::done)
+                })
+            }
+        }
+    }
+
+    async fn change(
+        &self,
+        session: &mut Session,
+        (sql, change): (&Sql, &Change),
+        view: &mut View,
+        planner: &Planner,
+    ) -> Result<Outcome> {
+        let attached = match &change.query {
+            Some(query) => Some(
+                self.attach(session, &query_statement(query), view, Some(&change.table)).await?,
+            ),
+            None => None,
+        };
+        let parameters = session.parameters().to_vec();
+        let mut execution = Execution::new(
+            change,
+            Writer::new(&mut view.transaction, &view.database.storage, planner),
+            &parameters,
+        );
+        match sql {
+            Sql::Insert(insert) => execution.has_column_list = !insert.columns.is_empty(),
+            _ if Clauses::of(sql).is_some_and(|it| it.has_other_tables()) => {
+                execution.seen = Some(std::collections::HashSet::new());
+            }
+            _ => {}
+        }
+        match &attached {
+            Some(attached) => Box::pin(session.run(&attached.statement, &mut execution)).await?,
+            None => execution.insert_values()?,
+        }
+        execution.finish()
+    }
+
+    /// Runs a command that changes the catalog.
+    pub(super) async fn define(
+        &self,
+        session: &mut Session,
+        command: &Command,
+        rights: &Rights,
+    ) -> Result<Outcome> {
+        let (planner, state) =
+            (self.databases.planner(&session.time_zone().into())?, &mut *self.state.lock().await);
+        if let Command::CreateModel(_, create) = command {
+            self.prepare_creation(session, state, create).await?;
+        }
+        let mut attempts = Attempts::new(self, state);
+        loop {
+            let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
+            let result = view.define(command, &planner, rights).await;
+            if let Some(tag) = attempts.end(view, result).await? {
+                return Ok(Outcome::done(tag));
+            }
+        }
+    }
+
+    pub(super) async fn copy_file(
+        &self,
+        session: &Session,
+        copy: &CopyFrom,
+        rights: &Rights,
+    ) -> Result<Outcome> {
+        let input: Box<dyn std::io::Read + Send> = match &copy.file {
+            _ if self.interface == Interface::Server => {
+                return Err(fail("42501", "this server does not read files")
+                    .hint("use \\copy in psql, or `pyralog sql`"));
+            }
+            None => Box::new(std::io::stdin()),
+            Some(path) => {
+                let file = std::fs::OpenOptions::new().read(true).open(path);
+                Box::new(file.map_err(|error| {
+                    fail("58P01", format!("cannot read {}: {error}", path.display()))
+                })?)
+            }
+        };
+        self.copy(copy, &mut CopyFile(input), &session.time_zone().into(), rights).await
+    }
+
+    /// Loads rows into a table, all or none.
+    ///
+    /// # Errors
+    /// Fails like [`Connection::run`]. It is not retried after a conflict, because its input is gone.
+    pub async fn copy(
+        &self,
+        copy: &CopyFrom,
+        input: &mut impl CopyInput,
+        time_zone: &Arc<str>,
+        rights: &Rights,
+    ) -> Result<Outcome> {
+        let (planner, state) = (self.databases.planner(time_zone)?, &mut *self.state.lock().await);
+        let mut attempts = Attempts::new(self, state);
+        attempts.is_single = true;
+        let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
+        let result = view.copy(copy, input, &planner, rights).await;
+        attempts.end(view, result).await?.ok_or_else(crate::error::conflict)
+    }
+}
+
+/// What to do with a statement that concerns no table of a database.
+enum Outside {
+    Engine(Box<Sql>),
+    /// The statement has no effect, and this command tag.
+    Nothing(&'static str),
+}
+
+impl Change {
+    fn insert(table: &Arc<Table>, slots: Vec<usize>) -> Self {
+        Self {
+            table: Arc::clone(table),
+            action: Action::Insert(slots, None),
+            values: Vec::new(),
+            lookup: None,
+            query: None,
+            returning: None,
+        }
+    }
+}
+
+impl View {
+    async fn define(
+        &mut self,
+        command: &Command,
+        planner: &Planner,
+        rights: &Rights,
+    ) -> Result<&'static str> {
+        let database = &self.database;
+        database.require(rights, Permission::Manage)?;
+        let mut ddl = Ddl::new(&mut self.transaction, &database.storage, planner)?;
+        let (table, feed) =
+            match command {
+                Command::CreateModel(model, create) => {
+                    return ddl.create_table(create, *model, None).map(|_| "CREATE TABLE");
+                }
+                Command::CreateFeed(table, log) => (
+                    table,
+                    Some(log.clone().unwrap_or_else(|| {
+                        format!("{}.{}.changes", database.name, last_name(table))
+                    })),
+                ),
+                Command::DropFeed(table) => (table, None),
+                _ => unreachable!("the other commands do not change the catalog"),
+            };
+        let table = self.transaction.table(&table_name(table)?)?;
+        match (&table.feed, &feed) {
+            (Some(log), Some(_)) => {
+                return Err(fail(
+                    "42710",
+                    format!("`{}` already has the feed `{log}`", table.name),
+                ));
+            }
+            (None, None) => return Err(fail("42704", format!("`{}` has no feed", table.name))),
+            (None, Some(log)) => {
+                rights.require(Permission::Manage, pyralog_client::Scope::Log, log)?;
+                create_feed_log(&database.storage, log).await?;
+            }
+            (Some(_), None) => {}
+        }
+        let tag = if feed.is_some() { "CREATE CHANGEFEED" } else { "DROP CHANGEFEED" };
+        self.transaction.save_table(Table { feed, ..(*table).clone() }).map(|_| tag)
+    }
+
+    async fn copy(
+        &mut self,
+        copy: &CopyFrom,
+        input: &mut impl CopyInput,
+        planner: &Planner,
+        rights: &Rights,
+    ) -> Result<Outcome> {
+        let table = self.transaction.table(&table_name(&copy.table)?)?;
+        self.database.authorize(rights, &table, &[Privilege::Insert])?;
+        let mut slots = listed_slots(&table, copy.columns.iter().map(name))?;
+        let is_computed =
+            |slot: &usize| matches!(table.columns[*slot].fill, Fill::Generated(_) | Fill::Version);
+        if let Some(slot) = slots.iter().find(|slot| is_computed(slot) && !copy.columns.is_empty())
+        {
+            crate::change::check_writable(&table, *slot, &DataType::Utf8)
+                .map_err(|failure| failure.with_sqlstate("42P10"))?;
+        }
+        slots.retain(|slot| !is_computed(slot));
+        input.start(slots.len()).await?;
+        let (mut parser, change) =
+            (CopyParser::new(copy.format.clone(), slots.len()), Change::insert(&table, slots));
+        let mut execution = Execution::new(
+            &change,
+            Writer::new(&mut self.transaction, &self.database.storage, planner),
+            &[],
+        );
+        loop {
+            let piece = input.next().await?;
+            if let Some(columns) = parser.push(piece.as_deref())? {
+                pyralog_engine::bridge::run_blocking(|| {
+                    execution.insert_columns(&columns, columns[0].len())
+                })?;
+            }
+            if piece.is_none() {
+                return Ok(Outcome { command: "COPY", ..execution.finish()? });
+            }
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayBuilder as _, ArrayRef, BinaryBuilder, StringArray};
+use datafusion::sql::sqlparser::ast::{Ident, ObjectName};
+
+use crate::error::{Result, fail, too_large};
+use crate::limits::{BATCH_BYTES, BATCH_ROWS, COPY_LINE_BYTES_MAX};
+
+/// A `COPY … FROM` statement.
+#[derive(Clone, Debug)]
+pub struct CopyFrom {
+    pub(crate) table: ObjectName,
+    pub(crate) columns: Vec<Ident>,
+    /// The file to read, or `None` for the client's data.
+    pub file: Option<PathBuf>,
+    pub(crate) format: CopyFormat,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct CopyFormat {
+    /// The quote and the escape character of CSV, or `None` for the text format.
+    pub(crate) quoting: Option<(u8, u8)>,
+    pub(crate) delimiter: u8,
+    pub(crate) null: String,
+    pub(crate) has_header: bool,
+}
+
+/// A parser that receives its input in arbitrary pieces.
+pub(crate) struct CopyParser {
+    format: CopyFormat,
+    /// The input after the last complete line.
+    rest: Vec<u8>,
+    columns: Vec<BinaryBuilder>,
+    bytes: usize,
+    field: Vec<u8>,
+    /// The number of records so far, including the header.
+    pub(crate) records: u64,
+    has_ended: bool,
+}
+
+impl CopyParser {
+    pub(crate) fn new(format: CopyFormat, width: usize) -> Self {
+        let columns = (0..width).map(|_| BinaryBuilder::new()).collect();
+        Self {
+            format,
+            rest: Vec::new(),
+            columns,
+            bytes: 0,
+            field: Vec::new(),
+            records: 0,
+            has_ended: false,
+        }
+    }
+
+    /// Parses a piece of input, or the end of the input for `None`. Returns a batch of text columns when one is full.
+    pub(crate) fn push(&mut self, piece: Option<&[u8]>) -> Result<Option<Vec<ArrayRef>>> {
+        let mut input = std::mem::take(&mut self.rest);
+        input.extend_from_slice(piece.unwrap_or_default());
+        let mut rest = &input[..];
+        while let Some(len) = self.line_length(rest) {
+            self.line(&rest[..len])?;
+            rest = &rest[len + 1..];
+        }
+        if rest.len() > COPY_LINE_BYTES_MAX {
+            return Err(too_large(format!(
+                "record {} exceeds {COPY_LINE_BYTES_MAX} bytes, or has an unclosed quote",
+                self.records + 1
+            )));
+        }
+        if piece.is_none() && !rest.is_empty() {
+            self.line(rest)?;
+        }
+        input.drain(..input.len() - rest.len());
+        self.rest = input;
+        let rows = self.columns.first().map_or(0, BinaryBuilder::len);
+        if rows == 0 || piece.is_some() && rows < BATCH_ROWS && self.bytes < BATCH_BYTES {
+            return Ok(None);
+        }
+        self.bytes = 0;
+        let invalid = |_| {
+            fail("22021", format!("the input up to record {} is not valid UTF-8", self.records))
+                .hint("convert the file with iconv")
+        };
+        let text = |column: &mut BinaryBuilder| {
+            StringArray::try_from_binary(column.finish()).map(|it| Arc::new(it) as ArrayRef)
+        };
+        self.columns
+            .iter_mut()
+            .map(text)
+            .collect::<std::result::Result<_, _>>()
+            .map(Some)
+            .map_err(invalid)
+    }
+
+    /// Returns the position of the first line break that is not within quotes.
+    fn line_length(&self, input: &[u8]) -> Option<usize> {
+        let Some((quote, escape)) = self.format.quoting else {
+            return memchr::memchr(b'\n', input);
+        };
+        let (mut is_quoted, mut escaped) = (false, usize::MAX);
+        memchr::memchr3_iter(b'\n', quote, escape, input).find(|&at| {
+            match input[at] {
+                b'\n' => return !is_quoted,
+                _ if at == escaped => {}
+                byte if byte == quote => is_quoted = !is_quoted,
+                _ if is_quoted => escaped = at + 1,
+                _ => {}
+            }
+            false
+        })
+    }
+
+    fn line(&mut self, line: &[u8]) -> Result<()> {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let line =
+            line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.records == 0).unwrap_or(line);
+        self.records += 1;
+        self.has_ended |=
+            line == b"\\." && (self.format.quoting.is_none() || self.columns.len() > 1);
+        let is_blank = line.is_empty() && self.columns.len() > 1;
+        if self.has_ended || is_blank || self.format.has_header && self.records == 1 {
+            return Ok(());
+        }
+        self.bytes += line.len();
+        let (mut rest, width, record) = (Some(line), self.columns.len(), self.records);
+        let malformed = |problem: &str| {
+            fail("22P04", format!("record {record} has {problem}"))
+                .hint("check FORMAT, DELIMITER and the column list")
+        };
+        for column in &mut self.columns {
+            let text = rest.ok_or_else(|| malformed(&format!("fewer than {width} fields")))?;
+            let (len, value) = self
+                .format
+                .field(text, &mut self.field)
+                .ok_or_else(|| malformed("an unclosed quote"))?;
+            column.append_option((text[..len] != *self.format.null.as_bytes()).then_some(value));
+            rest = text.get(len + 1..);
+        }
+        rest.map_or(Ok(()), |_| Err(malformed(&format!("more than {width} fields"))))
+    }
+}
+
+impl CopyFormat {
+    /// Returns the length of the first field of `text` and its value, which is in `buffer` if it had to be decoded.
+    fn field<'a>(&self, text: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<(usize, &'a [u8])> {
+        let special = self.quoting.map_or(b'\\', |(quote, _)| quote);
+        let mut at = memchr::memchr2(self.delimiter, special, text).unwrap_or(text.len());
+        if text.get(at) != Some(&special) {
+            return Some((at, &text[..at]));
+        }
+        buffer.clear();
+        buffer.extend_from_slice(&text[..at]);
+        let mut is_quoted = false;
+        while let Some(&byte) = text.get(at).filter(|byte| is_quoted || **byte != self.delimiter) {
+            at += 1;
+            match (self.quoting, text.get(at)) {
+                (None, Some(_)) if byte == b'\\' => at += unescape(&text[at..], buffer),
+                (Some((quote, escape)), Some(&next))
+                    if is_quoted && byte == escape && (next == quote || next == escape) =>
+                {
+                    buffer.push(next);
+                    at += 1;
+                }
+                (Some((quote, _)), _) if byte == quote => is_quoted = !is_quoted,
+                _ => buffer.push(byte),
+            }
+        }
+        (!is_quoted).then_some((at, buffer))
+    }
+}
+
+/// Decodes what follows a backslash, and returns its length.
+fn unescape(text: &[u8], out: &mut Vec<u8>) -> usize {
+    let number = |digits: &[u8], radix: u32| {
+        let digits = digits
+            .iter()
+            .map_while(|it| char::from(*it).to_digit(radix))
+            .take(if radix == 8 { 3 } else { 2 });
+        digits.fold((0, 0), |(value, len), digit| (value * radix + digit, len + 1))
+    };
+    let (value, len) = match text[0] {
+        b'0'..=b'7' => number(text, 8),
+        b'x' if let (value, len @ 1..) = number(&text[1..], 16) => (value, len + 1),
+        letter => (
+            b"btnvfr".iter().zip(8..).find(|it| *it.0 == letter).map_or(letter.into(), |it| it.1),
+            1,
+        ),
+    };
+    out.push(value.to_le_bytes()[0]);
+    len
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::array::AsArray as _;
+    use quickcheck::quickcheck;
+
+    use super::*;
+
+    fn parse(is_csv: bool, input: &[u8], piece: usize) -> Result<Vec<Option<String>>> {
+        let (quoting, null) = if is_csv { (Some((b'"', b'"')), "") } else { (None, "\\N") };
+        let mut parser = CopyParser::new(
+            CopyFormat { quoting, delimiter: b',', null: null.into(), has_header: false },
+            2,
+        );
+        input.chunks(piece).try_for_each(|piece| parser.push(Some(piece)).map(drop))?;
+        let columns = parser.push(None)?.unwrap_or_default();
+        Ok(columns
+            .iter()
+            .flat_map(|it| it.as_string::<i32>().iter().map(|it| it.map(str::to_owned)))
+            .collect())
+    }
+
+    #[test]
+    fn fields_are_decoded_as_in_postgresql() {
+        let expected =
+            |values: [Option<&str>; 4]| Ok(values.map(|it| it.map(str::to_owned)).to_vec());
+        assert_eq!(
+            parse(true, b"\xef\xbb\xbf\"a,\n\"\"\",\r\n\"\",x", 1),
+            expected([Some("a,\n\""), Some(""), None, Some("x")])
+        );
+        assert_eq!(
+            parse(false, b"\\N,\\\\N\n\\,\\t\\101\\x41,\n\\.\nz", 3),
+            expected([None, Some(",\tAA"), Some("\\N"), Some("")])
+        );
+    }
+
+    quickcheck! {
+        fn the_result_does_not_depend_on_the_pieces(is_csv: bool, picks: Vec<u8>) -> bool {
+            let input: Vec<u8> = picks.iter().map(|it| b"a,,\n\"\\Nx1"[usize::from(it % 9)]).collect();
+            parse(is_csv, &input, 1) == parse(is_csv, &input, usize::MAX)
+        }
+    }
+}

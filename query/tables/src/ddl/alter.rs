@@ -1,0 +1,246 @@
+//! `ALTER TABLE`.
+
+use std::sync::Arc;
+
+use datafusion::sql::sqlparser::ast::{
+    AlterColumnOperation, AlterTable, AlterTableOperation as Operation, DropBehavior, GeneratedAs,
+    RenameTableNameKind,
+};
+
+use super::define::{column_slots, stored_text};
+use super::{Ddl, depends};
+use crate::catalog::{Column, Fill, Index, Model, Table};
+use crate::column_type::ColumnType;
+use crate::dialect::{checked, name, parse_expression, table_name};
+use crate::error::{Result, fail, unsupported};
+use crate::expression::{Expression, Scope};
+
+impl Ddl<'_> {
+    pub(super) fn alter_table(&mut self, alter: &AlterTable) -> Result<()> {
+        let Some(mut table) = self.tables([&alter.name].into_iter(), alter.if_exists)?.pop() else {
+            return Ok(());
+        };
+        for operation in &alter.operations {
+            table = self.alter(&table, operation)?;
+        }
+        Ok(())
+    }
+
+    fn alter(&mut self, old: &Arc<Table>, operation: &Operation) -> Result<Arc<Table>> {
+        let (mut table, mut converted) = ((**old).clone(), Vec::new());
+        let cascades = |behavior: &Option<DropBehavior>| *behavior == Some(DropBehavior::Cascade);
+        match operation {
+            Operation::AddColumn { if_not_exists: true, column_def, .. }
+                if old.find_slot(&name(&column_def.name)).is_some() => {}
+            Operation::AddColumn { column_def, .. } => {
+                self.add_definitions(&mut table, std::slice::from_ref(column_def), &[])?;
+            }
+            Operation::AddConstraint { constraint, .. } => {
+                self.add_constraint(&mut table, constraint)?;
+            }
+            Operation::DropConstraint { if_exists, name: constraint, drop_behavior } => {
+                let constraint = name(constraint);
+                if !*if_exists && !old.has_constraint(&constraint) {
+                    return Err(fail(
+                        "42704",
+                        format!("table `{}` has no constraint `{constraint}`", old.name),
+                    ));
+                }
+                table.checks.remove(&constraint);
+                table.foreign_keys.retain(|it| it.name != constraint);
+                self.remove_indexes(&mut table, cascades(drop_behavior), |it| {
+                    it.is_constraint && it.name.as_ref() == Some(&constraint)
+                })?;
+            }
+            Operation::DropColumn { column_names, if_exists, drop_behavior, .. } => {
+                for column in column_names
+                    .iter()
+                    .map(name)
+                    .filter(|it| !*if_exists || old.find_slot(it).is_some())
+                {
+                    self.drop_column(
+                        &mut table,
+                        alterable(old, &column)?,
+                        cascades(drop_behavior),
+                    )?;
+                }
+            }
+            Operation::RenameColumn { old_column_name, new_column_name } => {
+                rename_column(
+                    &mut table,
+                    alterable(old, &name(old_column_name))?,
+                    &name(new_column_name),
+                )?;
+            }
+            Operation::RenameTable {
+                table_name: RenameTableNameKind::To(new) | RenameTableNameKind::As(new),
+            } => {
+                return self.rename_table(old, &self.unused(table_name(new)?)?);
+            }
+            Operation::AlterColumn { column_name, op } => converted.extend(self.alter_column(
+                &mut table,
+                old.slot(&name(column_name))?,
+                op,
+            )?),
+            Operation::ClusterBy { exprs } => table.cluster_by = column_slots(old, exprs.iter())?,
+            Operation::DropClusteringKey => table.cluster_by.clear(),
+            other => return Err(unsupported(format!("ALTER TABLE … {other}"))),
+        }
+        self.redefine(Some(old), table, &converted)
+    }
+
+    /// Changes a column. For a change of type, returns the slot and the conversion of its values.
+    fn alter_column(
+        &self,
+        table: &mut Table,
+        slot: usize,
+        operation: &AlterColumnOperation,
+    ) -> Result<Option<(usize, Expression)>> {
+        let has_plain_fill =
+            matches!(table.columns[slot].fill, Fill::Null | Fill::Default(_) | Fill::Identity(_));
+        match operation {
+            AlterColumnOperation::SetNotNull => table.columns[slot].is_required = true,
+            AlterColumnOperation::DropNotNull if table.primary().slots.contains(&slot) => {
+                return Err(fail(
+                    "42P16",
+                    format!("the column `{}` is in the primary key", table.label(slot)),
+                ));
+            }
+            AlterColumnOperation::DropNotNull => table.columns[slot].is_required = false,
+            _ if !has_plain_fill
+                && !matches!(operation, AlterColumnOperation::SetDataType { using: None, .. }) =>
+            {
+                return Err(fail(
+                    "42601",
+                    format!("the column `{}` is generated", table.label(slot)),
+                ));
+            }
+            AlterColumnOperation::SetDefault { value } => {
+                table.columns[slot].fill = Fill::Default(value.to_string());
+            }
+            AlterColumnOperation::DropDefault => table.columns[slot].fill = Fill::Null,
+            AlterColumnOperation::AddGenerated { generated_as, sequence_options } => {
+                let options = sequence_options.as_deref().unwrap_or_default();
+                table.columns[slot].fill =
+                    self.identity(options, *generated_as == Some(GeneratedAs::Always))?;
+            }
+            AlterColumnOperation::SetDataType { data_type, using, .. } => {
+                let (column_type, label) = (ColumnType::from_sql(data_type)?, table.label(slot));
+                alterable(table, label)?;
+                let scope = Scope {
+                    planner: self.planner,
+                    tables: &[(&table.name, table)],
+                    parameters: &[],
+                };
+                let conversion = using
+                    .as_ref()
+                    .map_or_else(|| Ok(scope.column(slot)), |using| scope.plan(using))?;
+                column_type.accept(conversion.field.data_type())?;
+                table.columns[slot].column_type = column_type;
+                return Ok(Some((slot, conversion)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes some indexes. Foreign keys that need one of them are dropped if `cascades` is set.
+    pub(super) fn remove_indexes(
+        &mut self,
+        table: &mut Table,
+        cascades: bool,
+        matches: impl Fn(&Index) -> bool,
+    ) -> Result<()> {
+        if matches(table.primary()) {
+            if table.model != Model::Relational {
+                return Err(unsupported("dropping the key of a collection or keyspace"));
+            }
+            table.indexes[0] = Index::internal(Vec::new(), true);
+        }
+        table.indexes.retain(|index| !matches(index));
+        let is_lost = |slots: &[usize]| table.unique_index(slots).is_none();
+        self.drop_references(&table.name, cascades, is_lost)?;
+        let own: Vec<_> = table
+            .foreign_keys
+            .iter()
+            .filter(|it| it.parent == table.name && is_lost(&it.parent_slots))
+            .cloned()
+            .collect();
+        if let Some(key) = own.first().filter(|_| !cascades) {
+            return Err(depends(&key.name));
+        }
+        table.foreign_keys.retain(|key| !own.contains(key));
+        Ok(())
+    }
+
+    /// Drops a column, together with the constraints and indexes that use it.
+    fn drop_column(&mut self, table: &mut Table, slot: usize, cascades: bool) -> Result<()> {
+        let rules = self.transaction.table(&table.name)?.rules(self.planner)?;
+        let uses = |expression: &Expression| expression.slots().any(|it| it == slot);
+        for (other, fill) in rules.fills.iter().enumerate() {
+            if fill.as_ref().is_some_and(uses) && table.columns[other].fill != Fill::Dropped {
+                if let Some(name) = table.columns[other].name.as_ref().filter(|_| !cascades) {
+                    return Err(depends(name));
+                }
+                self.drop_column(table, other, cascades)?;
+            }
+        }
+        let checks =
+            self.transaction.table(&table.name)?.checks.clone().into_keys().zip(&rules.checks);
+        for (name, _) in checks.filter(|(_, check)| uses(check)) {
+            table.checks.remove(&name);
+        }
+        table.foreign_keys.retain(|key| !key.slots.contains(&slot));
+        table.cluster_by.retain(|it| *it != slot);
+        table.columns[slot] = Column {
+            name: None,
+            is_required: false,
+            fill: Fill::Dropped,
+            ..table.columns[slot].clone()
+        };
+        self.remove_indexes(table, cascades, |index| index.slots.contains(&slot))
+    }
+
+    fn rename_table(&mut self, old: &Table, name: &str) -> Result<Arc<Table>> {
+        self.transaction.remove_table(&old.name)?;
+        self.transaction.save_table(Table { name: name.to_owned(), ..old.clone() })?;
+        while let Some((child, key)) = self.transaction.catalog.references_to(&old.name).pop() {
+            let mut child = (*child).clone();
+            name.clone_into(&mut child.foreign_keys[key].parent);
+            self.transaction.save_table(child)?;
+        }
+        self.transaction.table(name)
+    }
+}
+
+/// Returns the slot of a column, unless the table's model needs the column as it is.
+fn alterable(table: &Table, column: &str) -> Result<usize> {
+    let fixed = match table.model {
+        Model::Relational => 0,
+        Model::Collection => Table::CONTENT_SLOT + 1,
+        Model::Keyspace => Table::EXPIRY_SLOT + 1,
+    };
+    let slot = table.slot(column)?;
+    if slot < fixed {
+        Err(unsupported(format!("changing the built-in column `{column}`")))
+    } else {
+        Ok(slot)
+    }
+}
+
+fn rename_column(table: &mut Table, slot: usize, new: &str) -> Result<()> {
+    if table.find_slot(&checked(new.to_owned())?).is_some() {
+        return Err(fail("42701", format!("table `{}` already has a column `{new}`", table.name)));
+    }
+    let old = table.clone();
+    let generated = table
+        .columns
+        .iter_mut()
+        .filter_map(|it| if let Fill::Generated(sql) = &mut it.fill { Some(sql) } else { None });
+    for sql in generated.chain(table.checks.values_mut()) {
+        *sql = stored_text(&old, &parse_expression(sql)?, |it| {
+            if it == old.label(slot) { new.to_owned() } else { it }
+        });
+    }
+    table.columns[slot].name = Some(new.to_owned());
+    Ok(())
+}

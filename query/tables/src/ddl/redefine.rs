@@ -1,0 +1,172 @@
+//! Replaces the definition of a table, and brings its rows and indexes in line with it.
+//!
+//! A change that affects the rows writes them again under new ids. Any other change reads the rows only if it adds an index
+//! or a constraint.
+
+use std::sync::Arc;
+
+use super::Ddl;
+use crate::access::Access;
+use crate::catalog::{Column, Fill, Index, Table};
+use crate::cell::StorageId;
+use crate::column_type::ColumnType;
+use crate::error::{Result, fail};
+use crate::expression::Expression;
+use crate::rows::batches;
+use crate::storage::Isolation;
+
+impl Ddl<'_> {
+    /// Saves a table. `converted` has the expressions over the old rows that give the new values of some slots.
+    pub(super) fn redefine(
+        &mut self,
+        old: Option<&Arc<Table>>,
+        mut table: Table,
+        converted: &[(usize, Expression)],
+    ) -> Result<Arc<Table>> {
+        self.add_internals(&mut table)?;
+        let added = old.map_or(&[][..], |old| &table.columns[old.columns.len()..]);
+        let rewrites = !converted.is_empty()
+            || table.primary().id == StorageId::CATALOG
+            || added.iter().any(|it| it.fill != Fill::Null);
+        for index in
+            table.indexes.iter_mut().filter(|index| rewrites || index.id == StorageId::CATALOG)
+        {
+            index.id = self.new_id()?;
+        }
+        let table = self.transaction.save_table(table)?;
+        table.rules(self.planner)?;
+        self.check_key_types(&table)?;
+        let Some(old) = old else { return Ok(table) };
+        for index in
+            old.indexes.iter().filter(|index| table.indexes.iter().all(|it| it.id != index.id))
+        {
+            self.discard(index.id)?;
+        }
+        if rewrites {
+            self.rewrite(old, &table, converted)?;
+        } else {
+            self.validate(old, &table)?;
+        }
+        for (child, _) in self
+            .transaction
+            .catalog
+            .references_to(&table.name)
+            .iter()
+            .filter(|_| !converted.is_empty())
+        {
+            self.check_key_types(child)?;
+            self.validate(&Table { foreign_keys: Vec::new(), ..(**child).clone() }, child)?;
+        }
+        Ok(table)
+    }
+
+    /// Adds the row ids of a table without a primary key, and an index for each foreign key. Removes the internal columns and
+    /// indexes that are no longer needed.
+    fn add_internals(&self, table: &mut Table) -> Result<()> {
+        if table.primary().slots.is_empty() {
+            let fill = self.identity(&[], true)?;
+            table.indexes[0].slots = vec![table.add_column(Column {
+                name: None,
+                column_type: ColumnType::BigInt,
+                is_required: false,
+                fill,
+            })?];
+        }
+        let (declared, internal): (Vec<_>, Vec<_>) =
+            table.indexes.drain(..).partition(|it| it.name.is_some() || it.is_unique);
+        table.indexes = declared;
+        for key in &table.foreign_keys {
+            if !table.indexes.iter().any(|index| index.slots.starts_with(&key.slots)) {
+                let existing = internal.iter().find(|index| index.slots == key.slots).cloned();
+                table
+                    .indexes
+                    .push(existing.unwrap_or_else(|| Index::internal(key.slots.clone(), false)));
+            }
+        }
+        for (slot, column) in table.columns.iter_mut().enumerate() {
+            if column.name.is_none()
+                && !table.indexes.iter().any(|index| index.slots.contains(&slot))
+            {
+                column.fill = Fill::Dropped;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_key_types(&self, table: &Table) -> Result<()> {
+        for key in &table.foreign_keys {
+            let parent = self.transaction.table(&key.parent)?;
+            for (own, other) in key.slots.iter().zip(&key.parent_slots) {
+                let (own, other) =
+                    (table.columns[*own].column_type, parent.columns[*other].column_type);
+                if !own.has_cells_of(other) {
+                    return Err(fail(
+                        "42804",
+                        format!("the foreign key `{}` cannot compare {own} with {other}", key.name),
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn rewrite(
+        &mut self,
+        old: &Arc<Table>,
+        table: &Arc<Table>,
+        converted: &[(usize, Expression)],
+    ) -> Result<()> {
+        let entries = Access::all(old).read(self.transaction, old, Isolation::Serializable);
+        let mut writer = self.writer();
+        for batch in batches(entries) {
+            let (_, rows) = batch?;
+            let conversions = converted
+                .iter()
+                .map(|(slot, it)| Ok((*slot, it.evaluate(writer.inputs().on(&rows))?)));
+            let defaults = (old.columns.len()..table.columns.len())
+                .map(|slot| Ok((slot, writer.defaults(table, slot, rows.len())?)));
+            let values = conversions.chain(defaults).collect::<Result<_>>()?;
+            writer
+                .changed_rows(table, &rows, values)?
+                .iter()
+                .try_for_each(|row| writer.store(table, None, Some(row)))?;
+        }
+        writer.finish()
+    }
+
+    /// Builds the indexes that `old` lacks, and checks the rows if it lacks a constraint.
+    fn validate(&mut self, old: &Table, table: &Arc<Table>) -> Result<()> {
+        let indexes: Vec<_> = table
+            .indexes
+            .iter()
+            .filter(|index| old.indexes.iter().all(|it| it.id != index.id))
+            .collect();
+        let is_new_required = |(slot, column): (usize, &Column)| {
+            column.is_required && old.columns.get(slot).is_none_or(|it| !it.is_required)
+        };
+        let has_checks = table.checks.len() > old.checks.len()
+            || table.columns.iter().enumerate().any(is_new_required);
+        let has_keys = table.foreign_keys.len() > old.foreign_keys.len();
+        if indexes.is_empty() && !has_checks && !has_keys {
+            return Ok(());
+        }
+        let (rules, entries) = (
+            table.rules(self.planner)?,
+            Access::all(table).read(self.transaction, table, Isolation::Serializable),
+        );
+        let mut writer = self.writer();
+        for batch in batches(entries) {
+            let (_, rows) = batch?;
+            rules.check(table, writer.inputs().on(&rows))?;
+            for row in &rows {
+                indexes
+                    .iter()
+                    .try_for_each(|index| writer.store_entry(table, index, None, Some(row)))?;
+                if has_keys {
+                    writer.check_references(table, None, row)?;
+                }
+            }
+        }
+        writer.finish()
+    }
+}

@@ -1,0 +1,50 @@
+//! Failures with the SQLSTATE codes that `PostgreSQL` uses for them.
+
+use std::fmt::Display;
+
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::DataFusionError;
+use pyralog_engine::failure::{Failure, Status};
+
+pub(crate) type Result<T> = std::result::Result<T, Failure>;
+
+const SERIALIZATION_FAILURE: &str = "40001";
+
+/// Returns a failure whose exit status follows from the class of its code.
+pub(crate) fn fail(code: &str, message: impl Into<String>) -> Failure {
+    let status = match &code[..2] {
+        "0A" | "25" | "2B" | "3B" | "3D" | "42" => Status::Usage,
+        "08" => Status::Unavailable,
+        "40" => Status::ConditionFailed,
+        _ => Status::Failure,
+    };
+    Failure::new(status, message).with_sqlstate(code)
+}
+
+pub(crate) fn unsupported(feature: impl Display) -> Failure {
+    fail("0A000", format!("{feature} is not supported"))
+}
+
+pub(crate) fn too_large(message: impl Into<String>) -> Failure {
+    fail("54000", message)
+}
+
+pub(crate) fn conflict() -> Failure {
+    fail(SERIALIZATION_FAILURE, "could not serialize access due to a concurrent transaction")
+        .hint("run the transaction again")
+}
+
+pub(crate) fn is_conflict(failure: &Failure) -> bool {
+    failure.sqlstate() == Some(SERIALIZATION_FAILURE)
+}
+
+/// Converts an error of the local files.
+pub(crate) fn storage(error: impl Display) -> Failure {
+    fail("58030", format!("cannot use the local files of the database: {error}")).hint(
+        "they are a cache: stop the query program, and delete `databases` in its cache directory",
+    )
+}
+
+pub(crate) fn arrow(error: ArrowError) -> Failure {
+    DataFusionError::from(error).into()
+}

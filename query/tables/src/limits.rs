@@ -1,0 +1,135 @@
+//! The limits of databases, each with its unit and derivation.
+
+use std::time::Duration;
+
+/// Bytes of an encoded row. It is the value of one record.
+pub const ROW_BYTES_MAX: usize = 4 << 20;
+
+/// Bytes of a primary key or an index entry. `PostgreSQL` allows 2,704.
+pub const KEY_BYTES_MAX: usize = 8 << 10;
+
+/// Columns of a table, including dropped ones. `PostgreSQL` has the same limit.
+pub const COLUMNS_MAX: usize = 1600;
+
+/// Bytes of the name of a database, table, column or constraint. The log of a database or feed must also have a valid name.
+pub const NAME_BYTES_MAX: usize = 100;
+
+/// Tables of a database. Every change to a table reloads all definitions.
+pub const TABLES_MAX: usize = 10_000;
+
+/// Bytes of changes in one conditional append: a batch of 8 MiB, less a margin. A larger transaction uses several appends.
+pub const APPEND_BYTES_MAX: u64 = 7 << 20;
+
+/// Bytes that each change counts for in addition to its key and value. It covers the entry in a batch and in a map.
+pub const CHANGE_OVERHEAD_BYTES: u64 = 48;
+
+/// Bytes of changes that a transaction keeps in memory. Further changes spill to disk.
+pub const BUFFERED_BYTES_MAX: u64 = 32 << 20;
+
+/// Bytes of changes in a transaction. The log must receive them within [`LARGE_COMMIT_TIME_MAX`], which needs 75 MB/s.
+pub const TRANSACTION_BYTES_MAX: u64 = 64 << 30;
+
+/// The duration of a transaction. Until it ends, it keeps old row versions on disk.
+pub const TRANSACTION_TIME_MAX: Duration = Duration::from_hours(1);
+
+/// The time for the appends of a large transaction, which is the longest that the log server allows.
+pub const LARGE_COMMIT_TIME_MAX: Duration = Duration::from_mins(15);
+
+/// The time without progress after which another writer aborts a large commit. It exceeds a failover of the log.
+pub const STALLED_COMMIT_TIME: Duration = Duration::from_secs(15);
+
+/// The time for which a commit with an unknown outcome is resolved, before it is reported as uncertain.
+pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// The time for which a single statement is retried after conflicts.
+pub const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// The conflicts after which a single statement makes the other writers of its process wait.
+pub const SHARED_ATTEMPTS_MAX: u32 = 3;
+
+/// Commits that wait for an append: one for each possible connection.
+pub const WAITING_COMMITS_MAX: usize = 1024;
+
+/// Keys of one table or index that a transaction remembers having read. Beyond it, the whole table counts as read.
+pub const READ_KEYS_MAX: usize = 100_000;
+
+/// Key ranges of one table or index that a transaction remembers. Validation compares each change with all of them.
+pub const READ_RANGES_MAX: usize = 1000;
+
+/// Bytes of changes that the savepoints of a transaction may hold copies of.
+pub const SAVEPOINT_BYTES_MAX: u64 = 256 << 20;
+
+/// Foreign key values that a statement or transaction still has to check or cascade, at about 100 bytes each.
+pub const PENDING_REFERENCES_MAX: usize = 4_000_000;
+
+/// Rows that a point statement reads on the connection's thread, in about a millisecond.
+pub const POINT_ROWS_MAX: usize = 1024;
+
+/// Key ranges of one index scan, such as the elements of an `IN` list.
+pub const SCAN_RANGES_MAX: usize = 65_536;
+
+/// Rows of a batch.
+pub const BATCH_ROWS: usize = 4096;
+
+/// Bytes after which a batch of rows ends.
+pub const BATCH_BYTES: usize = 4 << 20;
+
+/// Bytes of a `RETURNING` result, which is held until the statement has succeeded.
+pub const RETURNED_BYTES_MAX: usize = 256 << 20;
+
+/// Bytes of a line of `COPY` input. Escapes can double the size of a row.
+pub const COPY_LINE_BYTES_MAX: usize = 2 * ROW_BYTES_MAX + 1024;
+
+/// Cached statement plans of a database. Applications have a few hundred statements.
+pub const PLANS_MAX: usize = 1024;
+
+/// Time zones for which a planner is cached.
+pub const PLANNERS_MAX: usize = 64;
+
+/// Savepoints of a transaction. Applications nest a few, but JDBC's `autosave` creates one per statement.
+pub const SAVEPOINTS_MAX: usize = 1024;
+
+/// Bytes of a statement whose plan is cached.
+pub const PLAN_SQL_BYTES_MAX: usize = 8 << 10;
+
+/// Identity values that a process reserves at once. Unused values are lost when it ends.
+pub const SEQUENCE_BLOCK_MAX: i64 = 1 << 16;
+
+/// Rows from which a table gets a Parquet file. A smaller table is scanned in a few milliseconds without one.
+pub const COLUMNAR_ROWS_MIN: u64 = 65_536;
+
+/// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
+pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
+
+/// Rows of a row group of a Parquet file, which is the unit that a scan skips or assigns to a thread.
+pub const COLUMNAR_GROUP_ROWS: usize = 262_144;
+
+/// Bytes after which a row group ends. The writer holds it in memory.
+pub const COLUMNAR_GROUP_BYTES: usize = 64 << 20;
+
+/// Bytes of the LSM tree's block cache.
+pub const BLOCK_CACHE_BYTES: u64 = 128 << 20;
+
+/// Bytes of a memtable of the LSM tree. A process that starts replays up to this much of the journal.
+pub const MEMTABLE_BYTES: u64 = 16 << 20;
+
+/// Processes on one host that can have a database open. Each has its own copy of the LSM tree.
+pub const STORES_MAX: usize = 64;
+
+/// The default time for which `AS OF` can read earlier states.
+pub const HISTORY_DEFAULT: Duration = Duration::from_hours(1);
+
+/// The longest history, which keeps its arithmetic far from overflow.
+pub const HISTORY_MAX: Duration = Duration::from_hours(10 * 366 * 24);
+
+/// Keys that one step of background cleaning removes.
+pub const SWEEP_KEYS: usize = 16_384;
+
+/// The interval at which a query server relays change feeds, if no commit of its own does so earlier.
+pub const RELAY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The interval at which a query server removes dropped tables, expired keys and old history.
+pub const SWEEP_PAUSE: Duration = Duration::from_secs(20);
+
+const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
+const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

@@ -1,0 +1,184 @@
+//! Background work: relays change feeds, and removes dropped tables, expired keys and old history.
+
+use std::sync::Arc;
+
+use pyralog_engine::failure::Failure;
+use tokio::time::{sleep, timeout};
+
+use crate::access::Access;
+use crate::catalog::Model;
+use crate::cell::StorageId;
+use crate::databases::{Databases, LOG_PREFIX, OpenDatabase};
+use crate::error::{Result, is_conflict};
+use crate::feed;
+use crate::limits::{RELAY_PAUSE, SWEEP_KEYS, SWEEP_PAUSE, TRANSACTION_TIME_MAX};
+use crate::storage::{Isolation, Transaction};
+use crate::writer::Writer;
+
+impl Databases {
+    /// Maintains all databases of the cluster until the future is dropped. Several processes may do so at once. `warn`
+    /// receives the failures that a retry may not cure.
+    pub async fn maintain(self: Arc<Self>, warn: impl Fn(&str, &Failure)) {
+        let report = |database: &Arc<OpenDatabase>, failure: Failure| {
+            let is_transient = is_conflict(&failure)
+                || failure.status() == pyralog_engine::failure::Status::Unavailable;
+            if !self.close_if_gone(database, &failure) && !is_transient {
+                warn(&database.name, &failure);
+            }
+        };
+        let relays = async {
+            loop {
+                timeout(RELAY_PAUSE, self.events.notified()).await.ok(); // The timeout covers the commits of other processes.
+                for database in self.open.read(Clone::clone).values() {
+                    database.relay().await.ok(); // The sweep reports a lasting failure.
+                }
+            }
+        };
+        let sweeps = async {
+            loop {
+                self.open_all().await.ok(); // Statements report why a database cannot be opened.
+                for database in self.open.read(Clone::clone).values() {
+                    Box::pin(self.sweep(database))
+                        .await
+                        .unwrap_or_else(|failure| report(database, failure));
+                }
+                sleep(SWEEP_PAUSE).await;
+            }
+        };
+        tokio::join!(relays, sweeps);
+    }
+
+    /// Relays the change events of the open databases and closes them. A process calls this before it exits.
+    ///
+    /// # Errors
+    /// Fails if a feed cannot be written. Its events stay in the database.
+    pub async fn close(&self) -> Result<()> {
+        let mut open = std::collections::BTreeMap::new();
+        self.open.change(|all| open = std::mem::take(all));
+        for database in open.values() {
+            database.relay().await?;
+            database.storage.follower.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the names of all databases that this process can see.
+    ///
+    /// # Errors
+    /// Fails if the log server is unavailable.
+    pub async fn names(&self) -> Result<Vec<String>> {
+        let logs = Arc::clone(&self.account).client().await?.0.list_logs(LOG_PREFIX).await?;
+        Ok(logs
+            .into_iter()
+            .filter_map(|log| Some(log.name.strip_prefix(LOG_PREFIX)?.to_owned()))
+            .collect())
+    }
+
+    /// Opens every database, and removes the local files of deleted ones.
+    async fn open_all(self: &Arc<Self>) -> Result<()> {
+        let folders: Vec<_> =
+            std::fs::read_dir(self.folder()).into_iter().flatten().flatten().collect();
+        let (client, rights) = Arc::clone(&self.account).client().await?;
+        let (logs, cluster) =
+            (client.list_logs(LOG_PREFIX).await?, format!("{:x}-", client.server().cluster));
+        let sees_all = rights.allow(
+            pyralog_client::Permission::Read,
+            pyralog_client::Scope::Log,
+            &format!("{LOG_PREFIX}*"),
+        );
+        for folder in folders.iter().filter(|_| sees_all) {
+            let name = folder.file_name();
+            if name
+                .to_string_lossy()
+                .strip_prefix(&cluster)
+                .is_some_and(|id| logs.iter().all(|log| log.id.to_string() != id))
+            {
+                std::fs::remove_dir_all(folder.path()).ok(); // The next sweep tries again.
+            }
+        }
+        for log in &logs {
+            self.find(&log.name[LOG_PREFIX.len()..]).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes what a database no longer needs.
+    pub(crate) async fn sweep(&self, database: &OpenDatabase) -> Result<()> {
+        let (storage, planner) = (&database.storage, self.planner(&"UTC".into())?);
+        let (latest, kept) = (
+            storage.follower.snapshot().await?,
+            database.history().await?.max(TRANSACTION_TIME_MAX),
+        );
+        let oldest_us = u128::try_from(storage.follower.client.now().get())
+            .unwrap_or(0)
+            .saturating_sub(kept.as_micros());
+        let horizon = latest.offset_at(oldest_us.try_into().unwrap_or(0))?.unwrap_or(0);
+        database.columnar.keep_current(&latest, horizon);
+        storage.follower.forget(horizon).await?;
+        for id in latest.scan(StorageId::GARBAGE.range()).collect::<Result<Vec<_>>>()? {
+            let (marker, mut rest) = (
+                id.0,
+                StorageId::of(&id.1)
+                    .map(|id| latest.scan(id.range()))
+                    .into_iter()
+                    .flatten()
+                    .peekable(),
+            );
+            let mut is_done = false;
+            while !is_done {
+                let mut transaction = storage.begin(Isolation::Snapshot).await?;
+                if transaction.peek(&marker)?.is_none() {
+                    break;
+                }
+                rest.by_ref()
+                    .take(SWEEP_KEYS)
+                    .try_for_each(|entry| transaction.delete(&entry?.0))?;
+                is_done = rest.peek().is_none();
+                if is_done {
+                    transaction.delete(&marker)?;
+                }
+                storage.commit(transaction).await?;
+            }
+        }
+        for table in latest.catalog.tables.values().filter(|table| table.model == Model::Keyspace) {
+            let mut transaction = storage.begin(Isolation::Snapshot).await?;
+            let (table, now_us) = (transaction.table(&table.name)?, transaction.time_us);
+            let all = Access::all(&table).peek(
+                &Transaction::new(Arc::clone(&transaction.snapshot), Isolation::Snapshot, i64::MIN),
+                &table,
+            );
+            let expired = all.filter(|entry| {
+                !entry.as_ref().is_ok_and(|(_, row)| !table.has_expired(row, now_us))
+            });
+            let mut writer = Writer::new(&mut transaction, storage, &planner);
+            pyralog_engine::bridge::run_blocking(|| {
+                expired
+                    .take(64 * SWEEP_KEYS)
+                    .try_for_each(|it| writer.replace(&table, Some(&it?.1), None))
+            })?;
+            writer.finish()?;
+            storage.commit(transaction).await?;
+        }
+        database.relay().await
+    }
+}
+
+impl OpenDatabase {
+    async fn relay(&self) -> Result<()> {
+        let mut position = self.relayed.lock().await;
+        let latest = self.storage.follower.latest();
+        let has_feeds = latest.catalog.tables.values().any(|table| table.feed.is_some());
+        if has_feeds
+            || latest
+                .scan(
+                    crate::cell::at(StorageId::OUTBOX.key(), *position)
+                        ..StorageId::OUTBOX.range().end,
+                )
+                .next()
+                .is_some()
+        {
+            *position = Box::pin(feed::relay(&self.storage, *position)).await?;
+        }
+        Ok(())
+    }
+}

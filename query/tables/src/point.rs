@@ -1,0 +1,280 @@
+//! Point statements: those that reach a few rows of one table through an index. They run without the engine's optimizer,
+//! from plans that are cached by the shape of the statement.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, LimitClause, Query, SelectItem, SetExpr, Statement as Sql, Value,
+    visit_expressions,
+};
+use pyralog_engine::bridge::SharedCell;
+
+use crate::catalog::Table;
+use crate::change::{Change, Clauses, assigned_parameters, plain_table};
+use crate::dialect::{contains, literal, parameter, parse_query, table_name};
+use crate::expression::{Planner, Scope};
+use crate::limits::{PLAN_SQL_BYTES_MAX, PLANS_MAX};
+use crate::lookup::{Lookup, Projection};
+
+/// A statement on one table whose varying literals have been replaced with further parameters.
+#[derive(Debug)]
+pub struct Shape {
+    pub(crate) sql: Sql,
+    text: String,
+    pub(crate) table: String,
+    /// The values of the further parameters.
+    pub(crate) literals: Vec<ScalarValue>,
+}
+
+/// The plan of a point statement.
+#[expect(clippy::large_enum_variant, reason = "a statement has one plan")]
+pub(crate) enum PointPlan {
+    Select(PointSelect),
+    Change(Change),
+}
+
+pub(crate) struct PointSelect {
+    pub(crate) lookup: Lookup,
+    pub(crate) projection: Projection,
+    pub(crate) limit: usize,
+    /// Whether the query has `FOR UPDATE` or `FOR SHARE`.
+    pub(crate) is_locking: bool,
+}
+
+/// The plans of a database, by the text of their shapes.
+#[derive(Default)]
+pub(crate) struct PlanCache(SharedCell<HashMap<String, Vec<CachedPlan>>>);
+
+#[derive(Clone)]
+struct CachedPlan {
+    table: Arc<Table>,
+    parameters: Vec<DataType>,
+    time_zone: Arc<str>,
+    /// `None` if the statement is not a point statement.
+    plan: Option<Arc<PointPlan>>,
+}
+
+/// Replaces literals with parameters.
+struct Lifter {
+    /// The number of the statement's own parameters.
+    first: usize,
+    literals: Vec<ScalarValue>,
+}
+
+impl Lifter {
+    /// Lifts a literal whose type does not matter, because it is converted to the type of a column.
+    fn value(&mut self, expr: &mut Expr) {
+        match literal(expr) {
+            Some(value) => {
+                self.literals.push(value);
+                *expr = Expr::value(Value::Placeholder(format!(
+                    "${}",
+                    self.first + self.literals.len()
+                )));
+            }
+            None => self.operand(expr),
+        }
+    }
+
+    /// Lifts the integers of arithmetic and comparisons.
+    fn operand(&mut self, expr: &mut Expr) {
+        use BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, Minus, Multiply, NotEq, Plus};
+        match expr {
+            Expr::Nested(inner) => self.operand(inner),
+            Expr::BinaryOp {
+                left,
+                op: And | Eq | NotEq | Lt | LtEq | Gt | GtEq | Plus | Minus | Multiply,
+                right,
+            } => {
+                self.operand(left);
+                self.operand(right);
+            }
+            _ if matches!(literal(expr), Some(ScalarValue::Int64(_))) => self.value(expr),
+            _ => {}
+        }
+    }
+
+    fn condition(&mut self, expr: &mut Expr) {
+        match expr {
+            Expr::Nested(inner) => self.condition(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                self.condition(left);
+                self.condition(right);
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::Eq, right }
+                if matches!(**left, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+                    && matches!(literal(right), Some(ScalarValue::Utf8(_))) =>
+            {
+                self.value(right);
+            }
+            _ => self.operand(expr),
+        }
+    }
+}
+
+impl Shape {
+    /// Returns the shape of a statement that has this many parameters, or `None` if it cannot be a point statement.
+    #[must_use]
+    pub fn of(mut sql: Sql, parameters: usize) -> Option<Self> {
+        let table = match &sql {
+            Sql::Query(query) => plain_table(query.body.as_select()?.from.first()?)?.0,
+            other => Clauses::of(other)?.table,
+        };
+        let (table, mut lifter) =
+            (table_name(table).ok()?, Lifter { first: parameters, literals: Vec::new() });
+        match &mut sql {
+            Sql::Query(query) => match &mut *query.body {
+                SetExpr::Select(select) => lifter.condition(select.selection.as_mut()?),
+                _ => return None,
+            },
+            Sql::Delete(delete) => lifter.condition(delete.selection.as_mut()?),
+            Sql::Update(update) => {
+                lifter.condition(update.selection.as_mut()?);
+                update.assignments.iter_mut().for_each(|it| lifter.value(&mut it.value));
+            }
+            Sql::Insert(insert) => match insert.source.as_mut().map(|query| &mut *query.body) {
+                Some(SetExpr::Values(values)) => values
+                    .rows
+                    .iter_mut()
+                    .flat_map(|row| row.iter_mut())
+                    .for_each(|it| lifter.value(it)),
+                Some(_) => return None,
+                None => {}
+            },
+            _ => return None,
+        }
+        // Some functions need constant arguments.
+        let has_argument = |expr: &Expr| {
+            let is_call = matches!(
+                expr,
+                Expr::Function(_)
+                    | Expr::Interval(_)
+                    | Expr::AtTimeZone { .. }
+                    | Expr::AnyOp { .. }
+                    | Expr::AllOp { .. }
+            );
+            if is_call && contains(expr, |it| parameter(it).is_some()) {
+                std::ops::ControlFlow::Break(())
+            } else {
+                std::ops::ControlFlow::Continue(())
+            }
+        };
+        if parameters > 0 && visit_expressions(&sql, has_argument).is_break() {
+            return None;
+        }
+        Some(Self { text: sql.to_string(), sql, table, literals: lifter.literals })
+    }
+
+    /// Returns whether the statement changes rows.
+    pub(crate) fn is_change(&self) -> bool {
+        !matches!(self.sql, Sql::Query(_))
+    }
+}
+
+impl PointPlan {
+    /// Plans a statement. Returns `None` if it needs the engine, which also reports any error in it.
+    fn new(
+        sql: &Sql,
+        table: &Arc<Table>,
+        planner: &Planner,
+        parameters: &[DataType],
+    ) -> Option<Self> {
+        if let Sql::Query(query) = sql {
+            return PointSelect::plan(query, table, planner, parameters).map(Self::Select);
+        }
+        let change = Change::plan(sql, table, planner, parameters).ok()?;
+        (change.lookup.is_some() || change.query.is_none()).then_some(Self::Change(change))
+    }
+
+    /// Returns the parameters that are assigned to or compared with a column, each with the column's slot.
+    pub(crate) fn typed_parameters(&self, shape: &Shape, table: &Table) -> Vec<(usize, usize)> {
+        let lookup = match self {
+            Self::Select(select) => Some(&select.lookup),
+            Self::Change(change) => change.lookup.as_ref(),
+        };
+        let compared = lookup
+            .iter()
+            .flat_map(|it| &it.equalities)
+            .filter_map(|(slot, value)| Some((value.parameter()?, *slot)));
+        compared.chain(assigned_parameters(&shape.sql, table).unwrap_or_default()).collect()
+    }
+}
+
+impl PointSelect {
+    fn plan(
+        query: &Query,
+        table: &Table,
+        planner: &Planner,
+        parameters: &[DataType],
+    ) -> Option<Self> {
+        let select = query.body.as_select()?;
+        let ([from], Some(condition)) = (&select.from[..], &select.selection) else { return None };
+        let limit = match &query.limit_clause {
+            None => usize::MAX,
+            Some(LimitClause::LimitOffset { limit: Some(limit), offset: None, limit_by })
+                if limit_by.is_empty() =>
+            {
+                limit.to_string().parse().ok()?
+            }
+            Some(_) => return None,
+        };
+        // Any other clause makes the query differ from one that has only these.
+        let mut plain = parse_query("SELECT 1").ok()?;
+        let SetExpr::Select(only) = &mut *plain.body else { return None };
+        (only.projection, only.from, only.selection) =
+            (select.projection.clone(), select.from.clone(), Some(condition.clone()));
+        (plain.limit_clause, plain.locks) = (query.limit_clause.clone(), query.locks.clone());
+        let scope = Scope { planner, tables: &[(&plain_table(from)?.1, table)], parameters };
+        // The engine names computed columns in its own way.
+        let is_named = |item: &SelectItem| !matches!(item, SelectItem::UnnamedExpr(expr) if scope.slot(expr).is_none());
+        if *plain != *query || !select.projection.iter().all(is_named) {
+            return None;
+        }
+        let (lookup, projection) =
+            (Lookup::plan(scope, condition)?, Projection::plan(scope, &select.projection).ok()?);
+        Some(Self { lookup, projection, limit, is_locking: !query.locks.is_empty() })
+    }
+}
+
+impl PlanCache {
+    /// Returns the plan of a shape for parameters of these types, or `None` if it is not a point statement.
+    pub(crate) fn plan(
+        &self,
+        shape: &Shape,
+        table: &Arc<Table>,
+        planner: &Planner,
+        parameters: Vec<DataType>,
+    ) -> Option<Arc<PointPlan>> {
+        let fits = |it: &&CachedPlan| {
+            Arc::ptr_eq(&it.table, table)
+                && it.parameters == parameters
+                && it.time_zone == planner.time_zone
+        };
+        if let Some(plan) =
+            self.0.read(|all| Some(all.get(&shape.text)?.iter().find(fits)?.plan.clone()))
+        {
+            return plan;
+        }
+        let plan = PointPlan::new(&shape.sql, table, planner, &parameters).map(Arc::new);
+        let cached = CachedPlan {
+            table: Arc::clone(table),
+            parameters,
+            time_zone: Arc::clone(&planner.time_zone),
+            plan: plan.clone(),
+        };
+        self.0.change(|all| {
+            if all.len() >= PLANS_MAX {
+                all.clear();
+            }
+            if shape.text.len() <= PLAN_SQL_BYTES_MAX {
+                let variants = all.entry(shape.text.clone()).or_default();
+                variants.truncate(15);
+                variants.insert(0, cached);
+            }
+        });
+        plan
+    }
+}

@@ -1,0 +1,312 @@
+//! A table as the engine reads it: through an index, from its columnar file, or by a scan of the LSM tree.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::ScalarValue;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::utils::{split_binary, split_conjunction};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, Like, Operator, TableProviderFilterPushDown, TableType,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use datafusion::physical_plan::union::UnionExec;
+use pyralog_engine::error::external;
+
+use crate::access::{Access, Bound, Bounds, equal_cell};
+use crate::catalog::Table;
+use crate::cell::{self, AFTER, Bytes};
+use crate::column_type::ColumnType;
+use crate::databases::OpenDatabase;
+use crate::error::{Result, arrow};
+use crate::expression::Planner;
+use crate::limits::COLUMNAR_ROWS_MIN;
+use crate::rows;
+use crate::storage::{Entries, Isolation, Transaction};
+
+/// The name of the column that has the key of each row.
+pub(crate) const KEY_COLUMN: &str = "$key";
+
+/// A table in the view of one statement.
+#[derive(Clone)]
+pub(crate) struct TableScan {
+    pub(crate) database: Arc<OpenDatabase>,
+    pub(crate) planner: Arc<Planner>,
+    pub(crate) transaction: Transaction,
+    pub(crate) table: Arc<Table>,
+    /// Whether the last column is [`KEY_COLUMN`].
+    pub(crate) has_keys: bool,
+}
+
+/// The columns of a scan: for each field, its slot, or `None` for the key.
+#[derive(Clone)]
+pub(crate) struct ScanOutput {
+    pub(crate) slots: Vec<Option<usize>>,
+    pub(crate) schema: SchemaRef,
+}
+
+/// A stream of rows from the LSM tree.
+struct RowStream {
+    output: ScanOutput,
+    rows: Box<dyn Fn() -> Entries + Send + Sync>,
+}
+
+impl fmt::Debug for TableScan {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.table.name)
+    }
+}
+
+impl fmt::Debug for RowStream {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("RowStream")
+    }
+}
+
+#[async_trait]
+impl TableProvider for TableScan {
+    fn schema(&self) -> SchemaRef {
+        self.output().schema
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> datafusion::common::Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        _: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _: Option<usize>,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+        let mut output = self.output();
+        if let Some(indexes) = projection {
+            let slots = indexes.iter().map(|index| output.slots[*index]).collect();
+            output = ScanOutput { slots, schema: Arc::new(output.schema.project(indexes)?) };
+        }
+        self.plan(&output, filters).map_err(external)
+    }
+}
+
+impl TableScan {
+    pub(crate) fn output(&self) -> ScanOutput {
+        let slots: Vec<_> = self
+            .table
+            .visible()
+            .map(|(slot, _)| Some(slot))
+            .chain(self.has_keys.then_some(None))
+            .collect();
+        let fields = slots.iter().map(|slot| match slot {
+            Some(slot) => self.table.field(*slot, &self.planner.time_zone),
+            None => Field::new(KEY_COLUMN, DataType::Binary, true),
+        });
+        ScanOutput { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), slots }
+    }
+
+    fn plan(&self, output: &ScanOutput, filters: &[Expr]) -> Result<Arc<dyn ExecutionPlan>> {
+        let Self { database, transaction, table, .. } = self;
+        let mut bounds = Bounds::default();
+        for (slot, bound) in
+            filters.iter().flat_map(split_conjunction).filter_map(|it| self.bound(it))
+        {
+            bounds.narrow(slot, bound);
+        }
+        let (access, file) = (bounds.access(table), database.columnar.find(self)?);
+        let rows_min = usize::try_from(COLUMNAR_ROWS_MIN).unwrap_or(usize::MAX);
+        let is_wide = |access: &Access| access.peek(transaction, table).nth(rows_min).is_some();
+        if let Some(file) = file.filter(|_| access.as_ref().is_none_or(is_wide)) {
+            if transaction.isolation == Isolation::Serializable {
+                Access::all(table).guard(transaction);
+            }
+            let (stored, view) = (file.scan(output)?, transaction.clone());
+            // The stream owns the file, which therefore outlives the plan.
+            let changed = output.stream(move || {
+                let (view, keys) = (view.clone(), file.changed_keys());
+                Box::new(keys.into_iter().filter_map(move |key| {
+                    view.peek(&key).map(|row| Some((key, row?))).transpose()
+                }))
+            })?;
+            return Ok(UnionExec::try_new(vec![stored, changed])?);
+        }
+        let (scan, is_whole) = (self.clone(), access.is_none());
+        let access = access.unwrap_or_else(|| Access::all(table));
+        output.stream(move || {
+            let (scan, rows) = (
+                scan.clone(),
+                access.read(&scan.transaction, &scan.table, scan.transaction.isolation),
+            );
+            Box::new((1..).zip(rows).map(move |(number, row)| {
+                if is_whole && number == COLUMNAR_ROWS_MIN {
+                    scan.database.columnar.build_later(&scan);
+                }
+                row
+            }))
+        })
+    }
+
+    /// Returns the bound that a condition puts on a column or an indexed expression.
+    fn bound(&self, condition: &Expr) -> Option<(usize, Bound)> {
+        match condition {
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
+                let (mut slots, mut all) = (Vec::new(), std::collections::BTreeSet::new());
+                for alternative in split_binary(condition, Operator::Or) {
+                    let (slot, Bound::Values(cells)) = self.bound(alternative)? else {
+                        return None;
+                    };
+                    slots.push(slot);
+                    all.extend(cells);
+                }
+                slots.iter().all(|slot| *slot == slots[0]).then(|| (slots[0], Bound::Values(all)))
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+                let slot = self.slot(left)?;
+                let (cell, after) = (self.cell(slot, right)?, |cell| cell::with_prefix(cell).end);
+                let bound = match op {
+                    Operator::Eq => Bound::Values([cell].into()),
+                    // The engine orders -0 below 0, but they have one cell.
+                    _ if !self.has_plain_order(slot) => return None,
+                    Operator::GtEq => Bound::from(cell),
+                    Operator::Gt => Bound::from(after(cell)),
+                    Operator::Lt => Bound::until(cell),
+                    Operator::LtEq => Bound::until(after(cell)),
+                    _ => return None,
+                };
+                Some((slot, bound))
+            }
+            Expr::InList(list) if !list.negated => {
+                let slot = self.slot(&list.expr)?;
+                Some((
+                    slot,
+                    Bound::Values(
+                        list.list.iter().map(|it| self.cell(slot, it)).collect::<Option<_>>()?,
+                    ),
+                ))
+            }
+            Expr::Like(Like {
+                negated: false,
+                case_insensitive: false,
+                escape_char: None,
+                expr,
+                pattern,
+            }) => {
+                let pattern = pattern.as_literal()?.try_as_str()??;
+                let prefix = pattern.split(['%', '_', '\\']).next().filter(|it| !it.is_empty())?;
+                let mut start = Vec::new();
+                cell::push_bytes(&mut start, prefix.as_bytes());
+                start.pop();
+                Some((
+                    self.slot(expr)?,
+                    Bound::Range(start.clone()..[&start[..], &[AFTER]].concat()),
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    fn has_plain_order(&self, slot: usize) -> bool {
+        !matches!(self.table.columns[slot].column_type, ColumnType::Real | ColumnType::Double)
+    }
+
+    /// Returns the slot that stores the value of an expression.
+    fn slot(&self, expr: &Expr) -> Option<usize> {
+        match expr {
+            Expr::Column(column) => self.table.find_slot(&column.name),
+            Expr::Cast(cast) if cast.field.data_type().is_string() => {
+                self.slot(&cast.expr).filter(|slot| {
+                    self.table.field(*slot, &self.planner.time_zone).data_type().is_string()
+                })
+            }
+            _ => {
+                let rules = self.table.rules(&self.planner).ok()?;
+                let mut fills = self.table.columns.iter().zip(&rules.fills);
+                fills.position(|(column, fill)| {
+                    column.name.is_none()
+                        && fill.as_ref().is_some_and(|it| it.logical.as_ref() == Some(expr))
+                })
+            }
+        }
+    }
+
+    fn cell(&self, slot: usize, literal: &Expr) -> Option<Vec<u8>> {
+        let column_type = match self.table.columns[slot].column_type {
+            ColumnType::Uuid => ColumnType::Text, // The engine compares the text as it is.
+            other => other,
+        };
+        equal_cell(
+            column_type,
+            ScalarValue::to_array(literal.as_literal()?).ok()?,
+            &self.planner.time_zone,
+        )
+        .ok()?
+    }
+}
+
+impl ScanOutput {
+    /// Returns a plan that decodes the rows that `rows` returns.
+    pub(crate) fn stream(
+        &self,
+        rows: impl Fn() -> Entries + Send + Sync + 'static,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(StreamingTableExec::try_new(
+            Arc::clone(&self.schema),
+            vec![self.partition(rows)],
+            None,
+            [],
+            false,
+            None,
+        )?))
+    }
+
+    pub(crate) fn partition(
+        &self,
+        rows: impl Fn() -> Entries + Send + Sync + 'static,
+    ) -> Arc<dyn PartitionStream> {
+        Arc::new(RowStream { output: self.clone(), rows: Box::new(rows) })
+    }
+
+    fn batch(&self, keys: &[Bytes], rows: &[Bytes]) -> Result<RecordBatch> {
+        let fields = self.slots.iter().zip(self.schema.fields());
+        let stored: Vec<_> = fields
+            .filter_map(|(slot, field)| Some(((*slot)?, field.data_type().clone())))
+            .collect();
+        let mut columns = rows::decode(rows, &stored)?;
+        if let Some(position) = self.slots.iter().position(Option::is_none) {
+            columns.insert(position, Arc::new(BinaryArray::from_iter_values(keys)));
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+        RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
+            .map_err(arrow)
+    }
+}
+
+impl PartitionStream for RowStream {
+    fn schema(&self) -> &SchemaRef {
+        &self.output.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let output = self.output.clone();
+        let batches = rows::batches((self.rows)());
+        let batches = batches.map(move |it| {
+            it.and_then(|(keys, rows)| output.batch(&keys, &rows)).map_err(external)
+        });
+        Box::pin(RecordBatchStreamAdapter::new(
+            Arc::clone(&self.output.schema),
+            futures_util::stream::iter(batches),
+        ))
+    }
+}

@@ -1,0 +1,210 @@
+//! Converts between encoded rows and Arrow columns.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, PrimitiveArray, StringArray,
+};
+use datafusion::arrow::datatypes::{
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
+    Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType,
+    TimestampMicrosecondType,
+};
+
+use crate::cell::{self, Bytes, NULL};
+use crate::error::{Result, arrow};
+use crate::limits::{BATCH_BYTES, BATCH_ROWS};
+
+/// The cells of one column.
+pub(crate) struct Cells {
+    bytes: Vec<u8>,
+    /// The start of each cell, and the end of the last.
+    bounds: Vec<usize>,
+}
+
+/// A fixed-size value that maps to an integer with the same order.
+trait Ordered: Copy {
+    fn to_integer(self) -> i128;
+    fn from_integer(integer: i128) -> Self;
+}
+
+macro_rules! ordered_integers {
+    ($($native:ty)*) => {$(
+        impl Ordered for $native {
+            fn to_integer(self) -> i128 {
+                self.into()
+            }
+
+            fn from_integer(integer: i128) -> Self {
+                Self::try_from(integer).unwrap_or_default()
+            }
+        }
+    )*};
+}
+ordered_integers!(i16 i32 i64 i128);
+
+macro_rules! ordered_floats {
+    ($($native:ty: $bits:ty),*) => {$(
+        impl Ordered for $native {
+            fn to_integer(self) -> i128 {
+                // Equal values must have equal cells, so there is one zero and one NaN.
+                let magnitude = i128::from(if self.is_nan() { Self::NAN } else { self }.abs().to_bits());
+                if self < 0.0 { -magnitude } else { magnitude }
+            }
+
+            fn from_integer(integer: i128) -> Self {
+                let magnitude = Self::from_bits(<$bits>::try_from(integer.abs()).unwrap_or_default());
+                if integer < 0 { -magnitude } else { magnitude }
+            }
+        }
+    )*};
+}
+ordered_floats!(f32: u32, f64: u64);
+
+impl Ordered for IntervalMonthDayNano {
+    fn to_integer(self) -> i128 {
+        let days = i128::from(self.days) - i128::from(i32::MIN);
+        i128::from(self.months) << 96
+            | days << 64
+            | (i128::from(self.nanoseconds) - i128::from(i64::MIN))
+    }
+
+    fn from_integer(integer: i128) -> Self {
+        let days = (integer >> 64 & i128::from(u32::MAX)) + i128::from(i32::MIN);
+        let nanoseconds = (integer & i128::from(u64::MAX)) + i128::from(i64::MIN);
+        Self::new(
+            i32::from_integer(integer >> 96),
+            i32::from_integer(days),
+            i64::from_integer(nanoseconds),
+        )
+    }
+}
+
+/// Calls a generic function with the Arrow type of a fixed-size column type.
+macro_rules! with_primitive {
+    ($data_type:expr, $function:ident $arguments:tt) => {
+        match $data_type {
+            DataType::Int16 => $function::<Int16Type> $arguments,
+            DataType::Int32 => $function::<Int32Type> $arguments,
+            DataType::Int64 => $function::<Int64Type> $arguments,
+            DataType::Float32 => $function::<Float32Type> $arguments,
+            DataType::Float64 => $function::<Float64Type> $arguments,
+            DataType::Decimal128(..) => $function::<Decimal128Type> $arguments,
+            DataType::Date32 => $function::<Date32Type> $arguments,
+            DataType::Time64(_) => $function::<Time64MicrosecondType> $arguments,
+            DataType::Timestamp(..) => $function::<TimestampMicrosecondType> $arguments,
+            DataType::Interval(_) => $function::<IntervalMonthDayNanoType> $arguments,
+            other => unreachable!("no column has the type {other}"),
+        }
+    };
+}
+
+impl Cells {
+    /// Encodes an array that has the Arrow type of a column.
+    pub(crate) fn of(array: &dyn Array) -> Self {
+        fn primitive<T: ArrowPrimitiveType<Native: Ordered>>(array: &dyn Array) -> Cells {
+            Cells::collect(array.as_primitive::<T>().iter(), |out, it| {
+                cell::push_integer(out, it.to_integer());
+            })
+        }
+        match array.data_type() {
+            DataType::Boolean => Self::collect(array.as_boolean().iter(), |out, it| {
+                cell::push_integer(out, it.into());
+            }),
+            DataType::Utf8 => Self::collect(array.as_string::<i32>().iter(), |out, it| {
+                cell::push_bytes(out, it.as_bytes());
+            }),
+            DataType::Binary => Self::collect(array.as_binary::<i32>().iter(), cell::push_bytes),
+            other => with_primitive!(other, primitive(array)),
+        }
+    }
+
+    pub(crate) fn collect<T>(
+        values: impl Iterator<Item = Option<T>>,
+        push: impl Fn(&mut Vec<u8>, T),
+    ) -> Self {
+        let mut cells = Self { bytes: Vec::new(), bounds: vec![0] };
+        for value in values {
+            match value {
+                Some(value) => push(&mut cells.bytes, value),
+                None => cells.bytes.extend(NULL),
+            }
+            cells.bounds.push(cells.bytes.len());
+        }
+        cells
+    }
+
+    pub(crate) fn get(&self, row: usize) -> &[u8] {
+        &self.bytes[self.bounds[row]..self.bounds[row + 1]]
+    }
+}
+
+/// Decodes cells into an array that has the Arrow type of their column.
+pub(crate) fn decode_cells<'a>(
+    cells: impl Iterator<Item = &'a [u8]>,
+    data_type: &DataType,
+) -> Result<ArrayRef> {
+    fn primitive<T: ArrowPrimitiveType<Native: Ordered>>(
+        integers: &mut dyn Iterator<Item = Option<i128>>,
+        data_type: &DataType,
+    ) -> ArrayRef {
+        let array: PrimitiveArray<T> = integers.map(|it| it.map(T::Native::from_integer)).collect();
+        Arc::new(array.with_data_type(data_type.clone()))
+    }
+    Ok(match data_type {
+        DataType::Boolean => {
+            Arc::new(cells.map(|it| Some(cell::integer(it)? != 0)).collect::<BooleanArray>())
+        }
+        DataType::Binary => Arc::new(cells.map(cell::bytes).collect::<BinaryArray>()),
+        DataType::Utf8 => {
+            Arc::new(StringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?)
+        }
+        other => with_primitive!(other, primitive(&mut cells.map(cell::integer), other)),
+    })
+}
+
+/// Decodes some columns of rows. Each column is a slot and its Arrow type.
+pub(crate) fn decode(rows: &[Bytes], columns: &[(usize, DataType)]) -> Result<Vec<ArrayRef>> {
+    let width = columns.iter().map(|(slot, _)| slot + 1).max().unwrap_or(0);
+    let padded =
+        rows.iter().flat_map(|row| cell::cells(row).chain(std::iter::repeat(NULL)).take(width));
+    let cells: Vec<&[u8]> = padded.collect();
+    let column = |(slot, data_type): &(usize, DataType)| {
+        decode_cells(cells.iter().skip(*slot).step_by(width).copied(), data_type)
+    };
+    columns.iter().map(column).collect()
+}
+
+/// Returns rows with the cells of some slots replaced. `columns` has an element for each slot of the table.
+pub(crate) fn patch(rows: &[Bytes], columns: &[Option<Cells>]) -> Vec<Bytes> {
+    let mut patched = Vec::new();
+    let patch = |(index, row): (usize, &Bytes)| {
+        patched.clear();
+        for (column, old) in columns.iter().zip(cell::cells(row).chain(std::iter::repeat(NULL))) {
+            patched.extend_from_slice(column.as_ref().map_or(old, |cells| cells.get(index)));
+        }
+        Bytes::from(&patched[..])
+    };
+    rows.iter().enumerate().map(patch).collect()
+}
+
+/// Groups entries into batches, each with its keys and its rows.
+pub(crate) fn batches(
+    mut entries: impl Iterator<Item = Result<(Bytes, Bytes)>>,
+) -> impl Iterator<Item = Result<(Vec<Bytes>, Vec<Bytes>)>> {
+    std::iter::from_fn(move || {
+        let (mut keys, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while rows.len() < BATCH_ROWS && bytes < BATCH_BYTES {
+            match entries.next() {
+                Some(Ok((key, row))) => {
+                    bytes += row.len();
+                    keys.push(key);
+                    rows.push(row);
+                }
+                Some(Err(failure)) => return Some(Err(failure)),
+                None => break,
+            }
+        }
+        (!rows.is_empty()).then_some(Ok((keys, rows)))
+    })
+}

@@ -1,0 +1,173 @@
+//! The defaults, generated columns and constraints that concern a single row.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::util::display::array_value_to_string;
+
+use crate::catalog::{Fill, Table};
+use crate::cell::{self, Bytes, NULL};
+use crate::dialect::parse_expression;
+use crate::error::{Result, fail};
+use crate::expression::{Expression, Inputs, Planner, Scope};
+use crate::rows::{self, Cells};
+
+/// The planned expressions of a table.
+#[derive(Debug)]
+pub(crate) struct RowRules {
+    time_zone: Arc<str>,
+    /// The default or generation expression of each slot.
+    pub(crate) fills: Vec<Option<Expression>>,
+    /// The expressions of [`Table::checks`], in the same order.
+    pub(crate) checks: Vec<Expression>,
+}
+
+impl Table {
+    /// Returns the table's expressions, and plans them on first use.
+    ///
+    /// # Errors
+    /// Fails if an expression is invalid for its purpose.
+    pub(crate) fn rules(&self, planner: &Planner) -> Result<Arc<RowRules>> {
+        if let Some(rules) =
+            self.rules.read(|it| it.clone().filter(|it| it.time_zone == planner.time_zone))
+        {
+            return Ok(rules);
+        }
+        let scope = Scope { planner, tables: &[(&self.name, self)], parameters: &[] };
+        let fills = self.columns.iter().map(|column| {
+            let fill = match &column.fill {
+                Fill::Default(sql) => {
+                    Scope { tables: &[], ..scope }.value(&parse_expression(sql)?)?
+                }
+                Fill::Generated(sql) => {
+                    let fill = scope.plan(&parse_expression(sql)?)?;
+                    if fill.is_volatile()
+                        || fill
+                            .slots()
+                            .any(|it| matches!(self.columns[it].fill, Fill::Generated(_)))
+                    {
+                        return Err(fail(
+                            "42P17",
+                            format!("{sql} must depend only on columns that are not generated"),
+                        ));
+                    }
+                    fill
+                }
+                _ => return Ok(None),
+            };
+            column.column_type.accept(fill.field.data_type()).map(|()| Some(fill))
+        });
+        let checks = self.checks.values().map(|sql| scope.condition(&parse_expression(sql)?));
+        let (fills, checks) = (fills.collect::<Result<_>>()?, checks.collect::<Result<_>>()?);
+        let rules = Arc::new(RowRules { time_zone: Arc::clone(&planner.time_zone), fills, checks });
+        self.rules.change(|known| *known = Some(Arc::clone(&rules)));
+        Ok(rules)
+    }
+
+    /// Describes some columns of a row for an error message, as in `(id, name)=(1, Ada)`.
+    pub(crate) fn describe<'a>(
+        &self,
+        slots: &[usize],
+        cells: impl Iterator<Item = &'a [u8]>,
+    ) -> String {
+        let zone = Arc::from("UTC");
+        let values = slots.iter().zip(cells).map(|(slot, cell)| {
+            let array = rows::decode_cells(
+                [cell].into_iter(),
+                &self.columns[*slot].column_type.arrow(&zone),
+            )
+            .ok();
+            let text = array
+                .filter(|_| cell != NULL)
+                .and_then(|array| array_value_to_string(&array, 0).ok());
+            text.map_or("null".to_owned(), |text| text.chars().take(64).collect())
+        });
+        let names: Vec<_> = slots.iter().map(|slot| self.label(*slot)).collect();
+        format!("({})=({})", names.join(", "), values.collect::<Vec<_>>().join(", "))
+    }
+
+    fn describe_row(&self, row: &[u8]) -> String {
+        let slots: Vec<_> = self.visible().map(|(slot, _)| slot).take(16).collect();
+        self.describe(&slots, slots.iter().map(|slot| cell::cell(row, *slot)))
+    }
+}
+
+impl RowRules {
+    /// Assigns values to some slots of the rows in `inputs`, computes the generated columns, and checks the result.
+    pub(crate) fn apply(
+        &self,
+        table: &Table,
+        inputs: Inputs<'_>,
+        values: Vec<(usize, ArrayRef)>,
+    ) -> Result<Vec<Bytes>> {
+        let old = inputs.rows[0];
+        let encode = |slot: usize, values| {
+            let assigned = table.columns[slot].column_type.assign(values, &self.time_zone);
+            let assigned = assigned
+                .map_err(|failure| failure.within(&format!("column `{}`", table.label(slot))))?;
+            Ok::<_, pyralog_engine::failure::Failure>(Some(Cells::of(&assigned)))
+        };
+        let automatic = table.columns.iter().enumerate().map(|(slot, column)| match column.fill {
+            Fill::Dropped => Some(Cells::collect(old.iter().map(|_| None), cell::push_integer)),
+            // The time keeps a version from recurring after a key has been deleted.
+            Fill::Version => {
+                let next = |row: &Bytes| {
+                    cell::integer(cell::cell(row, slot))
+                        .map(|it| it + 1)
+                        .max(Some(inputs.time_us.into()))
+                };
+                Some(Cells::collect(old.iter().map(next), cell::push_integer))
+            }
+            _ => None,
+        });
+        let mut columns: Vec<_> = automatic.collect();
+        for (slot, values) in values {
+            columns[slot] = encode(slot, values)?;
+        }
+        let mut rows = rows::patch(old, &columns);
+        if table.columns.iter().any(|column| matches!(column.fill, Fill::Generated(_))) {
+            let generated =
+                table.columns.iter().zip(&self.fills).enumerate().map(|(slot, fill)| match fill {
+                    (column, Some(fill)) if matches!(column.fill, Fill::Generated(_)) => {
+                        encode(slot, fill.evaluate(inputs.on(&rows))?)
+                    }
+                    _ => Ok(None),
+                });
+            rows = rows::patch(&rows, &generated.collect::<Result<Vec<_>>>()?);
+        }
+        self.check(table, inputs.on(&rows))?;
+        Ok(rows)
+    }
+
+    /// Checks the `NOT NULL` and `CHECK` constraints.
+    pub(crate) fn check(&self, table: &Table, inputs: Inputs<'_>) -> Result<()> {
+        let width =
+            table.columns.iter().rposition(|column| column.is_required).map_or(0, |slot| slot + 1);
+        for row in inputs.rows[0] {
+            let mut cells =
+                table.columns[..width].iter().zip(cell::cells(row).chain(std::iter::repeat(NULL)));
+            if let Some(slot) = cells.position(|(column, cell)| column.is_required && cell == NULL)
+            {
+                let (name, column, row) = (&table.name, table.label(slot), table.describe_row(row));
+                return Err(fail(
+                    "23502",
+                    format!(
+                        "the row {row} of `{name}` violates the not-null constraint of `{column}`"
+                    ),
+                ));
+            }
+        }
+        for (constraint, check) in table.checks.keys().zip(&self.checks) {
+            if let Some(index) = check.test(inputs)?.iter().position(|holds| holds == Some(false)) {
+                let (name, row) = (&table.name, table.describe_row(&inputs.rows[0][index]));
+                return Err(fail(
+                    "23514",
+                    format!(
+                        "the row {row} of `{name}` violates the check constraint `{constraint}`"
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,354 @@
+//! Parses statements: the engine's SQL, and the statements for databases that its grammar lacks.
+
+use std::time::Duration;
+
+use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
+use datafusion::sql::sqlparser::ast::{
+    CreateTable, ObjectName, ObjectType, Statement as Sql, Value,
+};
+use datafusion::sql::sqlparser::parser::{IsOptional, Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::Token;
+use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
+
+use crate::catalog::Model;
+use crate::copy::{CopyFormat, CopyFrom};
+use crate::databases::DatabaseOptions;
+use crate::dialect::{name, quoted};
+use crate::error::Result;
+
+/// A statement.
+#[derive(Clone, Debug)]
+pub enum Statement {
+    /// A statement in the engine's grammar.
+    Sql(EngineStatement),
+    /// Any other statement.
+    Command(Box<Command>),
+}
+
+/// A statement that the engine's grammar lacks.
+#[derive(Clone, Debug)]
+pub enum Command {
+    /// `CREATE DATABASE`. The flag is `IF NOT EXISTS`.
+    CreateDatabase(String, bool, DatabaseOptions),
+    /// `ALTER DATABASE … SET (history = …)`.
+    SetHistory(String, Duration),
+    /// `DROP DATABASE`. The flag is `IF EXISTS`.
+    DropDatabase(String, bool),
+    /// `SHOW DATABASES`.
+    ShowDatabases,
+    /// `USE`.
+    Use(String),
+    /// `CREATE COLLECTION` or `CREATE KEYSPACE`, as the table that it creates.
+    CreateModel(Model, Box<CreateTable>),
+    /// `CREATE CHANGEFEED FOR table [INTO log]`.
+    CreateFeed(ObjectName, Option<String>),
+    /// `DROP CHANGEFEED FOR table`.
+    DropFeed(ObjectName),
+    /// `COPY … FROM`.
+    Copy(CopyFrom),
+    /// `VACUUM`.
+    Vacuum,
+}
+
+type Parsed<T> = std::result::Result<T, ParserError>;
+
+/// Parses the statements of a text.
+///
+/// # Errors
+/// Fails if the text is not valid, or exceeds a limit.
+pub fn parse(sql: &str) -> Result<Vec<Statement>> {
+    parse_with(sql, |parser: &mut DFParser<'_>| {
+        if let Some(drop) = drop_model(&mut parser.parser)? {
+            return Ok(Statement::Sql(EngineStatement::Statement(Box::new(drop))));
+        }
+        match command(&mut parser.parser)? {
+            Some(command) => Ok(Statement::Command(Box::new(command))),
+            None => parse_statement(parser).map(Statement::Sql),
+        }
+    })
+}
+
+impl Statement {
+    /// Returns the syntax tree of a standard SQL statement.
+    #[must_use]
+    pub fn standard(&self) -> Option<&Sql> {
+        match self {
+            Self::Sql(EngineStatement::Statement(sql)) => Some(sql),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the statement changes a database or the connection's state, if its tables are those of a database.
+    #[must_use]
+    pub fn is_write(&self) -> bool {
+        match (self, self.standard()) {
+            (Self::Command(command), _) => !matches!(**command, Command::ShowDatabases),
+            (_, Some(Sql::Drop { object_type, .. })) => {
+                matches!(object_type, ObjectType::Table | ObjectType::Index)
+            }
+            (_, Some(sql)) => matches!(
+                sql,
+                Sql::Insert(_)
+                    | Sql::Update(_)
+                    | Sql::Delete(_)
+                    | Sql::CreateTable(_)
+                    | Sql::CreateIndex(_)
+                    | Sql::AlterTable(_)
+                    | Sql::Truncate(_)
+                    | Sql::Grant(_)
+                    | Sql::Revoke(_)
+                    | Sql::Analyze(_)
+            ),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the statement begins or ends a transaction or a savepoint, or sets a transaction's modes.
+    #[must_use]
+    pub fn is_transaction_control(&self) -> bool {
+        use datafusion::sql::sqlparser::ast::Set;
+        matches!(
+            self.standard(),
+            Some(
+                Sql::StartTransaction { .. }
+                    | Sql::Commit { .. }
+                    | Sql::Rollback { .. }
+                    | Sql::Savepoint { .. }
+                    | Sql::ReleaseSavepoint { .. }
+                    | Sql::Set(Set::SetTransaction { .. })
+            )
+        )
+    }
+
+    /// Returns whether a statement for which [`Self::is_write`] holds has a `RETURNING` clause.
+    #[must_use]
+    pub fn has_returning(&self) -> bool {
+        match self.standard() {
+            Some(Sql::Insert(it)) => it.returning.is_some(),
+            Some(Sql::Update(it)) => it.returning.is_some(),
+            Some(Sql::Delete(it)) => it.returning.is_some(),
+            _ => false,
+        }
+    }
+}
+
+/// Consumes these words, if they all follow.
+pub(crate) fn words(parser: &mut Parser<'_>, expected: &str) -> bool {
+    let is_next = |(index, word): (usize, &str)| matches!(&parser.peek_nth_token_ref(index).token, Token::Word(it) if it.quote_style.is_none() && it.value.eq_ignore_ascii_case(word));
+    let follows = expected.split(' ').enumerate().all(is_next);
+    for _ in expected.split(' ').filter(|_| follows) {
+        parser.advance_token();
+    }
+    follows
+}
+
+fn is_at_end(parser: &Parser<'_>) -> bool {
+    matches!(parser.peek_token_ref().token, Token::SemiColon | Token::EOF)
+}
+
+fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
+    let identifier = |parser: &mut Parser<'_>| parser.parse_identifier().map(|it| name(&it));
+    Ok(Some(if words(parser, "CREATE DATABASE") {
+        let may_exist = words(parser, "IF NOT EXISTS");
+        let name = identifier(parser)?;
+        let options = if words(parser, "WITH") {
+            database_options(parser)?
+        } else {
+            DatabaseOptions::default()
+        };
+        Command::CreateDatabase(name, may_exist, options)
+    } else if words(parser, "ALTER DATABASE") {
+        match (identifier(parser)?, words(parser, "SET"), database_options(parser)?) {
+            (name, true, DatabaseOptions { history: Some(history), encryption_key: None }) => {
+                Command::SetHistory(name, history)
+            }
+            _ => {
+                return Err(ParserError::ParserError(
+                    "expected ALTER DATABASE name SET (history = '…')".into(),
+                ));
+            }
+        }
+    } else if words(parser, "DROP DATABASE") {
+        let may_be_missing = words(parser, "IF EXISTS");
+        Command::DropDatabase(identifier(parser)?, may_be_missing)
+    } else if words(parser, "SHOW DATABASES") {
+        Command::ShowDatabases
+    } else if words(parser, "USE") {
+        Command::Use(identifier(parser)?)
+    } else if words(parser, "CREATE COLLECTION") {
+        create_model(parser, Model::Collection)?
+    } else if words(parser, "CREATE KEYSPACE") {
+        create_model(parser, Model::Keyspace)?
+    } else if words(parser, "CREATE CHANGEFEED FOR") {
+        let table = parser.parse_object_name(false)?;
+        Command::CreateFeed(
+            table,
+            words(parser, "INTO")
+                .then(|| parser.parse_identifier())
+                .transpose()?
+                .map(|it| it.value),
+        )
+    } else if words(parser, "DROP CHANGEFEED FOR") {
+        Command::DropFeed(parser.parse_object_name(false)?)
+    } else if words(parser, "VACUUM") {
+        while !is_at_end(parser) {
+            parser.advance_token();
+        }
+        Command::Vacuum
+    } else {
+        return Ok(copy_from(parser)?.map(Command::Copy));
+    }))
+}
+
+fn database_options(parser: &mut Parser<'_>) -> Parsed<DatabaseOptions> {
+    let mut options = DatabaseOptions::default();
+    parser.expect_token(&Token::LParen)?;
+    parser.parse_comma_separated(|parser| {
+        let (option, _, value) = (
+            name(&parser.parse_identifier()?),
+            parser.expect_token(&Token::Eq)?,
+            parser.parse_literal_string()?,
+        );
+        match (&*option, humantime::parse_duration(&value)) {
+            ("history", Ok(history)) if history <= crate::limits::HISTORY_MAX => {
+                options.history = Some(history);
+            }
+            ("encryption_key", _) => options.encryption_key = Some(value),
+            _ => {
+                return Err(ParserError::ParserError(
+                    "expected history = '7d' (up to ten years) or encryption_key = 'NAME'".into(),
+                ));
+            }
+        }
+        Ok(())
+    })?;
+    parser.expect_token(&Token::RParen).map(|_| options)
+}
+
+/// Parses the rest of `CREATE COLLECTION name [XML | SCHEMA 'json']` or `CREATE KEYSPACE name`.
+fn create_model(parser: &mut Parser<'_>, model: Model) -> Parsed<Command> {
+    let (if_not_exists, table) = (words(parser, "IF NOT EXISTS"), parser.parse_object_name(false)?);
+    let id = "id TEXT PRIMARY KEY DEFAULT gen_random_uuid()";
+    let columns = if model == Model::Keyspace {
+        r#""key" TEXT PRIMARY KEY, value TEXT NOT NULL, version BIGINT, expires_at TIMESTAMPTZ"#
+            .to_owned()
+    } else if words(parser, "XML") {
+        format!("{id}, doc XML NOT NULL")
+    } else if words(parser, "SCHEMA") {
+        let schema = Value::SingleQuotedString(parser.parse_literal_string()?);
+        let constraint = quoted(&format!("{}_schema", crate::dialect::last_name(&table)));
+        format!(
+            "{id}, doc JSON NOT NULL CONSTRAINT {constraint} CHECK (json_matches_schema({schema}, doc))"
+        )
+    } else {
+        format!("{id}, doc JSON NOT NULL")
+    };
+    match parse_sql(&format!("CREATE TABLE t ({columns})")).map(|mut all| all.pop()) {
+        Ok(Some(EngineStatement::Statement(sql)))
+            if let Sql::CreateTable(create) = *sql.clone() =>
+        {
+            Ok(Command::CreateModel(
+                model,
+                Box::new(CreateTable { name: table, if_not_exists, ..create }),
+            ))
+        }
+        _ => Err(ParserError::ParserError("the schema is not a valid string".into())),
+    }
+}
+
+/// Parses `DROP COLLECTION` and `DROP KEYSPACE` as `DROP TABLE`.
+fn drop_model(parser: &mut Parser<'_>) -> Parsed<Option<Sql>> {
+    if !words(parser, "DROP COLLECTION") && !words(parser, "DROP KEYSPACE") {
+        return Ok(None);
+    }
+    let (if_exists, names) = (
+        words(parser, "IF EXISTS"),
+        parser.parse_comma_separated(|it| it.parse_object_name(false))?,
+    );
+    let (object_type, cascade) = (ObjectType::Table, words(parser, "CASCADE"));
+    Ok(Some(Sql::Drop {
+        object_type,
+        if_exists,
+        names,
+        cascade,
+        restrict: false,
+        purge: false,
+        temporary: false,
+        table: None,
+    }))
+}
+
+fn copy_from(parser: &mut Parser<'_>) -> Parsed<Option<CopyFrom>> {
+    let start = parser.maybe_parse(|parser| {
+        let is_copy = words(parser, "COPY");
+        let target = (
+            parser.parse_object_name(false)?,
+            parser.parse_parenthesized_column_list(IsOptional::Optional, false)?,
+        );
+        if is_copy && words(parser, "FROM") {
+            Ok(target)
+        } else {
+            Err(ParserError::ParserError(String::new()))
+        }
+    });
+    let Ok(Some((table, columns))) = start else { return Ok(None) };
+    let file = (!words(parser, "STDIN")).then(|| parser.parse_literal_string()).transpose()?;
+    let mut is_csv = file.as_ref().is_some_and(|it| it.to_lowercase().ends_with(".csv"));
+    let (mut delimiter, mut quote, mut escape, mut null, mut has_header) =
+        (None, b'"', None, None, false);
+    while !is_at_end(parser) {
+        if words(parser, "WITH")
+            || [Token::LParen, Token::Comma, Token::RParen]
+                .iter()
+                .any(|it| parser.consume_token(it))
+        {
+            continue;
+        }
+        let option = parser.next_token();
+        words(parser, "AS");
+        let character = |parser: &mut Parser<'_>| match parser.parse_literal_string()?.as_bytes() {
+            [byte] if !b"\r\n".contains(byte) => Ok(*byte),
+            _ => {
+                Err(ParserError::ParserError(format!("{option} must be a single ASCII character")))
+            }
+        };
+        match &*option.to_string().to_lowercase() {
+            "csv" => is_csv = true,
+            "format"
+                if let Some(format) = parser
+                    .maybe_parse(|it| it.parse_literal_string().map(|it| it.to_lowercase()))?
+                    && ["csv", "text"].contains(&&*format) =>
+            {
+                is_csv = format == "csv";
+            }
+            "delimiter" => delimiter = Some(character(parser)?),
+            "quote" => quote = character(parser)?,
+            "escape" => escape = Some(character(parser)?),
+            "null" => null = Some(parser.parse_literal_string()?),
+            "header" => has_header = flag(parser),
+            "freeze" => drop(flag(parser)),
+            _ => {
+                return parser.expected(
+                    "FORMAT csv or text, DELIMITER, NULL, HEADER, QUOTE or ESCAPE",
+                    option,
+                );
+            }
+        }
+    }
+    let format = CopyFormat {
+        quoting: is_csv.then_some((quote, escape.unwrap_or(quote))),
+        delimiter: delimiter.unwrap_or(if is_csv { b',' } else { b'\t' }),
+        null: null.unwrap_or_else(|| if is_csv { "" } else { "\\N" }.to_owned()),
+        has_header,
+    };
+    Ok(Some(CopyFrom { table, columns, file: file.map(Into::into), format }))
+}
+
+/// Parses the optional value of a boolean option.
+fn flag(parser: &mut Parser<'_>) -> bool {
+    let value = parser.peek_token().to_string().to_lowercase();
+    let position = ["false", "off", "0", "true", "on", "1"]
+        .iter()
+        .position(|it| *it == value.trim_matches('\''));
+    position.inspect(|_| parser.advance_token()).is_none_or(|position| position >= 3)
+}

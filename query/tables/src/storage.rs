@@ -1,0 +1,14 @@
+//! A transactional, ordered key-value store on one log. It knows nothing about tables, except that it loads the catalog.
+
+mod commit;
+mod database;
+mod read_set;
+mod store;
+mod transaction;
+mod tree;
+mod write_set;
+
+pub(crate) use database::Database;
+pub(crate) use store::Snapshot;
+pub use transaction::Isolation;
+pub(crate) use transaction::{Entries, Transaction};

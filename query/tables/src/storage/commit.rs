@@ -1,0 +1,289 @@
+//! The task that validates transactions and appends their changes to the log.
+//!
+//! All waiting transactions share one conditional append. If another process has appended first, the task catches up and
+//! validates them again.
+//!
+//! A transaction that exceeds one append is written as a transaction of the log. While that is open, readers see the log
+//! end before it, so every conditional append fails. All processes use the same transactional id, so at most one such
+//! transaction is open, and a blocked writer can abort one that has stalled.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use pyralog_client::{
+    ClientError, Codec, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ErrorCode,
+    Record, TransactionConfig, TransactionalProducer,
+};
+use pyralog_engine::failure::Failure;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::database::Follower;
+use super::store::{COMMIT_KEY, CommitRecord, Snapshot};
+use super::transaction::Transaction;
+use crate::cell::{self, Bytes, StorageId};
+use crate::error::{Result, conflict, fail, storage};
+use crate::limits::{
+    APPEND_BYTES_MAX, LARGE_COMMIT_TIME_MAX, RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
+};
+
+/// The key of the record that opens a large transaction. Readers ignore it.
+const OPEN_KEY: &[u8] = b"\xF7open";
+
+/// The interval at which the task checks on a large transaction.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// A transaction that waits for its commit. It is listed in [`Follower::committing`] until it is dropped.
+pub(super) struct CommitRequest {
+    follower: Arc<Follower>,
+    number: u64,
+    transaction: Arc<Transaction>,
+    reply: Option<oneshot::Sender<Result<()>>>,
+}
+
+pub(super) struct Committer {
+    follower: Arc<Follower>,
+    writer: ConditionalWriter,
+    /// The end of the log at the last rejected append, and the time at which it was first reported.
+    blocked: Option<(u64, Instant)>,
+}
+
+impl CommitRequest {
+    pub(super) fn new(
+        follower: &Arc<Follower>,
+        transaction: Transaction,
+        reply: oneshot::Sender<Result<()>>,
+    ) -> Self {
+        static NUMBERS: AtomicU64 = AtomicU64::new(0);
+        let (number, transaction) =
+            (NUMBERS.fetch_add(1, Ordering::Relaxed), Arc::new(transaction));
+        follower
+            .committing
+            .send_if_modified(|all| all.insert(number, Arc::clone(&transaction)).is_some());
+        Self { follower: Arc::clone(follower), number, transaction, reply: Some(reply) }
+    }
+
+    fn finish(&mut self, outcome: Result<()>) {
+        self.reply.take().map(|reply| reply.send(outcome)); // The client may have disconnected.
+    }
+}
+
+impl Drop for CommitRequest {
+    fn drop(&mut self) {
+        self.follower.committing.send_modify(|all| drop(all.remove(&self.number)));
+    }
+}
+
+impl Committer {
+    pub(super) async fn new(follower: Arc<Follower>) -> Result<Self> {
+        let config = ConditionalConfig {
+            delivery_timeout: RESOLVE_TIME_MAX,
+            ..ConditionalConfig::default()
+        };
+        let writer = follower.client.conditional_writer(&follower.log, config).await?;
+        Ok(Self { follower, writer, blocked: None })
+    }
+
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CommitRequest>) {
+        let mut waiting = VecDeque::new();
+        loop {
+            if waiting.is_empty() {
+                let Some(first) = requests.recv().await else { return };
+                waiting.push_back(first);
+            }
+            waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+            let mut bytes = 0;
+            let fitting = waiting.iter().take_while(|request| {
+                bytes += request.transaction.writes.bytes();
+                bytes <= APPEND_BYTES_MAX
+            });
+            let count = fitting.count();
+            let mut group: Vec<_> = waiting.drain(..count.max(1)).collect();
+            let outcome = match count {
+                0 => Box::pin(self.commit_large(&group[0].transaction)).await,
+                _ => self.commit_group(&mut group).await,
+            };
+            for request in &mut group {
+                request.finish(outcome.clone());
+            }
+            // The group stays listed until the latest snapshot includes it. After a failure, the next append is rejected.
+            self.follower.snapshot().await.ok();
+        }
+    }
+
+    /// Commits the valid transactions of a group, and rejects and removes the others.
+    async fn commit_group(&mut self, group: &mut Vec<CommitRequest>) -> Result<()> {
+        loop {
+            let (latest, mut changes) = (self.follower.latest(), Vec::new());
+            group.retain_mut(|request| {
+                let added = add_if_valid(&request.transaction, &latest, &mut changes);
+                added.map_err(|failure| request.finish(Err(failure))).is_ok()
+            });
+            if group.is_empty() || self.append(&latest, &changes).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Appends changes and their commit record if the log still ends at `latest`. Otherwise, catches up and returns `false`.
+    async fn append(&mut self, latest: &Snapshot, changes: &[(Bytes, Bytes)]) -> Result<bool> {
+        let commit = self.commit_record(latest, changes.len() as u64)?.encode();
+        let records = changes.iter().map(|(key, value)| record(key, value));
+        let appended =
+            self.writer.append(latest.offset, records.chain([Record::keyed(COMMIT_KEY, &commit)]));
+        let ConditionalOutcome::Rejected { end } = appended.await.map_err(commit_failure)? else {
+            return Ok(true);
+        };
+        if self.follower.snapshot().await?.offset == latest.offset {
+            self.wait_for_large(end.get()).await?;
+        }
+        Ok(false)
+    }
+
+    /// Waits briefly for another process's large transaction, which has reached `end`, and aborts it if it has stalled.
+    async fn wait_for_large(&mut self, end: u64) -> Result<()> {
+        match self.blocked.filter(|(known, _)| *known == end) {
+            None => self.blocked = Some((end, Instant::now())),
+            Some((_, since)) if since.elapsed() > STALLED_COMMIT_TIME => {
+                self.blocked = None;
+                self.producer().await?;
+            }
+            Some(_) => {}
+        }
+        sleep(POLL_PAUSE).await;
+        Ok(())
+    }
+
+    async fn commit_large(&mut self, transaction: &Transaction) -> Result<()> {
+        // An append succeeds only once no other large transaction is open. Starting a producer earlier would abort that one.
+        loop {
+            let latest = self.follower.snapshot().await?;
+            transaction.validate(&latest)?;
+            if self.append(&latest, &[]).await.map_err(not_committed)? {
+                break;
+            }
+        }
+        let mut producer = self.producer().await?;
+        let previous = match self.send_large(&mut producer, transaction).await {
+            Ok(previous) => previous,
+            Err(failure) => {
+                producer.abort().await.ok(); // Otherwise the next blocked writer aborts it.
+                return Err(failure);
+            }
+        };
+        let deadline = Instant::now() + RESOLVE_TIME_MAX;
+        let mut is_in_doubt = false;
+        while let Err(error) = producer.commit().await {
+            if error.is_outcome_unknown() && Instant::now() < deadline {
+                is_in_doubt = true;
+                sleep(POLL_PAUSE).await;
+            } else if is_in_doubt {
+                return Err(uncertain(&error));
+            } else {
+                producer.abort().await.ok(); // As above.
+                return Err(commit_failure(error));
+            }
+        }
+        // The commit becomes visible shortly after the coordinator has stored it. It must not be acknowledged before.
+        loop {
+            match self.follower.snapshot().await {
+                Ok(latest) if latest.commit != previous => return Ok(()),
+                Err(failure) if Instant::now() > deadline => {
+                    return Err(uncertain(failure.message()));
+                }
+                _ => sleep(POLL_PAUSE).await,
+            }
+        }
+    }
+
+    /// Blocks other writers, validates a transaction and appends its records. Returns the preceding commit.
+    async fn send_large(
+        &self,
+        producer: &mut TransactionalProducer,
+        transaction: &Transaction,
+    ) -> Result<CommitRecord> {
+        let log = &self.follower.log;
+        producer.begin().await.map_err(aborted)?;
+        producer.send(log, Record::keyed(OPEN_KEY, &[])).await.map_err(aborted)?;
+        producer.flush().await.map_err(aborted)?;
+        let latest = self.follower.snapshot().await?;
+        transaction.validate(&latest)?;
+        let mut records = 0;
+        for change in transaction.writes.all() {
+            let (key, value) = change?;
+            let key = positioned(key, latest.offset + records);
+            producer.send(log, record(&key, &value)).await.map_err(aborted)?;
+            records += 1;
+        }
+        let commit = self.commit_record(&latest, records)?.encode();
+        producer.send(log, Record::keyed(COMMIT_KEY, &commit)).await.map_err(aborted)?;
+        producer.flush().await.map_err(aborted)?;
+        Ok(latest.commit)
+    }
+
+    /// Creates the producer of large transactions, which ends any open one.
+    async fn producer(&self) -> Result<TransactionalProducer> {
+        let config = TransactionConfig { timeout: LARGE_COMMIT_TIME_MAX, codec: Codec::None };
+        let id = self.follower.log.trim_start_matches('_');
+        Ok(self.follower.client.transactional_producer(id, config).await?)
+    }
+
+    fn commit_record(&self, latest: &Snapshot, records: u64) -> Result<CommitRecord> {
+        let now_us = u64::try_from(self.follower.client.now().get()).unwrap_or(0);
+        let (id, time_us) = (getrandom::u64().map_err(storage)?, now_us.max(latest.commit.time_us));
+        Ok(CommitRecord { id, previous: latest.commit.id, records, time_us })
+    }
+}
+
+/// Adds a transaction's changes to those of the earlier transactions in its group, unless it conflicts with these or with a
+/// commit.
+fn add_if_valid(
+    transaction: &Transaction,
+    latest: &Snapshot,
+    changes: &mut Vec<(Bytes, Bytes)>,
+) -> Result<()> {
+    for (key, value) in &*changes {
+        transaction.check(key, || Ok(!value.is_empty()))?;
+    }
+    transaction.validate(latest)?;
+    for (key, value) in transaction.writes.all().collect::<Result<Vec<_>>>()? {
+        changes.push((positioned(key, latest.offset + changes.len() as u64), value));
+    }
+    Ok(())
+}
+
+/// Moves a new change event to the outbox, at a position that increases in commit order.
+fn positioned(key: Bytes, position: u64) -> Bytes {
+    match StorageId::of(&key) {
+        Some(StorageId::NEW_EVENTS) => cell::at(StorageId::OUTBOX.key(), position).into(),
+        _ => key,
+    }
+}
+
+fn record<'a>(key: &'a [u8], value: &'a [u8]) -> Record<'a> {
+    if value.is_empty() { Record::tombstone(key) } else { Record::keyed(key, value) }
+}
+
+fn commit_failure(error: ClientError) -> Failure {
+    if error.is_outcome_unknown() { uncertain(&error) } else { aborted(error) }
+}
+
+/// Converts an error that has certainly prevented the commit.
+fn aborted(error: ClientError) -> Failure {
+    match error.code() {
+        Some(ErrorCode::SessionFenced | ErrorCode::TransactionAborted) => conflict(),
+        _ => error.into(),
+    }
+}
+
+/// Reports an uncertain append that has no changes as an ordinary failure.
+fn not_committed(failure: Failure) -> Failure {
+    if failure.sqlstate() == Some("08007") { failure.with_sqlstate("08006") } else { failure }
+}
+
+fn uncertain(cause: impl std::fmt::Display) -> Failure {
+    fail("08007", format!("it is unknown whether the transaction was committed: {cause}"))
+        .hint("read its rows to find out; it is never applied twice")
+}

@@ -1,0 +1,366 @@
+//! The local copy of a database: applies the records of its log to an LSM tree, and provides snapshots.
+//!
+//! Each record sets or deletes one key. A *commit record* ends the records of one append or one large transaction. It names
+//! the previous commit and the number of its records, so a reader notices if compaction has removed something that it has
+//! not seen, such as a tombstone. The store is then rebuilt from the start of the log.
+//!
+//! For every change, the store also keeps an *undo entry* with the key and its previous value. These entries list the changes
+//! after a snapshot, which serves validation, `AS OF`, and the mask over columnar files.
+
+use std::fs::{self, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::tree::{Cipher, Tree, TreeBatch, TreeVersion, pair, split_pair};
+use crate::catalog::Catalog;
+use crate::cell::{self, Bytes, KeyRange, StorageId};
+use crate::error::{Result, fail, storage, too_large};
+use crate::limits::{BATCH_BYTES, BLOCK_CACHE_BYTES, KEY_BYTES_MAX, STORES_MAX, SWEEP_KEYS};
+
+/// The key of commit records. Its first byte is invalid in UTF-8, like that of all other keys.
+pub(super) const COMMIT_KEY: &[u8] = b"\xF7commit";
+
+const FORMAT: u64 = 1;
+const TREE_PREFIX: &str = "rows";
+
+/// The value of a commit record: [`FORMAT`] and these fields, as little-endian 64-bit integers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommitRecord {
+    /// A random id.
+    pub(super) id: u64,
+    /// The id of the previous commit, or 0.
+    pub(super) previous: u64,
+    pub(super) records: u64,
+    /// Microseconds since the Unix epoch. They never decrease.
+    pub(super) time_us: u64,
+}
+
+/// The part of the log that the store has applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    /// The offset of the next record.
+    pub(super) next: u64,
+    /// The last commit, and the offset after its record.
+    pub(super) commit: CommitRecord,
+    pub(super) commit_end: u64,
+    /// The number of records after the last commit.
+    records: u64,
+    /// The offset from which the undo entries are complete.
+    horizon: u64,
+    /// Whether the store has ever reached the end of the log. Until then, compacted records are expected.
+    has_caught_up: bool,
+}
+
+/// The state of a database at one offset. It is immutable.
+pub(crate) struct Snapshot {
+    pub(super) version: TreeVersion,
+    /// The end of the log.
+    pub(crate) offset: u64,
+    /// The oldest offset after which [`Self::changes`] is complete.
+    pub(crate) horizon: u64,
+    pub(super) commit: CommitRecord,
+    pub(crate) catalog: Arc<Catalog>,
+}
+
+/// The writer of the local copy. One process has it open.
+pub(super) struct Store {
+    tree: Tree,
+    pub(super) progress: Progress,
+    /// The changes that are not in the tree yet, their size, and the version that they apply to.
+    pending: Option<(TreeBatch, usize, TreeVersion)>,
+    /// The catalog, unless it has changed since it was loaded.
+    catalog: Option<Arc<Catalog>>,
+    pub(super) folder: Arc<StoreFolder>,
+}
+
+/// The locked directory of a store.
+pub(crate) struct StoreFolder {
+    pub(crate) path: PathBuf,
+    pub(crate) is_encrypted: bool,
+    _lock: File,
+}
+
+/// Whether a record continues what the store has applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Continuity {
+    Intact,
+    Broken,
+}
+
+fn encode<const LEN: usize>(numbers: [u64; LEN]) -> Vec<u8> {
+    numbers.into_iter().flat_map(u64::to_le_bytes).collect()
+}
+
+fn decode<const LEN: usize>(bytes: &[u8]) -> Option<[u64; LEN]> {
+    let chunks: [[u8; 8]; LEN] = bytes.as_chunks().0.try_into().ok()?;
+    Some(chunks.map(u64::from_le_bytes))
+}
+
+impl CommitRecord {
+    pub(super) fn encode(self) -> Vec<u8> {
+        encode([FORMAT, self.id, self.previous, self.records, self.time_us])
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self> {
+        let Some([FORMAT, id, previous, records, time_us]) = decode(bytes) else {
+            return Err(fail(
+                "XX001",
+                "the database was written by a newer release, or is corrupt",
+            ));
+        };
+        Ok(Self { id, previous, records, time_us })
+    }
+}
+
+impl Progress {
+    fn encode(self) -> Vec<u8> {
+        let own =
+            [self.next, self.commit_end, self.records, self.horizon, self.has_caught_up.into()];
+        [encode(own), self.commit.encode()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (own, commit) = bytes.split_at_checked(40)?;
+        let ([next, commit_end, records, horizon, flag], commit) =
+            (decode(own)?, CommitRecord::decode(commit).ok()?);
+        Some(Self { next, commit, commit_end, records, horizon, has_caught_up: flag == 1 })
+    }
+}
+
+impl StoreFolder {
+    /// Locks the first subdirectory of `parent` that no other process uses.
+    fn lock(parent: &Path, is_encrypted: bool) -> Result<Self> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(storage)?;
+        for number in 0..STORES_MAX {
+            let lock = File::create(parent.join(format!("{number}.lock"))).map_err(storage)?;
+            if lock.try_lock().is_ok() {
+                return Ok(Self {
+                    path: parent.join(number.to_string()),
+                    is_encrypted,
+                    _lock: lock,
+                });
+            }
+        }
+        Err(too_large(format!("{STORES_MAX} processes on this host have the database open")))
+    }
+
+    fn clear(&self) {
+        fs::remove_dir_all(&self.path).ok(); // If files remain, opening them fails.
+    }
+}
+
+impl Store {
+    /// Opens a store below `parent`. Files that cannot be read are replaced with an empty store.
+    pub(super) fn open(parent: &Path, cipher: Option<Cipher>) -> Result<Self> {
+        let folder = Arc::new(StoreFolder::lock(parent, cipher.is_some())?);
+        if cipher.is_none()
+            && let Ok(store) = Self::open_in(&folder, None)
+        {
+            return Ok(store);
+        }
+        folder.clear();
+        Self::open_in(&folder, cipher.map(Arc::new))
+    }
+
+    fn open_in(folder: &Arc<StoreFolder>, cipher: Option<Arc<Cipher>>) -> Result<Self> {
+        let builder = fjall::Database::builder(folder.path.join("lsm"))
+            .cache_size(BLOCK_CACHE_BYTES)
+            .manual_journal_persist(true)
+            .journal_compression(fjall::CompressionType::None)
+            .max_journaling_size(64 << 20)
+            .temporary(cipher.is_some());
+        let files = builder.open().map_err(storage)?;
+        let mut names = files.list_keyspace_names();
+        let kept =
+            names.iter().position(|name| name.starts_with(TREE_PREFIX)).map(|at| names.remove(at));
+        for name in names {
+            Tree::open(&files, &name, None)?.delete()?;
+        }
+        let tree = Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), cipher)?;
+        let progress = match tree.version().get(&StorageId::PROGRESS.key())? {
+            Some(bytes) => Progress::decode(&bytes).ok_or_else(|| storage("unknown format"))?,
+            None => Progress::default(),
+        };
+        Ok(Self { tree, progress, pending: None, catalog: None, folder: Arc::clone(folder) })
+    }
+
+    /// Discards all content. Existing snapshots stay readable, but their transactions cannot commit.
+    pub(super) fn reset(&mut self) -> Result<()> {
+        self.tree.delete()?;
+        self.tree = self.tree.sibling(TREE_PREFIX)?;
+        (self.progress, self.pending, self.catalog) = (Progress::default(), None, None);
+        Ok(())
+    }
+
+    /// Applies the record at `offset`. Records of other producers are ignored.
+    pub(super) fn apply(
+        &mut self,
+        offset: u64,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<Continuity> {
+        if key == COMMIT_KEY {
+            return self.apply_commit(offset, CommitRecord::decode(value.unwrap_or_default())?);
+        }
+        let Some(id) = StorageId::of(key).filter(|_| key.len() <= KEY_BYTES_MAX) else {
+            return Ok(Continuity::Intact);
+        };
+        // All entries of a batch have one sequence number, so it must not contain a key twice. That can happen only where
+        // compaction has removed a commit record.
+        if offset != self.progress.next && self.pending.is_some() {
+            self.flush()?;
+        }
+        let (batch, bytes, version) =
+            self.pending.get_or_insert_with(|| (self.tree.batch(), 0, self.tree.version()));
+        let undo = pair(key, version.get(key)?.as_deref().unwrap_or_default());
+        batch.put(&undo_key(id, offset), Some(&undo));
+        batch.put(key, value);
+        *bytes += undo.len() + value.map_or(0, <[u8]>::len);
+        (self.progress.next, self.progress.records) = (offset + 1, self.progress.records + 1);
+        if id == StorageId::CATALOG {
+            self.catalog = None;
+        }
+        if *bytes >= BATCH_BYTES / 4 {
+            self.flush()?;
+        }
+        Ok(Continuity::Intact)
+    }
+
+    fn apply_commit(&mut self, offset: u64, commit: CommitRecord) -> Result<Continuity> {
+        let progress = &mut self.progress;
+        if (commit.previous, commit.records) != (progress.commit.id, progress.records) {
+            if progress.has_caught_up {
+                return Ok(Continuity::Broken);
+            }
+            progress.horizon = offset + 1;
+        }
+        *progress =
+            Progress { next: offset + 1, commit, commit_end: offset + 1, records: 0, ..*progress };
+        let (batch, ..) =
+            self.pending.get_or_insert_with(|| (self.tree.batch(), 0, self.tree.version()));
+        batch.put(&cell::at(StorageId::COMMITS.key(), offset), Some(&commit.time_us.to_be_bytes()));
+        self.flush().map(|()| Continuity::Intact)
+    }
+
+    /// Writes the pending changes together with the progress, so that they match after a crash.
+    fn flush(&mut self) -> Result<()> {
+        let mut batch = self.pending.take().map_or_else(|| self.tree.batch(), |(batch, ..)| batch);
+        batch.put(&StorageId::PROGRESS.key(), Some(&self.progress.encode()));
+        batch.commit()
+    }
+
+    /// Returns the current state, after all records up to the end of the log at `end` have been applied.
+    pub(super) fn snapshot(&mut self, end: u64) -> Result<Snapshot> {
+        if self.pending.is_some() || self.progress.records > 0 {
+            return Err(fail("XX001", "the log of the database ends within a transaction"));
+        }
+        self.progress.next = end;
+        if !std::mem::replace(&mut self.progress.has_caught_up, true) {
+            self.flush()?;
+        }
+        let version = self.tree.version();
+        let catalog = match &self.catalog {
+            Some(catalog) => catalog,
+            None => self
+                .catalog
+                .insert(Arc::new(Catalog::load(version.scan(StorageId::CATALOG.range()))?)),
+        };
+        let Progress { horizon, commit, .. } = self.progress;
+        Ok(Snapshot { version, offset: end, horizon, commit, catalog: Arc::clone(catalog) })
+    }
+
+    pub(super) fn persist(&self) -> Result<()> {
+        self.tree.persist()
+    }
+
+    /// Removes some of the undo entries before `horizon`. Returns whether more remain.
+    pub(super) fn forget(&mut self, horizon: u64) -> Result<bool> {
+        if self.pending.is_some() {
+            return Ok(false);
+        }
+        self.progress.horizon = self.progress.horizon.max(horizon);
+        self.flush()?;
+        let (version, mut rest, mut keys) =
+            (self.tree.version(), StorageId::UNDO.range(), Vec::new());
+        let mut old =
+            StorageId::COMMITS.key()..cell::at(StorageId::COMMITS.key(), horizon.saturating_sub(1));
+        loop {
+            for entry in version.scan(old).take(SWEEP_KEYS - keys.len()) {
+                keys.push(entry?.0);
+            }
+            let Some((first, _)) = version.scan(rest.clone()).next().transpose()? else { break };
+            let prefix = first[..first.len() - 9].to_vec();
+            old = prefix.clone()..cell::at(prefix.clone(), horizon);
+            rest.start = cell::with_prefix(prefix).end;
+        }
+        let mut batch = self.tree.batch();
+        for key in &keys {
+            batch.put(key, None);
+        }
+        batch.commit().map(|()| keys.len() == SWEEP_KEYS)
+    }
+}
+
+fn undo_key(id: StorageId, offset: u64) -> Vec<u8> {
+    let mut key = StorageId::UNDO.key();
+    id.push(&mut key);
+    cell::at(key, offset)
+}
+
+impl Snapshot {
+    /// Returns a name that changes whenever the store is rebuilt.
+    pub(crate) fn generation(&self) -> &str {
+        self.version.tree.name()
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.version.get(key)
+    }
+
+    pub(crate) fn scan(
+        &self,
+        range: KeyRange,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + Send + use<> {
+        self.version.scan(range)
+    }
+
+    /// Returns the keys of a table or index that have changed from offset `from` on, each with its previous value, newest
+    /// first.
+    pub(crate) fn changes(
+        &self,
+        id: StorageId,
+        from: u64,
+    ) -> impl Iterator<Item = Result<(Bytes, Option<Bytes>)>> + use<> {
+        self.version.scan(undo_key(id, from)..undo_key(id, u64::MAX)).rev().map(|entry| {
+            let (_, undo) = entry?;
+            let (key, value) =
+                split_pair(&undo).ok_or_else(|| storage("an undo entry is corrupt"))?;
+            Ok((key.into(), (!value.is_empty()).then(|| value.into())))
+        })
+    }
+
+    /// Returns the offset after the last commit that ends at or before `offset`. The result is at least the horizon.
+    pub(crate) fn boundary(&self, offset: u64) -> Result<u64> {
+        let key = |offset| cell::at(StorageId::COMMITS.key(), offset);
+        let last = self.version.scan(key(0)..key(offset)).next_back().transpose()?;
+        Ok(last.map_or(0, |(key, _)| cell::position(&key) + 1).max(self.horizon))
+    }
+
+    /// Returns the offset after the last commit whose time is at most `time_us`, or `None` if it is before the horizon.
+    pub(crate) fn offset_at(&self, time_us: u64) -> Result<Option<u64>> {
+        let key = |offset| cell::at(StorageId::COMMITS.key(), offset);
+        let first = self.horizon.saturating_sub(1);
+        let (mut low, mut high) = (first, self.offset);
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.version.scan(key(middle)..key(high)).next().transpose()? {
+                Some((key, time)) if cell::position(&time) <= time_us => {
+                    low = cell::position(&key) + 1;
+                }
+                _ => high = middle,
+            }
+        }
+        Ok((low >= self.horizon).then_some(low))
+    }
+}

@@ -1,0 +1,221 @@
+//! A transaction: a snapshot, the changes on top of it, and the validation against later commits.
+//!
+//! A serializable transaction commits only if nothing that it has read or written has changed since its snapshot. It then
+//! behaves as if it had run entirely at its commit. With snapshot isolation, only its writes and its constraint checks count.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pyralog_engine::bridge::SharedCell;
+
+use super::read_set::ReadSet;
+use super::store::Snapshot;
+use super::write_set::WriteSet;
+use crate::catalog::{Catalog, Reference};
+use crate::cell::{self, Bytes, KeyRange, StorageId};
+use crate::error::{Result, conflict, too_large};
+use crate::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
+
+/// Keys with their values.
+pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send>;
+
+/// An isolation level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// Committed transactions behave as if they had run one at a time.
+    #[default]
+    Serializable,
+    /// A transaction reads one snapshot, and fails only if another has changed a row that it changes.
+    Snapshot,
+}
+
+/// A transaction. A clone has its own changes, so it serves as a savepoint or as the frozen view of a statement. All clones
+/// add to the same set of reads.
+#[derive(Clone)]
+pub(crate) struct Transaction {
+    pub(crate) snapshot: Arc<Snapshot>,
+    /// The catalog, including this transaction's changes.
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) isolation: Isolation,
+    /// The start, in microseconds since the Unix epoch.
+    pub(crate) time_us: i64,
+    /// The deferred foreign key checks.
+    pub(crate) deferred: Arc<Vec<Reference>>,
+    pub(super) writes: WriteSet,
+    reads: SharedCell<ReadSet>,
+    events: u64,
+}
+
+impl Transaction {
+    pub(crate) fn new(snapshot: Arc<Snapshot>, isolation: Isolation, time_us: i64) -> Self {
+        let (catalog, writes, reads) =
+            (Arc::clone(&snapshot.catalog), WriteSet::default(), SharedCell::default());
+        Self {
+            snapshot,
+            catalog,
+            isolation,
+            time_us,
+            deferred: Arc::default(),
+            writes,
+            reads,
+            events: 0,
+        }
+    }
+
+    /// Returns to the changes of an earlier clone. The snapshot stays, because the recorded reads refer to it.
+    pub(crate) fn restore(&mut self, saved: &Self) {
+        *self = Self { snapshot: Arc::clone(&self.snapshot), ..saved.clone() };
+    }
+
+    /// Drops this clone's reference to the changes.
+    pub(crate) fn release(&mut self) {
+        (self.writes, self.deferred) = Default::default();
+    }
+
+    /// Reads a key without recording the read. The caller must write the key, or have recorded a read that covers it.
+    pub(crate) fn peek(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        match self.writes.get(key)? {
+            Some(value) => Ok(Some(value).filter(|value| !value.is_empty())),
+            None => self.snapshot.get(key),
+        }
+    }
+
+    /// Returns the entries within a range, in no particular order, without recording the read.
+    pub(crate) fn peek_range(&self, range: KeyRange) -> Entries {
+        if range.start >= range.end {
+            return Box::new(std::iter::empty());
+        }
+        let committed = self.snapshot.scan(range.clone());
+        if !StorageId::of(&range.start).is_some_and(|id| self.has_changed(id)) {
+            return Box::new(committed);
+        }
+        let writes = self.writes.clone();
+        let own =
+            writes.scan(range).filter(|entry| !entry.as_ref().is_ok_and(|it| it.1.is_empty()));
+        let unchanged = committed.filter_map(move |entry| {
+            entry.and_then(|entry| Ok(writes.get(&entry.0)?.is_none().then_some(entry))).transpose()
+        });
+        Box::new(unchanged.chain(own))
+    }
+
+    /// Makes the commit fail if another transaction changes the key.
+    pub(crate) fn guard_key(&self, key: &[u8]) {
+        self.reads.change(|reads| reads.add_key(key));
+    }
+
+    /// Makes the commit fail if another transaction deletes the key.
+    pub(crate) fn guard_existence(&self, key: &[u8]) {
+        self.reads.change(|reads| reads.add_existing(key));
+    }
+
+    /// Makes the commit fail if another transaction changes, adds or deletes a key within the range.
+    pub(crate) fn guard_range(&self, range: &KeyRange) {
+        self.reads.change(|reads| reads.add_range(range));
+    }
+
+    /// Sets a key to a value that is not empty.
+    pub(crate) fn put(&mut self, key: &[u8], value: Bytes) -> Result<()> {
+        if key.len() > KEY_BYTES_MAX {
+            let text = format!("a key has {} bytes, but the limit is {KEY_BYTES_MAX}", key.len());
+            return Err(too_large(text).hint("index a hash of the value, such as md5(column)"));
+        }
+        if value.len() > ROW_BYTES_MAX {
+            return Err(too_large(format!(
+                "a row has {} bytes, but the limit is {ROW_BYTES_MAX}",
+                value.len()
+            )));
+        }
+        self.writes.put(key.into(), value, &self.snapshot.version.tree)
+    }
+
+    pub(crate) fn delete(&mut self, key: &[u8]) -> Result<()> {
+        self.put(key, Bytes::empty())
+    }
+
+    /// Adds an event to the outbox. Its position is assigned by the commit.
+    pub(crate) fn publish(&mut self, event: Bytes) -> Result<()> {
+        self.events += 1;
+        self.put(&cell::at(StorageId::NEW_EVENTS.key(), self.events), event)
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.writes.ids.is_empty()
+    }
+
+    pub(crate) fn has_changed(&self, id: StorageId) -> bool {
+        self.writes.ids.contains(&id)
+    }
+
+    /// Returns the keys of a table or index that this transaction has changed, each with its value, which is empty after a
+    /// deletion.
+    pub(crate) fn changes(&self, id: StorageId) -> Entries {
+        Box::new(self.writes.scan(id.range()))
+    }
+
+    /// Returns the size of the changes that are in memory.
+    pub(crate) fn buffered_bytes(&self) -> u64 {
+        self.writes.buffered_bytes
+    }
+
+    /// Undoes, in this transaction's view, the changes to a table or index from `offset` on.
+    pub(crate) fn rewind(&mut self, id: StorageId, offset: u64) -> Result<()> {
+        self.snapshot.changes(id, offset).try_for_each(|change| {
+            let (key, value) = change?;
+            self.put(&key, value.unwrap_or_default())
+        })
+    }
+
+    /// Checks that no commit up to `latest` conflicts with this transaction.
+    ///
+    /// # Errors
+    /// Fails with a serialization failure if one does, or if those commits are no longer known.
+    pub(crate) fn validate(&self, latest: &Snapshot) -> Result<()> {
+        let from = self.snapshot.offset;
+        if !latest.version.tree.is(&self.snapshot.version.tree) || from < latest.horizon {
+            return Err(conflict());
+        }
+        if latest.commit == self.snapshot.commit {
+            return Ok(());
+        }
+        let mut ids: BTreeSet<_> =
+            self.reads.read(|reads| reads.ids().chain(self.writes.ids.clone()).collect());
+        if Arc::ptr_eq(&latest.catalog, &self.snapshot.catalog) {
+            ids.remove(&StorageId::CATALOG);
+        }
+        for change in ids.into_iter().flat_map(|id| latest.changes(id, from)) {
+            let (key, _) = change?;
+            self.check(&key, || Ok(latest.get(&key)?.is_some()))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that another transaction's change of a key does not conflict with this transaction.
+    pub(super) fn check(
+        &self,
+        key: &[u8],
+        still_exists: impl FnOnce() -> Result<bool>,
+    ) -> Result<()> {
+        let id = StorageId::of(key).unwrap_or_default();
+        let (has_read, requires) =
+            self.reads.read(|it| (it.has_read(id, key), it.requires(id, key)));
+        let has_written = self.has_changed(id) && self.writes.get(key)?.is_some();
+        if has_read || has_written || requires && !still_exists()? {
+            Err(conflict())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Moves a serializable transaction to a later snapshot in which everything that it has read is unchanged. That is
+    /// indistinguishable from having started later.
+    pub(crate) fn advance(&mut self, latest: Arc<Snapshot>) -> Result<()> {
+        if self.isolation != Isolation::Serializable
+            || !Arc::ptr_eq(&latest.catalog, &self.snapshot.catalog)
+        {
+            return Err(conflict());
+        }
+        self.validate(&latest)?;
+        self.snapshot = latest;
+        Ok(())
+    }
+}

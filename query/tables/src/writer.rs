@@ -1,0 +1,355 @@
+//! Applies the row changes of one statement to a transaction: maintains the indexes, enforces unique and foreign keys, and
+//! publishes change events.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
+use pyralog_engine::bridge::wait_for;
+
+use crate::access::Access;
+use crate::catalog::{Fill, ForeignKey, Index, Reference, ReferentialAction, Table, push_cells};
+use crate::cell::{self, Bytes};
+use crate::error::{Result, fail, storage, too_large};
+use crate::expression::{Inputs, Planner};
+use crate::feed;
+use crate::limits::PENDING_REFERENCES_MAX;
+use crate::rows;
+use crate::storage::{Database, Isolation, Transaction};
+
+/// Foreign keys, each as its table and its position there.
+type ChildKeys = Arc<[(Arc<Table>, usize)]>;
+
+/// The writer of one statement. The statement is complete only after [`Writer::finish`].
+pub(crate) struct Writer<'a> {
+    pub(crate) transaction: &'a mut Transaction,
+    pub(crate) planner: &'a Planner,
+    database: &'a Database,
+    /// The references that had no parent row when they were written.
+    unresolved: Vec<Reference>,
+    /// The references whose parent row has been deleted, or has got the new key that follows.
+    orphaned: VecDeque<(Reference, Option<Vec<u8>>)>,
+    /// The foreign keys that refer to each table that the statement has changed.
+    children: BTreeMap<String, ChildKeys>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(
+        transaction: &'a mut Transaction,
+        database: &'a Database,
+        planner: &'a Planner,
+    ) -> Self {
+        let (unresolved, orphaned, children) = Default::default();
+        Self { transaction, planner, database, unresolved, orphaned, children }
+    }
+
+    /// Returns inputs without rows and parameters.
+    pub(crate) fn inputs(&self) -> Inputs<'static> {
+        Inputs { rows: [&[], &[]], parameters: &[], time_us: self.transaction.time_us }
+    }
+
+    /// Returns the default values of a column for `count` rows.
+    pub(crate) fn defaults(&self, table: &Table, slot: usize, count: usize) -> Result<ArrayRef> {
+        match (&table.columns[slot].fill, &table.rules(self.planner)?.fills[slot]) {
+            (Fill::Default(_), Some(default)) => {
+                default.evaluate(self.inputs().on(&vec![Bytes::empty(); count]))
+            }
+            (Fill::Identity(identity), _) => {
+                let numbers = wait_for(
+                    self.database
+                        .next_values(identity.sequence, count.try_into().map_err(storage)?),
+                )?;
+                let values = numbers.map(|it| {
+                    (it - 1).checked_mul(identity.increment)?.checked_add(identity.start)
+                });
+                Ok(Arc::new(values.collect::<Int64Array>()))
+            }
+            _ => Ok(Arc::new(NullArray::new(count))),
+        }
+    }
+
+    /// Builds `count` rows from the values of some slots and the defaults of the others.
+    pub(crate) fn new_rows(
+        &self,
+        table: &Table,
+        mut values: Vec<(usize, ArrayRef)>,
+        count: usize,
+    ) -> Result<Vec<Bytes>> {
+        for (slot, column) in table.columns.iter().enumerate() {
+            if matches!(column.fill, Fill::Default(_) | Fill::Identity(_))
+                && values.iter().all(|it| it.0 != slot)
+            {
+                values.push((slot, self.defaults(table, slot, count)?));
+            }
+        }
+        self.changed_rows(table, &vec![Bytes::empty(); count], values)
+    }
+
+    /// Returns rows with new values in some slots.
+    pub(crate) fn changed_rows(
+        &self,
+        table: &Table,
+        rows: &[Bytes],
+        values: Vec<(usize, ArrayRef)>,
+    ) -> Result<Vec<Bytes>> {
+        table.rules(self.planner)?.apply(table, self.inputs().on(rows), values)
+    }
+
+    /// Returns the key and the encoding of the row that has the same values as `row` in a unique index.
+    pub(crate) fn duplicate(
+        &mut self,
+        table: &Arc<Table>,
+        index: &Index,
+        row: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>> {
+        let Ok(key) = index.unique_key(row) else { return Ok(None) };
+        let Some(value) = self.transaction.peek(&key)? else { return Ok(None) };
+        let (key, found) = if index.id == table.primary().id {
+            (key.into(), value)
+        } else {
+            let found = self
+                .transaction
+                .peek(&value)?
+                .ok_or_else(|| storage("an index entry has no row"))?;
+            (value, found)
+        };
+        if table.has_expired(&found, self.transaction.time_us) {
+            return self.replace(table, Some(&found), None).map(|()| None);
+        }
+        self.transaction.guard_key(&key);
+        Ok(Some((key, found)))
+    }
+
+    /// Inserts, updates or deletes a row.
+    pub(crate) fn replace(
+        &mut self,
+        table: &Arc<Table>,
+        old: Option<&Bytes>,
+        new: Option<&Bytes>,
+    ) -> Result<()> {
+        self.store(table, old, new)?;
+        if let Some(old) = old {
+            self.find_orphans(table, old, new)?;
+        }
+        match &table.feed {
+            Some(log) => self.transaction.publish(feed::event(log, table, [old, new])?),
+            None => Ok(()),
+        }
+    }
+
+    /// Changes a row and its index entries, without effects on other tables or the feed.
+    pub(crate) fn store(
+        &mut self,
+        table: &Arc<Table>,
+        old: Option<&Bytes>,
+        new: Option<&Bytes>,
+    ) -> Result<()> {
+        for index in &table.indexes {
+            self.store_entry(table, index, old, new)?;
+        }
+        new.map_or(Ok(()), |new| self.check_references(table, old, new))
+    }
+
+    /// Changes the entry of a row in one index.
+    pub(crate) fn store_entry(
+        &mut self,
+        table: &Arc<Table>,
+        index: &Index,
+        old: Option<&Bytes>,
+        new: Option<&Bytes>,
+    ) -> Result<()> {
+        let primary = table.primary();
+        let entry = |row: &Bytes| {
+            (
+                index.key(row, table),
+                if index.id == primary.id { row.clone() } else { primary.key(row, table).into() },
+            )
+        };
+        let (before, after) = (old.map(entry), new.map(entry));
+        if index.id != primary.id && before == after {
+            return Ok(());
+        }
+        let is_moved = before.as_ref().map(|it| &it.0) != after.as_ref().map(|it| &it.0);
+        if let Some((key, _)) = before.filter(|_| is_moved) {
+            self.transaction.delete(&key)?;
+        }
+        let (Some(row), Some((key, value))) = (new, after) else { return Ok(()) };
+        if is_moved && index.is_unique && self.duplicate(table, index, row)?.is_some() {
+            let values = table.describe(&index.slots, cell::cells(&key).skip(1));
+            let (name, constraint) = (&table.name, index.name.as_deref().unwrap_or_default());
+            return Err(fail(
+                "23505",
+                format!(
+                    "the key {values} of `{name}` violates the unique constraint `{constraint}`"
+                ),
+            ));
+        }
+        self.transaction.put(&key, value)
+    }
+
+    /// Checks the foreign keys of a row that differ from those of its previous version. Failures are checked again later.
+    pub(crate) fn check_references(
+        &mut self,
+        table: &Arc<Table>,
+        old: Option<&Bytes>,
+        new: &Bytes,
+    ) -> Result<()> {
+        for (key, foreign) in table.foreign_keys.iter().enumerate() {
+            let Some(cells) = values(new, &foreign.slots) else { continue };
+            if old.and_then(|old| values(old, &foreign.slots)).as_ref() != Some(&cells)
+                && !has_parent(self.transaction, foreign, &cells)?
+            {
+                self.unresolved.push(Reference { child: Arc::clone(table), key, cells });
+            }
+        }
+        self.check_backlog()
+    }
+
+    /// Queues the references to a row that has been deleted or whose key has changed.
+    fn find_orphans(&mut self, table: &Table, old: &Bytes, new: Option<&Bytes>) -> Result<()> {
+        if !self.children.contains_key(&table.name) {
+            self.children.insert(
+                table.name.clone(),
+                self.transaction.catalog.references_to(&table.name).into(),
+            );
+        }
+        for (child, key) in &*Arc::clone(&self.children[&table.name]) {
+            let slots = &child.foreign_keys[*key].parent_slots;
+            let moved = new.map(|new| {
+                slots.iter().flat_map(|slot| cell::cell(new, *slot)).copied().collect::<Vec<_>>()
+            });
+            let Some(cells) = values(old, slots).filter(|cells| moved.as_ref() != Some(cells))
+            else {
+                continue;
+            };
+            let reference =
+                Reference { child: self.transaction.table(&child.name)?, key: *key, cells };
+            if referencing_rows(self.transaction, &reference).next().is_some() {
+                self.orphaned.push_back((reference, moved));
+            }
+        }
+        self.check_backlog()
+    }
+
+    fn check_backlog(&self) -> Result<()> {
+        if self.unresolved.len() + self.orphaned.len() + self.transaction.deferred.len()
+            > PENDING_REFERENCES_MAX
+        {
+            return Err(too_large(format!(
+                "more than {PENDING_REFERENCES_MAX} foreign key values wait for a check or cascade"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Executes the referential actions, and checks the foreign keys that are not deferred.
+    pub(crate) fn finish(mut self) -> Result<()> {
+        while let Some((reference, moved)) = self.orphaned.pop_front() {
+            self.follow(reference, moved.as_deref())?;
+        }
+        for reference in self.unresolved {
+            if reference.child.foreign_keys[reference.key].is_deferred {
+                Arc::make_mut(&mut self.transaction.deferred).push(reference);
+            } else {
+                check(self.transaction, &reference)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the action of a foreign key to the rows whose parent has been deleted or has `moved` to another key.
+    fn follow(&mut self, reference: Reference, moved: Option<&[u8]>) -> Result<()> {
+        let (child, zone) = (Arc::clone(&reference.child), &self.planner.time_zone);
+        let foreign = &child.foreign_keys[reference.key];
+        let action = if moved.is_some() { foreign.on_update } else { foreign.on_delete };
+        let batches = rows::batches(referencing_rows(self.transaction, &reference));
+        for batch in batches.take_while(|_| action != ReferentialAction::NoAction) {
+            let (_, old) = batch?;
+            let value = |(position, slot): (usize, &usize)| match (action, moved) {
+                (ReferentialAction::Cascade, Some(moved)) => {
+                    let column_type = self.transaction.catalog.tables[&foreign.parent].columns
+                        [foreign.parent_slots[position]]
+                        .column_type;
+                    rows::decode_cells(
+                        old.iter().map(|_| cell::cell(moved, position)),
+                        &column_type.arrow(zone),
+                    )
+                }
+                (ReferentialAction::SetDefault, _) => self.defaults(&child, *slot, old.len()),
+                _ => Ok(Arc::new(NullArray::new(old.len())) as ArrayRef),
+            };
+            let new = match (action, moved) {
+                (ReferentialAction::Restrict, _) => return Err(violation(&reference)),
+                (ReferentialAction::Cascade, None) => Vec::new(),
+                _ => {
+                    let values = foreign.slots.iter().enumerate().map(|it| Ok((*it.1, value(it)?)));
+                    self.changed_rows(&child, &old, values.collect::<Result<_>>()?)?
+                }
+            };
+            for (index, old) in old.iter().enumerate() {
+                self.replace(&child, Some(old), new.get(index))?;
+            }
+        }
+        self.unresolved.push(reference);
+        Ok(())
+    }
+}
+
+/// Checks the deferred foreign keys of a transaction.
+pub(crate) fn check_deferred(transaction: &mut Transaction) -> Result<()> {
+    std::mem::take(&mut transaction.deferred)
+        .iter()
+        .try_for_each(|reference| check(transaction, reference))
+}
+
+fn check(transaction: &Transaction, reference: &Reference) -> Result<()> {
+    let foreign = &reference.child.foreign_keys[reference.key];
+    if has_parent(transaction, foreign, &reference.cells)?
+        || referencing_rows(transaction, reference).next().transpose()?.is_none()
+    {
+        return Ok(());
+    }
+    Err(violation(reference))
+}
+
+fn violation(Reference { child, key, cells }: &Reference) -> pyralog_engine::failure::Failure {
+    let ForeignKey { name, slots, parent, .. } = &child.foreign_keys[*key];
+    let (table, values) = (&child.name, child.describe(slots, cell::cells(cells)));
+    fail(
+        "23503",
+        format!(
+            "the key {values} of `{table}` violates the foreign key `{name}`: it needs its row in `{parent}`"
+        ),
+    )
+}
+
+/// Returns some cells of a row, unless one of them is null.
+fn values(row: &[u8], slots: &[usize]) -> Option<Vec<u8>> {
+    let mut cells = Vec::new();
+    push_cells(&mut cells, row, slots).then_some(cells)
+}
+
+fn has_parent(transaction: &Transaction, foreign: &ForeignKey, cells: &[u8]) -> Result<bool> {
+    let parent = transaction.table(&foreign.parent)?;
+    let key = parent
+        .unique_index(&foreign.parent_slots)
+        .expect("a referenced index cannot be dropped")
+        .prefix(cells);
+    transaction.guard_existence(&key);
+    Ok(transaction.peek(&key)?.is_some())
+}
+
+fn referencing_rows(
+    transaction: &Transaction,
+    Reference { child, key, cells }: &Reference,
+) -> crate::storage::Entries {
+    let index = child
+        .indexes
+        .iter()
+        .position(|index| index.slots.starts_with(&child.foreign_keys[*key].slots));
+    Access::by_prefix(child, index.expect("every foreign key has an index"), cells).read(
+        transaction,
+        child,
+        Isolation::Serializable,
+    )
+}
