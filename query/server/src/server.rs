@@ -204,7 +204,7 @@ pub async fn serve(
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
     tokio::spawn(Arc::clone(&databases).maintain(|name, failure| {
-        eprintln!("warning: cannot maintain the database {name}: {failure}")
+        eprintln!("warning: cannot maintain the database {name}: {failure}");
     }));
     let shared = Arc::new(Shared {
         databases,

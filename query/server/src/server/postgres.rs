@@ -189,7 +189,7 @@ impl Connection {
         self.portals.remove("");
         let text = fields.text()?;
         let statements = split(&text);
-        for sql in statements.iter().copied() {
+        for &sql in &statements {
             if statements.len() > 1 {
                 self.tables().begin_implicit().await;
             }

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use pyralog_shard::DataConfig;
 use tempfile::TempDir;
 
 use crate::server::Served;
@@ -9,11 +10,14 @@ use crate::server::Served;
 struct Shop {
     served: Served,
     cache: TempDir,
+    _data: TempDir,
 }
 
 impl Shop {
     fn new(schema: &str) -> Self {
-        let shop = Self { served: Served::start(), cache: tempfile::tempdir().unwrap() };
+        let data = tempfile::tempdir().unwrap();
+        let served = Served::start_with(DataConfig::Dir(data.path().join("data")));
+        let shop = Self { served, cache: tempfile::tempdir().unwrap(), _data: data };
         shop.run(&format!("CREATE DATABASE shop; {schema}")).unwrap();
         shop
     }
