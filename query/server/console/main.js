@@ -3,6 +3,7 @@
 import { showAccounts } from "./accounts.js";
 import { get } from "./api.js";
 import { showCluster } from "./cluster.js";
+import { showDatabases } from "./databases.js";
 import { showLog } from "./log.js";
 import { showLogs } from "./logs.js";
 import { showStatus } from "./page.js";
@@ -12,7 +13,7 @@ import { showSql } from "./sql.js";
 
 /** @type {Map<string, (page: HTMLElement, signal: AbortSignal) => void>} */
 const PAGES = new Map([["logs", showLogs], ["sql", showSql], ["schemas", showSchemas], ["accounts", showAccounts],
-  ["cluster", showCluster], ["server", showServer]]);
+  ["databases", showDatabases], ["cluster", showCluster], ["server", showServer]]);
 
 const page = /** @type {HTMLElement} */ (document.getElementById("page"));
 const links = [...document.querySelectorAll("a")].filter((link) => link.closest("nav"));

@@ -8,6 +8,7 @@ use datafusion::arrow::datatypes::{Field, Schema};
 use pyralog_engine::bridge::SharedCell;
 use serde::{Deserialize, Serialize};
 
+use crate::category::Category;
 use crate::cell::{self, Bytes, StorageId};
 use crate::column_type::{ColumnType, TYPE_KEY};
 use crate::error::{Result, fail};
@@ -15,12 +16,15 @@ use crate::rules::RowRules;
 use crate::storage::Transaction;
 
 const TABLE_KIND: &str = "table";
+const CATEGORY_KIND: &str = "category";
 
 /// The definitions in one state of a database.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     /// The tables, collections and keyspaces, by name.
     pub tables: BTreeMap<String, Arc<Table>>,
+    /// The schema categories, by name.
+    pub(crate) categories: BTreeMap<String, Arc<Category>>,
 }
 
 /// The data model of a table.
@@ -194,6 +198,10 @@ impl Catalog {
             if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(TABLE_KIND.as_bytes()) {
                 let table: Table = serde_json::from_slice(&json).map_err(unreadable)?;
                 catalog.tables.insert(table.name.clone(), Arc::new(table));
+            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(CATEGORY_KIND.as_bytes())
+            {
+                let category: Category = serde_json::from_slice(&json).map_err(unreadable)?;
+                catalog.categories.insert(category.name.clone(), Arc::new(category));
             }
         }
         Ok(catalog)
@@ -232,6 +240,20 @@ impl Transaction {
         let table = Arc::new(Table { rules: SharedCell::default(), ..table });
         Arc::make_mut(&mut self.catalog).tables.insert(table.name.clone(), Arc::clone(&table));
         Ok(table)
+    }
+
+    pub(crate) fn save_category(&mut self, category: Category) -> Result<()> {
+        let json = serde_json::to_vec(&category).expect("it has no maps");
+        self.put(&key(CATEGORY_KIND, &category.name), json.into())?;
+        Arc::make_mut(&mut self.catalog)
+            .categories
+            .insert(category.name.clone(), Arc::new(category));
+        Ok(())
+    }
+
+    pub(crate) fn remove_category(&mut self, name: &str) -> Result<()> {
+        Arc::make_mut(&mut self.catalog).categories.remove(name);
+        self.delete(&key(CATEGORY_KIND, name))
     }
 
     pub(crate) fn remove_table(&mut self, name: &str) -> Result<()> {

@@ -4,6 +4,7 @@ mod attempts;
 mod control;
 mod read;
 mod run_point;
+mod schema;
 mod write;
 
 use std::sync::Arc;
@@ -120,6 +121,9 @@ impl Connection {
                 return self.define(session, command, &rights).await;
             }
             Command::Copy(copy) => return self.copy_file(session, copy, &rights).await,
+            Command::Schema(command) => {
+                return self.schema_command(session, command, &rights).await;
+            }
             Command::ShowDatabases => {
                 let names = self
                     .databases

@@ -1,7 +1,9 @@
 //! Statements that define tables, indexes and privileges. They are transactional, like changes of rows.
 
 mod alter;
+mod category;
 mod define;
+pub(crate) mod migrate;
 mod redefine;
 
 use std::sync::Arc;
@@ -46,7 +48,7 @@ impl<'a> Ddl<'a> {
 
     /// Executes a statement and returns its command tag.
     pub(crate) fn execute(&mut self, sql: &Sql) -> Result<&'static str> {
-        Ok(match sql {
+        let tag = match sql {
             Sql::CreateTable(create) => {
                 self.create_table(create, Model::Relational, None).map(|_| "CREATE TABLE")?
             }
@@ -68,7 +70,8 @@ impl<'a> Ddl<'a> {
                 .grant(&it.privileges, it.objects.as_ref(), &it.grantees, false)
                 .map(|()| "REVOKE")?,
             _ => return Err(unsupported("this form of the statement")),
-        })
+        };
+        self.transaction.catalog.check_categories().map(|()| tag)
     }
 
     fn writer(&mut self) -> Writer<'_> {

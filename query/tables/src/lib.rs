@@ -13,6 +13,7 @@ pub mod limits;
 pub mod uuid;
 
 mod access;
+mod category;
 mod cell;
 mod change;
 mod column_type;
@@ -30,12 +31,14 @@ mod lookup;
 mod maintenance;
 mod point;
 mod provider;
+mod rewrite;
 mod rows;
 mod rules;
 mod statement;
 mod storage;
 mod writer;
 
+pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TYPE_KEY};
 pub use connection::{Connection, CopyInput, Interface};
 pub use copy::CopyFrom;

@@ -131,5 +131,26 @@ pub const RELAY_PAUSE: Duration = Duration::from_secs(1);
 /// The interval at which a query server removes dropped tables, expired keys and old history.
 pub const SWEEP_PAUSE: Duration = Duration::from_secs(20);
 
+/// Schema categories of a database. Every commit looks at each of them.
+pub const CATEGORIES_MAX: usize = 100;
+
+/// Arrows and equations of a schema category. A commit that changes one of its tables looks at each of them.
+pub const CATEGORY_RULES_MAX: usize = 1000;
+
+/// Arrows of a path in an equation. Checking a path recurses once for each.
+pub const PATH_ARROWS_MAX: usize = 16;
+
+/// Counterexamples that `VERIFY SCHEMA` returns for each rule without `LIMIT`. They fit on a screen.
+pub const COUNTEREXAMPLES_DEFAULT: usize = 10;
+
+/// Counterexamples for each rule. With [`CATEGORY_RULES_MAX`], a result has at most a million rows in memory.
+pub const COUNTEREXAMPLES_MAX: usize = 1000;
+
+/// Steps of a migration. Each can rewrite a table.
+pub const MIGRATION_STEPS_MAX: usize = 100;
+
+/// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
+pub const MIGRATIONS_KEPT: usize = 100;
+
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

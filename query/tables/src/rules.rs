@@ -86,7 +86,7 @@ impl Table {
         format!("({})=({})", names.join(", "), values.collect::<Vec<_>>().join(", "))
     }
 
-    fn describe_row(&self, row: &[u8]) -> String {
+    pub(crate) fn describe_row(&self, row: &[u8]) -> String {
         let slots: Vec<_> = self.visible().map(|(slot, _)| slot).take(16).collect();
         self.describe(&slots, slots.iter().map(|slot| cell::cell(row, *slot)))
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
     CreateTable, ObjectName, ObjectType, Statement as Sql, Value,
@@ -11,6 +12,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
 
 use crate::catalog::Model;
+use crate::category::syntax::{self, SchemaCommand};
 use crate::copy::{CopyFormat, CopyFrom};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
@@ -48,6 +50,8 @@ pub enum Command {
     Copy(CopyFrom),
     /// `VACUUM`.
     Vacuum,
+    /// A statement for schema categories, migrations or rewrites.
+    Schema(SchemaCommand),
 }
 
 type Parsed<T> = std::result::Result<T, ParserError>;
@@ -60,6 +64,9 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
     parse_with(sql, |parser: &mut DFParser<'_>| {
         if let Some(drop) = drop_model(&mut parser.parser)? {
             return Ok(Statement::Sql(EngineStatement::Statement(Box::new(drop))));
+        }
+        if let Some(command) = syntax::parse(parser)? {
+            return Ok(Statement::Command(Box::new(Command::Schema(command))));
         }
         match command(&mut parser.parser)? {
             Some(command) => Ok(Statement::Command(Box::new(command))),
@@ -82,7 +89,10 @@ impl Statement {
     #[must_use]
     pub fn is_write(&self) -> bool {
         match (self, self.standard()) {
-            (Self::Command(command), _) => !matches!(**command, Command::ShowDatabases),
+            (Self::Command(command), _) => match &**command {
+                Command::Schema(command) => command.is_write(),
+                command => !matches!(command, Command::ShowDatabases),
+            },
             (_, Some(Sql::Drop { object_type, .. })) => {
                 matches!(object_type, ObjectType::Table | ObjectType::Index)
             }
@@ -120,14 +130,25 @@ impl Statement {
         )
     }
 
-    /// Returns whether a statement for which [`Self::is_write`] holds has a `RETURNING` clause.
+    /// Returns whether a statement for which [`Self::is_write`] holds returns rows.
     #[must_use]
     pub fn has_returning(&self) -> bool {
         match self.standard() {
             Some(Sql::Insert(it)) => it.returning.is_some(),
             Some(Sql::Update(it)) => it.returning.is_some(),
             Some(Sql::Delete(it)) => it.returning.is_some(),
-            _ => false,
+            _ => self.fixed_columns().is_some(),
+        }
+    }
+
+    /// Returns the columns of the result, if they are known without planning the statement.
+    #[must_use]
+    pub fn fixed_columns(&self) -> Option<SchemaRef> {
+        match self {
+            Self::Command(command) if let Command::Schema(command) = &**command => {
+                command.columns()
+            }
+            _ => None,
         }
     }
 }

@@ -35,6 +35,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "chart.js": SCRIPT,
     "cluster.js": SCRIPT,
     "completion.js": SCRIPT,
+    "databases.js": SCRIPT,
     "dom.js": SCRIPT,
     "editor.js": SCRIPT,
     "grid.js": SCRIPT,

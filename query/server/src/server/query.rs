@@ -81,7 +81,9 @@ impl Query {
         session: Option<&ConnectionSession>,
     ) -> Result<Self, Failure> {
         let (mut statement, mut parameters) = (None, Vec::new());
-        let own = session.and_then(|_| database_statement(&sql));
+        let own = database_statement(&sql).filter(|it| {
+            session.is_some() || matches!(it, TableStatement::Command(_)) && !it.is_write()
+        });
         let is_done = match (session, parse_command(&sql).filter(|_| own.is_none())) {
             (Some(session), Some(command)) if arguments.is_empty() => {
                 session.execute(&command).await?
@@ -129,7 +131,7 @@ impl Query {
         };
         let (tables, is_write) = (
             self.session.tables(&user.shared).clone(),
-            self.command.is_some()
+            self.command.clone().is_some_and(|it| TableStatement::Command(it).is_write())
                 || self.statement.clone().is_some_and(|it| TableStatement::Sql(it).is_write()),
         );
         let query = self.execute(user, output, &mut pipe);

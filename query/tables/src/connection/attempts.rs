@@ -85,6 +85,7 @@ impl Connection {
     /// Checks the deferred constraints of a transaction, and commits it.
     pub(super) async fn commit(&self, View { database, mut transaction }: View) -> Result<()> {
         check_deferred(&mut transaction)?;
+        crate::category::verify::enforce(&transaction)?;
         let has_events = transaction.has_changed(StorageId::NEW_EVENTS);
         database.storage.commit(transaction).await?;
         if has_events {

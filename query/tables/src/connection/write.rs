@@ -184,7 +184,7 @@ impl Connection {
         fail("42P01", format!("there is no table `{name}`"))
     }
 
-    fn missing_database(&self) -> Failure {
+    pub(super) fn missing_database(&self) -> Failure {
         match self.interface {
             Interface::CommandLine => no_database(),
             Interface::Server => fail(

@@ -201,6 +201,7 @@ impl Ddl<'_> {
     }
 
     fn rename_table(&mut self, old: &Table, name: &str) -> Result<Arc<Table>> {
+        self.rename_object(&old.name, name)?;
         self.transaction.remove_table(&old.name)?;
         self.transaction.save_table(Table { name: name.to_owned(), ..old.clone() })?;
         while let Some((child, key)) = self.transaction.catalog.references_to(&old.name).pop() {

@@ -119,7 +119,9 @@ impl Connection {
         statement.is_described.get_or_init(|| ());
         let types = self.parameter_types(&statement).await?;
         let description = match &statement.command {
-            Command::Database(pyralog_tables::Statement::Command(_)) => None,
+            Command::Database(command @ pyralog_tables::Statement::Command(_)) => command
+                .fixed_columns()
+                .map(|it| crate::output::postgres::row_description(&it, &Forms::default()).into()),
             _ if statement.has_rows() => {
                 let nulls = self.nulls(&types)?;
                 let (description, _) =
