@@ -7,14 +7,14 @@ use tempfile::TempDir;
 
 use crate::server::Served;
 
-struct Shop {
+pub(crate) struct Shop {
     served: Served,
     cache: TempDir,
     _data: TempDir,
 }
 
 impl Shop {
-    fn new(schema: &str) -> Self {
+    pub(crate) fn new(schema: &str) -> Self {
         let data = tempfile::tempdir().unwrap();
         let served = Served::start_with(DataConfig::Dir(data.path().join("data")));
         let shop = Self { served, cache: tempfile::tempdir().unwrap(), _data: data };
@@ -23,7 +23,7 @@ impl Shop {
     }
 
     /// Returns the output as CSV, or the error message.
-    fn run(&self, sql: &str) -> Result<String, String> {
+    pub(crate) fn run(&self, sql: &str) -> Result<String, String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.env_clear().env("XDG_CACHE_HOME", self.cache.path());
         let options = ["--server", &self.served.address(), "--database", "shop", "--format", "csv"];

@@ -17,5 +17,7 @@ mod postgres;
 mod program;
 mod prql;
 mod registry;
+mod rewrites;
 mod rpc;
+mod schemas;
 mod server;

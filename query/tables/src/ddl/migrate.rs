@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::sql::sqlparser::ast::{Statement as Sql, Value};
+use datafusion::sql::sqlparser::ast::Statement as Sql;
 use serde::{Deserialize, Serialize};
 
 use super::Ddl;
@@ -385,8 +385,8 @@ impl fmt::Display for Step {
 }
 
 impl Parts {
-    fn literal(&self) -> Value {
-        Value::SingleQuotedString(self.separator.clone())
+    fn literal(&self) -> String {
+        format!("'{}'", self.separator.replace('\'', "''"))
     }
 
     /// Returns the expression that joins the parts. Without a second part, it adds no separator.
