@@ -93,7 +93,8 @@ fn a_commit_succeeds_exactly_if_a_full_check_of_its_result_does() {
             .await.unwrap();
         let oracle = "SELECT id FROM n WHERE a IS NOT NULL AND NOT EXISTS (SELECT 1 FROM n m WHERE m.id = n.a)
             UNION ALL SELECT id FROM n WHERE b IS NOT NULL AND NOT EXISTS (SELECT 1 FROM n m WHERE m.code = n.b)
-            UNION ALL SELECT x.id FROM n x JOIN n y ON y.id = x.a JOIN n z ON z.code = y.b JOIN n w ON w.code = x.b WHERE z.a <> w.id";
+            UNION ALL SELECT x.id FROM n x JOIN n y ON y.id = x.a JOIN n z ON z.code = y.b JOIN n w ON w.code = x.b
+            JOIN n v ON v.id = z.a WHERE v.id <> w.id";
         let (mut random, mut outcomes) = (Random(41), std::collections::BTreeMap::new());
         for _ in 0..300 {
             let [id, code, a, b, other] = [(); 5].map(|()| random.below(4));
@@ -170,7 +171,7 @@ fn definitions_are_refused_or_carried_along() {
             ("ALTER TABLE orders DROP COLUMN home", "2BP01"),
             ("ALTER TABLE users DROP CONSTRAINT users_pkey", "2BP01"),
             ("ALTER TABLE users ALTER COLUMN id TYPE text", "2BP01"),
-            ("ALTER TABLE homes ALTER COLUMN owner TYPE int USING owner + 1", "23514"),
+            ("ALTER TABLE homes ADD COLUMN z SERIAL; UPDATE homes SET owner = 2", "23514"),
             ("TRUNCATE users", "23503"),
             ("CREATE SCHEMA CATEGORY t AS (ARROW a: users (id) -> homes)", "23503"),
             ("CREATE SCHEMA CATEGORY t AS (ARROW a: users (id) -> homes (owner))", "42830"),

@@ -6,6 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::Statement as Sql;
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
 use serde::{Deserialize, Serialize};
 
 use super::Ddl;
@@ -292,7 +294,8 @@ impl Ddl<'_> {
             }
         };
         let sql = format!("ALTER TABLE {} {operations}", quoted(&table.name));
-        match crate::statement::parse(&sql)?.first().and_then(crate::Statement::standard) {
+        let parsed = Parser::parse_sql(&PostgreSqlDialect {}, &sql);
+        match parsed.map_err(|error| fail("42601", error.to_string()))?.first() {
             Some(Sql::AlterTable(alter)) => self.alter_table(alter),
             _ => Err(unsupported(sql)),
         }
