@@ -303,14 +303,16 @@ test("the Cluster page shows nodes, leaders and a failed node", async () => {
 });
 
 test("the Databases page draws tables, foreign keys, arrows and equations", async () => {
-  run("sql", "CREATE DATABASE shop");
-  run("sql", "--database", "shop", `CREATE TABLE users (id INT PRIMARY KEY, "<b>name</b>" TEXT, referrer INT REFERENCES users);
+  const { address } = await startLogServer("--data", `${directory}/databases`, "--http", "off");
+  const sql = (/** @type {string[]} */ ...args) => pyralog(["sql", "--server", address, ...args]);
+  sql("CREATE DATABASE shop");
+  sql("--database", "shop", `CREATE TABLE users (id INT PRIMARY KEY, "<b>name</b>" TEXT, referrer INT REFERENCES users);
     CREATE TABLE addresses (id INT PRIMARY KEY, user_id INT REFERENCES users); CREATE COLLECTION products;
     CREATE TABLE orders (id INT PRIMARY KEY, user_id INT, address_id INT, details JSON);
     CREATE SCHEMA CATEGORY sales AS (ARROW buyer: orders (user_id) -> users, ARROW ship_to: orders (address_id) -> addresses PARTIAL,
       ARROW resident: addresses (user_id) -> users, ARROW product: orders (details ->> 'sku') -> products,
       EQUATION own_address: ship_to.resident = buyer)`);
-  await open("databases");
+  await page.goto(`${await startQueryServer(address)}#/databases`);
   await page.getByRole("row", { name: "equation own_address orders ship_to.resident = buyer" }).waitFor();
   const texts = (/** @type {string} */ selector) => page.locator(`.diagram ${selector}`).allTextContents();
   assert.deepEqual(await texts(".name"), ["addresses", "orders", "products (collection)", "users"]);

@@ -96,7 +96,13 @@ fn a_commit_succeeds_exactly_if_a_full_check_of_its_result_does() {
             UNION ALL SELECT x.id FROM n x JOIN n y ON y.id = x.a JOIN n z ON z.code = y.b JOIN n w ON w.code = x.b
             JOIN n v ON v.id = z.a WHERE v.id <> w.id";
         let (mut random, mut outcomes) = (Random(41), std::collections::BTreeMap::new());
-        for _ in 0..300 {
+        for step in 0..300 {
+            // Random changes soon leave mostly nulls, which satisfy the equation trivially.
+            if step % 6 == 0 {
+                let reset =
+                    "DELETE FROM n; INSERT INTO n VALUES (0, 0, 0, 0), (1, 1, 0, 0), (2, 2, 1, 0)";
+                run(client, reset).await.unwrap();
+            }
             let [id, code, a, b, other] = [(); 5].map(|()| random.below(4));
             let [a, b] = [a, b]
                 .map(|it| if random.below(4) == 0 { "NULL".to_owned() } else { it.to_string() });
