@@ -303,7 +303,7 @@ test("the Cluster page shows nodes, leaders and a failed node", async () => {
 });
 
 test("the Databases page draws tables, foreign keys, arrows and equations", async () => {
-  const { address } = await startLogServer("--data", `${directory}/databases`, "--http", "off");
+  const { address } = await startLogServer("--data-dir", `${directory}/databases`, "--http", "off");
   const sql = (/** @type {string[]} */ ...args) => pyralog(["sql", "--server", address, ...args]);
   sql("CREATE DATABASE shop");
   sql("--database", "shop", `CREATE TABLE users (id INT PRIMARY KEY, "<b>name</b>" TEXT, referrer INT REFERENCES users);
