@@ -31,6 +31,7 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
+pub(crate) use lists::RewriteListComparisons;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
 pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};

@@ -496,6 +496,7 @@ impl Session {
     /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
     pub(crate) async fn plan(&self, mut statement: Statement) -> Result<LogicalPlan> {
         let state = self.context.state();
+        visit(&mut statement, &mut rules::RewriteListComparisons);
         visit(&mut statement, &mut rules::SeparateImplicitCasts);
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {

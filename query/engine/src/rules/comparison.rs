@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, JoinConstraint, Result, ScalarValue, plan_err};
+use datafusion::common::{DFSchema, JoinConstraint, Result, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
 use datafusion::logical_expr::expr::{
@@ -26,6 +25,7 @@ use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
     let scope = Scope::new(inputs.iter().collect());
+    let node = rewrite_expressions(node, |expr| scope.compare_with_list(expr))?;
     let mut node = rewrite_expressions(node, |expr| scope.rewrite(expr))?;
     match &mut node {
         LogicalPlan::Sort(sort) => scope.sort_by_keys(&mut sort.expr)?,
@@ -178,7 +178,6 @@ impl Scope<'_> {
             {
                 **value = overflow::round_mixed(std::mem::take(&mut **value));
             }
-            Expr::Case(case) => keep_null_in_all(case),
             Expr::ScalarFunction(call) if call.name() == LOSSLESS => {
                 overflow::undo_rounding(&mut call.args[0]);
             }
@@ -286,11 +285,7 @@ impl Scope<'_> {
             ("greatest" | "least", all) if all.iter().all(|it| self.may_have_keys(it)) => all,
             ("array_min" | "array_max" | "array_sort", [list, ..]) => std::slice::from_mut(list),
             ("array_has" | "array_position", [list, value, ..]) => {
-                let elements = match list.get_type(&self.schema) {
-                    Ok(DataType::List(item)) if item.data_type().is_numeric() => Operand::Number,
-                    _ => Operand::Text(self.classes(list).own()),
-                };
-                let convert = Self::conversion(elements, self.operand(value), true)?;
+                let convert = Self::conversion(self.elements(list), self.operand(value), true)?;
                 if !matches!(self.operand(value), Operand::Boolean) {
                     (*list, *value) = (convert(list.clone()), convert(value.clone()));
                 }
@@ -329,19 +324,6 @@ impl Scope<'_> {
                 return Ok(binary_expr(left, operator, right));
             }
         }
-        // `ANY` and `ALL` of a list are planned with its extremes, but text in the list would hide the largest number.
-        let is_extreme =
-            |it: &Expr| Ok(matches!(it, Expr::ScalarFunction(it) if it.name() == "array_max"));
-        let mixed = if operands[0] == Operand::Number { &right } else { &left };
-        if !is_equality
-            && operands.contains(&Operand::Text(TextClass::Mixed))
-            && operands.contains(&Operand::Number)
-            && mixed.exists(is_extreme)?
-        {
-            return plan_err!(
-                "cannot compare a number with a list of mixed values\nuse unnest, or cast the list"
-            );
-        }
         let convert = Self::conversion(operands[0], operands[1], is_equality)?;
         Ok(binary_expr(convert(left), operator, convert(right)))
     }
@@ -373,6 +355,18 @@ impl Scope<'_> {
             _ => return Ok(Box::new(|it| it)),
         };
         Ok(Box::new(move |it| conversion.of(&class.into(), it)))
+    }
+
+    /// Converts both sides of a comparison with all elements of a list.
+    fn compare_with_list(&self, mut expr: Expr) -> Result<Expr> {
+        if let Expr::Case(case) = &mut expr
+            && let Some(all) = lists::ListComparison::of(case)
+            && self.operand(&all.value) != Operand::Boolean
+        {
+            let (elements, value) = (self.elements(&all.list), self.operand(&all.value));
+            all.convert(case, &Self::conversion(elements, value, all.is_equality)?)?;
+        }
+        Ok(expr)
     }
 
     /// Converts both sides of a comparison with all rows of a subquery.
@@ -428,6 +422,21 @@ impl Scope<'_> {
         Ok(Some(self.classes(expr)).filter(Classes::has_keys))
     }
 
+    /// Returns the role of the elements of a list.
+    fn elements(&self, list: &Expr) -> Operand {
+        if let Expr::ScalarFunction(call) = list
+            && call.name() == "make_array"
+            && call.args.iter().any(|it| self.operand(it) == Operand::Timestamp)
+            && call.args.iter().all(|it| !matches!(self.operand(it), Operand::Text(_)))
+        {
+            return Operand::Timestamp;
+        }
+        match list.get_type(&self.schema) {
+            Ok(DataType::List(item)) if item.data_type().is_numeric() => Operand::Number,
+            _ => Operand::Text(self.classes(list).own()),
+        }
+    }
+
     fn operand(&self, expr: &Expr) -> Operand {
         if let Expr::Literal(value, _) = expr
             && value.try_as_str().flatten().is_some_and(|text| is_timestamp(text.as_bytes()))
@@ -441,20 +450,6 @@ impl Scope<'_> {
             Ok(other) if other.is_string() => Operand::Text(self.classes(expr).own()),
             _ => Operand::Other,
         }
-    }
-}
-
-/// Makes `ALL` of a list null if its comparison is null, as for mixed text and a number. The planner expresses `ALL` as a
-/// `CASE` whose last branches test the comparison and search for a null element, and which is otherwise true.
-fn keep_null_in_all(case: &mut Case) {
-    if let [_, _, _, (fails, _), (has_null, _)] = &mut case.when_then_expr[..]
-        && let (Expr::Not(comparison), Expr::IsNotNull(position)) = (&**fails, &**has_null)
-        && let Expr::ScalarFunction(search) = &**position
-        && search.name() == "array_position"
-        && search.args.get(1) == Some(&lit(ScalarValue::Null))
-        && case.else_expr.as_deref() == Some(&lit(true))
-    {
-        **has_null = (**has_null).clone().or((**comparison).clone().is_null());
     }
 }
 

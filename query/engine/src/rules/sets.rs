@@ -18,7 +18,6 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::classes::is_work_table;
-use super::lists::rewrite_as_in_list;
 use super::overflow::lossless_with_hint;
 
 /// The value on both sides of an extra equality that marks a join for [`number_duplicates`].
@@ -26,17 +25,10 @@ const DUPLICATE_NUMBER: &str = "__duplicate_number";
 
 /// Adds `OFFSET 0` to the recursive term of a recursive query. The planner then puts its implicit casts in a separate
 /// projection, where they cannot be confused with explicit ones. The optimizer removes the offset.
-///
-/// As the last pass before the planner, it also applies [`rewrite_as_in_list`].
 pub(crate) struct SeparateImplicitCasts;
 
 impl VisitorMut for SeparateImplicitCasts {
     type Break = ();
-
-    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        rewrite_as_in_list(expr);
-        ControlFlow::Continue(())
-    }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         let recursive = query.with.iter_mut().filter(|with| with.recursive);

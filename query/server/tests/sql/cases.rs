@@ -134,6 +134,11 @@ fn views_are_queries_with_a_name() {
 }
 
 #[test]
+fn any_and_all_of_a_list_follow_the_standard() {
+    golden("lists.slt");
+}
+
+#[test]
 fn materialized_views_match_their_queries() {
     let folder = tempfile::tempdir().unwrap();
     let on_disk = Served::start_with(DataConfig::Dir(folder.path().to_owned()));
