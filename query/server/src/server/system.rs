@@ -1,10 +1,12 @@
 //! The system catalog, in which `PostgreSQL` clients look up tables and their columns.
 //!
-//! All logs and materialized views appear in the schema `public`.
+//! All logs, materialized views and tables of the connection's database appear in the schema `public`.
 
+mod definitions;
+mod overlay;
 mod rewrite;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -31,9 +33,11 @@ use datafusion_pg_catalog::sql::rules::{
     StripCallableQualifier,
 };
 use futures_util::stream::{self, StreamExt as _};
-use pyralog_client::Rights;
+use pyralog_client::{Rights, Scope};
+use pyralog_tables::{DEFAULT_DATABASE, LOG_PREFIX};
 use tokio::time::Instant;
 
+use self::definitions::Definitions;
 use super::query::parse_one;
 use super::session::{ConnectionSession, REPORTED, reported};
 use super::user::User;
@@ -208,15 +212,58 @@ impl System {
     ) -> Result<Session, Failure> {
         let mut session = user.session()?;
         let sql = statement.to_string().to_lowercase();
-        if sql.contains("pg_catalog") || sql.contains("information_schema") {
-            self.refresh(user, &mut session, &sql).await?;
-        }
-        // Connections share the tables, but each has its own functions and time zone.
-        let context = SessionContext::new_with_state(self.context.state());
+        // Connections share the logs, but each has its own database, functions and time zone.
+        let context = if ["pg_", "information_schema", "current_database"]
+            .iter()
+            .any(|it| sql.contains(it))
+        {
+            if sql.contains("pg_catalog") || sql.contains("information_schema") {
+                self.refresh(user, &mut session, &sql).await?;
+            }
+            Box::pin(self.database_context(user, connection, &sql)).await?
+        } else {
+            SessionContext::new_with_state(self.context.state())
+        };
         for function in session_functions(user, connection) {
             context.register_udf(function);
         }
         Ok(session.inside(context))
+    }
+
+    /// Returns a context whose catalog includes the connection's database, as its transaction sees it.
+    async fn database_context(
+        &self,
+        user: &User,
+        connection: &ConnectionSession,
+        sql: &str,
+    ) -> Result<SessionContext, Failure> {
+        let (database, catalog) = connection.tables(&user.shared).catalog(&user.rights).await?;
+        let database = database.unwrap_or_else(|| DEFAULT_DATABASE.to_owned());
+        let namespace = self.namespace().await.map_err(|error| explain(&error))?;
+        let mut definitions = Definitions::new(&database, namespace, &catalog);
+        if sql.contains("pg_database") {
+            let mut names = BTreeSet::from_iter(user.shared.databases.names().await?);
+            names.retain(|name| user.rights.show(Scope::Log, &format!("{LOG_PREFIX}{name}")));
+            names.extend([database.clone(), DEFAULT_DATABASE.to_owned()]);
+            for name in &names {
+                definitions.add_database(name);
+            }
+        }
+        let context =
+            overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
+        context.register_udf(function("current_database", Volatility::Stable, move |_| {
+            Ok(Some(database.clone()))
+        }));
+        Ok(context)
+    }
+
+    /// Returns the OID of the schema `public`.
+    async fn namespace(&self) -> Result<i32> {
+        let sql = format!("SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = '{SCHEMA}'");
+        let batches = self.context.sql(&sql).await?.collect().await?;
+        let batch = batches.iter().find(|batch| batch.num_rows() > 0);
+        let batch = batch.ok_or_else(|| exec_datafusion_err!("the schema {SCHEMA} is missing"))?;
+        ScalarValue::try_from_array(batch.column(0), 0)?.try_into()
     }
 
     /// Updates the list of tables, and their columns if the query may read them.

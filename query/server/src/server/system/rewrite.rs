@@ -5,11 +5,13 @@ use std::ops::ControlFlow;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArguments, Ident, Query, Select, SelectItem, SetExpr, Statement as Sql,
-    TableAlias, TableFactor, Value, VisitorMut,
+    TableAlias, TableFactor, Value, VisitorMut, visit_expressions_mut,
 };
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
 
 use crate::server::query::parse_one;
-use crate::server::session::REPORTED;
+use crate::server::session::{REPORTED, parse_command};
 use pyralog_engine::statement::visit;
 
 /// Replaces the recursive query with which asyncpg looks up array types. Only built-in types exist, and asyncpg knows their elements.
@@ -19,17 +21,26 @@ const ASYNCPG_TYPES: &str = "SELECT t.oid, 'pg_catalog' AS ns, t.typname AS name
     0 AS depth, NULL AS basetype_name, NULL AS elemtype_name, NULL AS range_subtype_name
     FROM pg_catalog.pg_type t WHERE t.oid = ANY($1::oid[])";
 
-/// Columns that the catalog lacks. They are null for every log.
+/// Columns that the catalog lacks. They are null for every table.
 const MISSING_COLUMNS: [&str; 2] = ["reloptions", "relacl"];
 
-/// Catalog tables that have no row for any column of a log.
-const EMPTY_FOR_LOGS: [&str; 3] = ["pg_attrdef", "pg_sequence", "pg_collation"];
+/// Replaces the lateral join with which pgbench counts the partitions of its table. No table is partitioned.
+const PGBENCH_PARTITIONS: &str = "SELECT 2 AS n, NULL AS partstrat, 0 AS count
+    FROM pg_catalog.pg_class WHERE relname = 'pgbench_accounts'";
+
+/// Catalog tables that have no row for any column.
+const EMPTY_FOR_COLUMNS: [&str; 2] = ["pg_sequence", "pg_collation"];
 
 /// Rewrites the text of a catalog query before it is parsed.
 pub(super) fn text(sql: &str) -> String {
     if sql.contains("WITH RECURSIVE typeinfo_tree") {
         return ASYNCPG_TYPES.to_owned();
     }
+    if sql.starts_with("select o.n, p.partstrat") && sql.contains("'pgbench_accounts'") {
+        return PGBENCH_PARTITIONS.to_owned();
+    }
+    // The compatibility parser would replace these correlated subqueries with null.
+    let sql = &without_column_lookups(sql).unwrap_or_else(|| sql.to_owned());
     // The parser gives `OPERATOR(pg_catalog.=)` neither the meaning nor the precedence of `=`.
     let mut parts = sql.split("OPERATOR(pg_catalog.");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -41,20 +52,54 @@ pub(super) fn text(sql: &str) -> String {
     text.replace("'pg_catalog.array_in'::regproc", "'array_in'")
 }
 
+/// Replaces the subqueries that look up the default or the sequence of a column with function calls.
+fn without_column_lookups(sql: &str) -> Option<String> {
+    let mut statement = sql.contains("pg_attrdef").then(|| parse_command(sql))??;
+    let _: ControlFlow<()> = visit_expressions_mut(&mut statement, |expr| {
+        if let Expr::Subquery(subquery) = expr
+            && let Some(call) = column_lookup(subquery)
+        {
+            *expr = call;
+        }
+        ControlFlow::Continue(())
+    });
+    Some(statement.to_string())
+}
+
+fn column_lookup(subquery: &Query) -> Option<Expr> {
+    let select = subquery.body.as_select()?;
+    let (table, filter) =
+        (select.from.first()?.to_string(), select.selection.as_ref()?.to_string());
+    let outer = filter.split_once(".attrelid")?.0.rsplit([' ', '(']).next()?;
+    let (column, result) =
+        (format!("{outer}.attrelid, {outer}.attnum"), select.projection.first()?.to_string());
+    if table.contains("pg_attrdef") && result.contains("pg_get_expr") {
+        expression(&format!("pg_column_default({column})"))
+    } else if table.contains("pg_sequence") && result.contains("json_build_object") {
+        expression(&format!(
+            "named_struct('always', {outer}.attidentity = 'a', 'start', CAST(pg_identity_start({column}) AS BIGINT),
+             'increment', CAST(pg_identity_increment({column}) AS BIGINT))"
+        ))
+    } else {
+        None
+    }
+}
+
 /// Rewrites a parsed catalog query.
 pub(super) fn statement(sql: Sql) -> Statement {
-    let mut statement = without_keys(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
+    let mut statement = without_rows(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
     visit(&mut statement, &mut Rewriter);
     statement
 }
 
-/// Returns an empty result with the same columns for a query that lists the columns of keys or indexes. Logs have neither.
-fn without_keys(sql: &Sql) -> Option<Statement> {
+/// Returns an empty result with the same columns for a query that `DataFusion` cannot plan: one that lists triggers, which
+/// do not exist, or one that expands keys as the JDBC driver does.
+fn without_rows(sql: &Sql) -> Option<Statement> {
     let text = sql.to_string();
     let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    if !mentions(&["pg_constraint", "pg_index"])
-        || !mentions(&["generate_subscripts", "_pg_expandarray", "conkey["])
-    {
+    let expands_keys =
+        mentions(&["pg_constraint", "pg_index"]) && mentions(&["_pg_expandarray", "conkey["]);
+    if !expands_keys && !mentions(&["pg_get_triggerdef"]) {
         return None;
     }
     let Sql::Query(query) = sql else { return None };
@@ -76,6 +121,9 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         for (index, item) in select.projection.iter_mut().enumerate() {
+            if let SelectItem::ExprWithAlias { expr, .. } = item {
+                name_class(expr);
+            }
             // `DataFusion` rejects two columns with the same name.
             if let SelectItem::UnnamedExpr(expr @ Expr::Value(_)) = item
                 && index > 0
@@ -124,6 +172,9 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Some(subscripts) = subscripts(expr) {
+            *expr = subscripts;
+        }
         let is_null = match expr {
             // The lists that tools build with `ARRAY(SELECT …)` are all empty.
             Expr::Function(call) => matches!(call.args, FunctionArguments::Subquery(_)),
@@ -148,12 +199,12 @@ impl VisitorMut for Rewriter {
 }
 
 /// Rewrites a scalar subquery that looks up a row by its OID, because `DataFusion` plans a correlated subquery only if it
-/// aggregates. Returns whether the subquery is null for every log.
+/// aggregates. Returns whether the subquery is null for every column.
 fn rewrite_lookup(subquery: &mut Query) -> bool {
     let SetExpr::Select(select) = &mut *subquery.body else { return false };
     let (Some(from), Some(filter)) = (select.from.first(), &select.selection) else { return false };
     let (table, filter) = (from.relation.to_string(), filter.to_string());
-    if EMPTY_FOR_LOGS.iter().any(|name| table.contains(name)) && filter.contains(".att") {
+    if EMPTY_FOR_COLUMNS.iter().any(|name| table.contains(name)) && filter.contains(".att") {
         return true;
     }
     if let [SelectItem::UnnamedExpr(expr)] = &select.projection[..]
@@ -165,6 +216,31 @@ fn rewrite_lookup(subquery: &mut Query) -> bool {
         select.projection.clone_from(&aggregate.projection);
     }
     false
+}
+
+/// Replaces `column::regclass` in a result with the name of the table, which is how `PostgreSQL` prints it.
+fn name_class(expr: &mut Expr) {
+    if let Expr::Cast { expr: column, data_type, .. } = expr
+        && data_type.to_string().to_lowercase().ends_with("regclass")
+        && column_name(column).is_some()
+        && let Some(name) =
+            expression(&format!("coalesce(pg_class_name({column}), CAST({column} AS TEXT))"))
+    {
+        *expr = name;
+    }
+}
+
+/// Translates a call of `generate_subscripts`. The subscripts of `indkey` start at 0, and those of arrays at 1.
+fn subscripts(expr: &Expr) -> Option<Expr> {
+    let Expr::Function(call) = expr else { return None };
+    let FunctionArguments::List(list) = &call.args else { return None };
+    let array = list.args.first().filter(|_| call.name.to_string() == "generate_subscripts")?;
+    let first = u8::from(!array.to_string().ends_with("indkey"));
+    expression(&format!("unnest(range({first}, CAST(cardinality({array}) AS BIGINT) + {first}))"))
+}
+
+fn expression(sql: &str) -> Option<Expr> {
+    Parser::new(&PostgreSqlDialect {}).try_with_sql(sql).ok()?.parse_expr().ok()
 }
 
 fn query(sql: &str) -> Option<Box<Query>> {

@@ -1,0 +1,356 @@
+//! Describes the tables of a database as rows of `pg_catalog` and `information_schema`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pyralog_tables::ColumnType;
+use pyralog_tables::catalog::{Catalog, Fill, ForeignKey, Index, ReferentialAction, Table};
+use serde_json::{Value, json};
+
+use super::SCHEMA;
+use crate::output::postgres::oid;
+
+/// The OIDs of database objects have this bit, which separates them from the counted OIDs of logs.
+const OID_BIT: i32 = 1 << 30;
+/// The OIDs of `PostgreSQL`'s access methods for tables and indexes.
+const HEAP: i32 = 2;
+const BTREE: i32 = 403;
+/// The number that `PostgreSQL` adds to the length or precision in a type modifier.
+const MODIFIER_BASE: i64 = 4;
+
+/// The texts that a catalog function returns, by OID and position.
+pub(super) type Texts = BTreeMap<(i64, i64), String>;
+
+/// The catalog rows that describe one state of a database.
+#[derive(Debug, Default)]
+pub(super) struct Definitions {
+    /// The rows of each catalog table, as JSON objects.
+    pub(super) rows: BTreeMap<&'static str, Vec<Value>>,
+    /// The results of each catalog function.
+    pub(super) texts: BTreeMap<&'static str, Texts>,
+    pub(super) table_names: Vec<String>,
+    database: String,
+    namespace: i32,
+    oids: BTreeMap<String, i32>,
+    used_oids: BTreeSet<i32>,
+}
+
+impl Definitions {
+    /// Describes `catalog`. `namespace` is the OID of the schema `public`.
+    pub(super) fn new(database: &str, namespace: i32, catalog: &Catalog) -> Self {
+        let table_names = catalog.tables.keys().cloned().collect();
+        let mut this =
+            Self { database: database.to_owned(), namespace, table_names, ..Self::default() };
+        for table in catalog.tables.values() {
+            this.add_table(table, catalog);
+            for (slot, _) in table.visible() {
+                this.add_column(table, slot);
+            }
+            for (position, index) in table.indexes.iter().enumerate() {
+                this.add_index(table, index, position);
+            }
+            for (name, check) in &table.checks {
+                this.add_constraint((table, name), "CHECK", &format!("({check})"), json!({}));
+                this.add(
+                    "check_constraints",
+                    json!({ "constraint_name": name, "check_clause": check }),
+                );
+            }
+            for key in &table.foreign_keys {
+                // The columns of a table that the user may not see stay hidden.
+                if let Some(parent) = catalog.tables.get(&key.parent) {
+                    this.add_foreign_key(table, key, parent);
+                }
+            }
+        }
+        this
+    }
+
+    pub(super) fn add_database(&mut self, name: &str) {
+        let row = json!({
+            "oid": self.oid("database", name), "datname": name, "datdba": 10, "encoding": 6,
+            "datlocprovider": "c", "datcollate": "C", "datctype": "C", "datallowconn": true, "datconnlimit": -1,
+        });
+        self.add("pg_database", row);
+    }
+
+    /// Returns a hash of the name, so that all connections and servers agree on an OID without storing it.
+    fn oid(&mut self, kind: &str, name: &str) -> i32 {
+        let key = format!("{kind}\0{name}");
+        let [a, b, c, d, ..] = *blake3::hash(key.as_bytes()).as_bytes();
+        *self.oids.entry(key).or_insert_with(|| {
+            let mut hash = i32::from_le_bytes([a, b, c, d]);
+            loop {
+                let oid = hash & (OID_BIT - 1) | OID_BIT;
+                if self.used_oids.insert(oid) {
+                    return oid;
+                }
+                hash = hash.wrapping_add(1);
+            }
+        })
+    }
+
+    /// Adds a row, with the columns that name its database and schema in any catalog table.
+    fn add(&mut self, table: &'static str, mut row: Value) {
+        for prefix in ["table", "constraint", "unique_constraint"] {
+            row[format!("{prefix}_catalog")] = json!(self.database);
+            row[format!("{prefix}_schema")] = json!(SCHEMA);
+        }
+        row["schemaname"] = json!(SCHEMA);
+        self.rows.entry(table).or_default().push(row);
+    }
+
+    fn add_text(&mut self, function: &'static str, (oid, position): (i32, usize), text: String) {
+        let position = i64::try_from(position).unwrap_or(i64::MAX);
+        self.texts.entry(function).or_default().insert((oid.into(), position), text);
+    }
+
+    fn add_class(&mut self, name: &str, oid: i32, mut row: Value) {
+        let shared = json!({
+            "oid": oid, "relname": name, "relnamespace": self.namespace, "relpersistence": "p",
+            "relispopulated": true, "relreplident": "d", "reltuples": -1,
+        });
+        extend(&mut row, shared);
+        self.add("pg_class", row);
+        self.add_text("pg_class_name", (oid, 0), quote(name));
+    }
+
+    fn add_table(&mut self, table: &Table, catalog: &Catalog) {
+        let (name, oid) = (&table.name, self.oid("table", &table.name));
+        let has_index = table.indexes.iter().any(|index| index.name.is_some());
+        // psql looks for foreign keys only if a table has triggers, which implement them in `PostgreSQL`.
+        let mut keys = catalog.tables.values().flat_map(|it| &it.foreign_keys);
+        let has_triggers = !table.foreign_keys.is_empty() || keys.any(|key| key.parent == *name);
+        let class = json!({
+            "relkind": "r", "relam": HEAP, "relhasindex": has_index, "relhastriggers": has_triggers,
+            "relnatts": table.visible().count(), "relchecks": table.checks.len(),
+        });
+        self.add_class(name, oid, class);
+        self.add(
+            "pg_tables",
+            json!({ "tablename": name, "hasindexes": has_index, "hasindex": has_index }),
+        );
+        self.add("tables", json!({ "table_name": name, "table_type": "BASE TABLE" }));
+    }
+
+    fn add_column(&mut self, table: &Table, slot: usize) {
+        let (column, name) = (&table.columns[slot], table.label(slot));
+        let (relation, number) = (self.oid("table", &table.name), number(table, slot));
+        let (mut identity, mut generated) = ("", "");
+        let expression = match &column.fill {
+            Fill::Default(sql) => Some(sql.clone()),
+            Fill::Generated(sql) => {
+                generated = "s";
+                Some(sql.clone())
+            }
+            // The definition does not distinguish `SERIAL` from the identity column that behaves like it.
+            Fill::Identity(it) if !it.is_always && (it.start, it.increment) == (1, 1) => {
+                let sequence = quote(&format!("{}_{name}_seq", table.name)).replace('\'', "''");
+                Some(format!("nextval('{sequence}'::regclass)"))
+            }
+            Fill::Identity(it) => {
+                identity = if it.is_always { "a" } else { "d" };
+                self.add_text("pg_identity_start", (relation, number), it.start.to_string());
+                self.add_text(
+                    "pg_identity_increment",
+                    (relation, number),
+                    it.increment.to_string(),
+                );
+                None
+            }
+            Fill::Null | Fill::Version | Fill::Dropped => None,
+        };
+        let type_name = column.column_type.to_string();
+        let (modifier, length, precision, scale) = match column.column_type {
+            ColumnType::Varchar(length) => {
+                (i64::from(length) + MODIFIER_BASE, Some(length), None, None)
+            }
+            ColumnType::Numeric(precision, scale) => {
+                let modifier = (i64::from(precision) << 16) + i64::from(scale) + MODIFIER_BASE;
+                (modifier, None, Some(precision), Some(scale))
+            }
+            ColumnType::SmallInt => (-1, None, Some(16), Some(0)),
+            ColumnType::Integer => (-1, None, Some(32), Some(0)),
+            ColumnType::BigInt => (-1, None, Some(64), Some(0)),
+            ColumnType::Real => (-1, None, Some(24), None),
+            ColumnType::Double => (-1, None, Some(53), None),
+            _ => (-1, None, None, None),
+        };
+        let attribute = json!({
+            "attrelid": relation, "attname": name, "attnum": number, "atttypmod": modifier, "attlen": -1,
+            "atttypid": oid::type_named(&type_name).unwrap_or(oid::XML), "attnotnull": column.is_required,
+            "atthasdef": expression.is_some(), "attidentity": identity, "attgenerated": generated, "attislocal": true,
+        });
+        self.add("pg_attribute", attribute);
+        let (default, generation) =
+            if generated.is_empty() { (&expression, &None) } else { (&None, &expression) };
+        let row = json!({
+            "table_name": table.name, "column_name": name, "ordinal_position": number, "column_default": default,
+            "is_nullable": yes_or_no(!column.is_required), "data_type": type_name.split('(').next(),
+            "character_maximum_length": length, "numeric_precision": precision, "numeric_scale": scale,
+            "is_identity": yes_or_no(!identity.is_empty()), "generation_expression": generation,
+            "is_generated": if generated.is_empty() { "NEVER" } else { "ALWAYS" },
+        });
+        self.add("columns", row);
+        if let Some(sql) = expression {
+            let oid = self.oid("default", &format!("{}\0{name}", table.name));
+            self.add(
+                "pg_attrdef",
+                json!({ "oid": oid, "adrelid": relation, "adnum": number, "adbin": sql }),
+            );
+            self.add_text("pg_column_default", (relation, number), sql);
+        }
+    }
+
+    fn add_index(&mut self, table: &Table, index: &Index, position: usize) {
+        let Some(name) = &index.name else { return };
+        let (oid, relation) = (self.index_oid(table, name), self.oid("table", &table.name));
+        let (count, numbers) = (index.slots.len(), numbers(table, &index.slots));
+        self.add_class(name, oid, json!({ "relkind": "i", "relam": BTREE, "relnatts": count }));
+        let row = json!({
+            "indexrelid": oid, "indrelid": relation, "indnatts": count, "indnkeyatts": count, "indkey": numbers,
+            "indisunique": index.is_unique, "indisprimary": position == 0, "indclass": vec![0; count],
+            "indoption": vec!["0"; count].join(" "), "indimmediate": true, "indisvalid": true,
+            "indisready": true, "indislive": true,
+        });
+        self.add("pg_index", row);
+        let (unique, columns) =
+            (if index.is_unique { "UNIQUE " } else { "" }, column_list(table, &index.slots));
+        let (index_name, table_name) = (quote(name), quote(&table.name));
+        let definition = format!(
+            "CREATE {unique}INDEX {index_name} ON {SCHEMA}.{table_name} USING btree {columns}"
+        );
+        self.add(
+            "pg_indexes",
+            json!({ "tablename": table.name, "indexname": name, "indexdef": definition }),
+        );
+        self.add_text("pg_get_indexdef", (oid, 0), definition);
+        for (at, slot) in index.slots.iter().enumerate() {
+            self.add_text("pg_get_indexdef", (oid, at + 1), element(table, *slot));
+        }
+        if index.is_constraint || position == 0 {
+            let kind = if position == 0 { "PRIMARY KEY" } else { "UNIQUE" };
+            self.add_constraint(
+                (table, name),
+                kind,
+                &columns,
+                json!({ "conindid": oid, "conkey": numbers }),
+            );
+            self.add_usage("key_column_usage", name, table, &index.slots);
+            self.add_usage("constraint_column_usage", name, table, &index.slots);
+        }
+    }
+
+    fn index_oid(&mut self, table: &Table, name: &str) -> i32 {
+        self.oid("index", &format!("{}\0{name}", table.name))
+    }
+
+    fn add_foreign_key(&mut self, table: &Table, key: &ForeignKey, parent: &Table) {
+        let (update, delete) = (action(key.on_update), action(key.on_delete));
+        let (from, to) = (column_list(table, &key.slots), column_list(parent, &key.parent_slots));
+        let mut definition = format!("{from} REFERENCES {}{to}", quote(&parent.name));
+        for (event, (code, words)) in [(" ON UPDATE ", update), (" ON DELETE ", delete)] {
+            if code != "a" {
+                definition.extend([event, words]);
+            }
+        }
+        if key.is_deferred {
+            definition += " DEFERRABLE INITIALLY DEFERRED";
+        }
+        let unique = parent.indexes.iter().find(|it| it.is_unique && it.slots == key.parent_slots);
+        let unique = unique.and_then(|index| index.name.as_ref());
+        let row = json!({
+            "conkey": numbers(table, &key.slots), "confkey": numbers(parent, &key.parent_slots),
+            "confrelid": self.oid("table", &parent.name), "confupdtype": update.0, "confdeltype": delete.0,
+            "conindid": unique.map_or(0, |name| self.index_oid(parent, name)), "confmatchtype": "s",
+            "condeferrable": key.is_deferred, "condeferred": key.is_deferred,
+        });
+        self.add_constraint((table, &key.name), "FOREIGN KEY", &definition, row);
+        let row = json!({
+            "constraint_name": key.name, "unique_constraint_name": unique, "match_option": "NONE",
+            "update_rule": update.1, "delete_rule": delete.1,
+        });
+        self.add("referential_constraints", row);
+        self.add_usage("key_column_usage", &key.name, table, &key.slots);
+        self.add_usage("constraint_column_usage", &key.name, parent, &key.parent_slots);
+    }
+
+    /// Adds a constraint whose definition is `kind` followed by `details`. `row` has the columns of its kind.
+    fn add_constraint(
+        &mut self,
+        (table, name): (&Table, &str),
+        kind: &str,
+        details: &str,
+        mut row: Value,
+    ) {
+        let oid = self.oid("constraint", &format!("{}\0{name}", table.name));
+        let deferred = yes_or_no(row["condeferred"] == true);
+        let shared = json!({
+            "oid": oid, "conname": name, "connamespace": self.namespace, "contype": kind[..1].to_lowercase(),
+            "conrelid": self.oid("table", &table.name), "convalidated": true, "conislocal": true,
+        });
+        extend(&mut row, shared);
+        self.add("pg_constraint", row);
+        self.add_text("pg_get_constraintdef", (oid, 0), format!("{kind} {details}"));
+        let row = json!({
+            "constraint_name": name, "table_name": table.name, "constraint_type": kind,
+            "is_deferrable": deferred, "initially_deferred": deferred,
+        });
+        self.add("table_constraints", row);
+    }
+
+    fn add_usage(&mut self, view: &'static str, constraint: &str, table: &Table, slots: &[usize]) {
+        for (at, slot) in slots.iter().enumerate() {
+            let row = json!({
+                "constraint_name": constraint, "table_name": table.name, "column_name": table.label(*slot),
+                "ordinal_position": at + 1,
+            });
+            self.add(view, row);
+        }
+    }
+}
+
+fn extend(row: &mut Value, more: Value) {
+    if let (Value::Object(row), Value::Object(more)) = (row, more) {
+        row.extend(more);
+    }
+}
+
+/// Returns the position of a column, counted from 1, or 0 for an expression.
+fn number(table: &Table, slot: usize) -> usize {
+    table.visible().position(|(visible, _)| visible == slot).map_or(0, |at| at + 1)
+}
+
+fn numbers(table: &Table, slots: &[usize]) -> Vec<usize> {
+    slots.iter().map(|slot| number(table, *slot)).collect()
+}
+
+/// Returns a column's name or an indexed expression as SQL.
+fn element(table: &Table, slot: usize) -> String {
+    table.columns[slot].name.as_deref().map_or_else(|| table.label(slot).to_owned(), quote)
+}
+
+fn column_list(table: &Table, slots: &[usize]) -> String {
+    let elements: Vec<_> = slots.iter().map(|slot| element(table, *slot)).collect();
+    format!("({})", elements.join(", "))
+}
+
+fn quote(name: &str) -> String {
+    let is_plain = !name.starts_with(|it: char| it.is_ascii_digit())
+        && name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'));
+    if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}
+
+/// Returns the code of an action in `pg_constraint`, and its SQL.
+fn action(action: ReferentialAction) -> (&'static str, &'static str) {
+    match action {
+        ReferentialAction::NoAction => ("a", "NO ACTION"),
+        ReferentialAction::Restrict => ("r", "RESTRICT"),
+        ReferentialAction::Cascade => ("c", "CASCADE"),
+        ReferentialAction::SetNull => ("n", "SET NULL"),
+        ReferentialAction::SetDefault => ("d", "SET DEFAULT"),
+    }
+}
+
+fn yes_or_no(condition: bool) -> &'static str {
+    if condition { "YES" } else { "NO" }
+}
