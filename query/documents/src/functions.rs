@@ -23,7 +23,7 @@ use crate::xml::{CompiledXPath, to_list};
 
 type Kernel = fn(&Batch) -> Result<ArrayRef>;
 
-/// Returns the functions that `docs/models/document-functions.md` describes.
+/// Returns the functions that `docs/models/documents.md` describes.
 #[must_use]
 pub fn functions() -> Vec<ScalarUDF> {
     use DataType::{Boolean, Utf8};

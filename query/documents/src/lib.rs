@@ -10,6 +10,7 @@ mod patch;
 mod path;
 mod schema;
 mod xml;
+mod xpath_work;
 
 pub use error::DocumentError;
 pub use functions::functions;

@@ -10,6 +10,8 @@ pub const PATH_BYTES_MAX: usize = 4096;
 pub const PATH_DEPTH_MAX: usize = 10;
 /// The estimated number of nodes that a `JSONPath` query visits: four times those of the largest document.
 pub const PATH_NODES_MAX: usize = 4 * DOCUMENT_BYTES_MAX / 2;
+/// The nodes that an `XPath` evaluation may visit: four times the elements of the largest document, at 4 bytes each.
+pub const XPATH_WORK_MAX: usize = 4 * DOCUMENT_BYTES_MAX / 4;
 /// The bytes that one patch may copy or move: two documents of the largest size.
 pub const PATCH_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 /// The estimated recursion depth of a schema validation. It leaves 16 KiB of stack for each level.

@@ -1,7 +1,7 @@
 //! XML and `XPath` 1.0. The parser expands only predefined entities and character references.
 
-use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::catch_unwind;
 
 use sxd_document::dom::{ChildOfElement, ChildOfRoot};
 use sxd_document::{Package, QName, parser};
@@ -12,16 +12,25 @@ use crate::error::{DocumentError, Result, check_limit, invalid};
 use crate::json::{check_depth, check_result};
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::path::check_path;
+use crate::xpath_work::{Meter, MeteredPath};
 
 const XML_NAMESPACE: &str = "http://www.w3.org/XML/1998/namespace";
 
-pub(crate) struct CompiledXPath(XPath);
+pub(crate) struct CompiledXPath {
+    path: XPath,
+    prefixes: BTreeSet<String>,
+}
 
 impl CompiledXPath {
     pub(crate) fn new(text: &str) -> Result<Self> {
         check_path(text, None)?;
-        let path = Factory::new().build(text).map_err(|error| invalid("XPath", error))?;
-        path.map(Self).ok_or_else(|| invalid("XPath", "the expression is empty"))
+        let build = |text: &str| {
+            let path = Factory::new().build(text).map_err(|error| invalid("XPath", error))?;
+            path.ok_or_else(|| invalid("XPath", "the expression is empty"))
+        };
+        build(text)?;
+        let MeteredPath { text, prefixes } = MeteredPath::new(text);
+        Ok(Self { path: build(&text)?, prefixes })
     }
 
     /// Evaluates the path on the first argument, with the namespaces of the optional second argument.
@@ -32,19 +41,18 @@ impl CompiledXPath {
     ) -> Result<T> {
         let (package, mut context) = (parse(arguments[0])?, Context::new());
         context.set_namespace("xml", XML_NAMESPACE);
-        if let Some(text) = arguments.get(1) {
-            let namespaces: BTreeMap<String, String> =
-                serde_json::from_str(text).map_err(|error| invalid("namespaces", error))?;
-            for (prefix, uri) in &namespaces {
-                context.set_namespace(prefix, uri);
-            }
+        let namespaces: BTreeMap<String, String> =
+            serde_json::from_str(arguments.get(1).unwrap_or(&"{}"))
+                .map_err(|error| invalid("namespaces", error))?;
+        for prefix in self.prefixes.iter().filter(|prefix| *prefix != "xml") {
+            let undefined =
+                || invalid("XPath", format!("the namespace prefix `{prefix}` is not defined"));
+            context.set_namespace(prefix, namespaces.get(prefix).ok_or_else(undefined)?);
         }
-        // The library panics on a prefix that the context does not define.
-        let root = package.as_document().root();
-        let value =
-            catch_unwind(AssertUnwindSafe(|| self.0.evaluate(&context, root))).map_err(|_| {
-                invalid("XPath", "evaluation failed: check that every prefix is defined")
-            })?;
+        let meter = Meter::default();
+        meter.install(&mut context);
+        let value = self.path.evaluate(&context, package.as_document().root());
+        meter.check()?;
         convert(&value.map_err(|error| invalid("XPath", error))?)
     }
 }

@@ -31,7 +31,7 @@ fn call_json(name: &str, arguments: &[&str]) -> Option<Value> {
 
 fn suite(file: &str) -> Value {
     let Ok(directory) = std::env::var("PYRALOG_SUITES") else {
-        println!("skipped: PYRALOG_SUITES is not set");
+        pyralog_skip::skip("the JSONPath and JSON Patch suites in PYRALOG_SUITES");
         return Value::Null;
     };
     serde_json::from_str(&std::fs::read_to_string(format!("{directory}/{file}")).unwrap()).unwrap()
@@ -95,11 +95,45 @@ fn xpath_returns_nodes_as_xml() {
         r#"[<n:b xmlns:n="urn:n" c="1">x &amp; y</n:b>, <d/>]"#
     );
     assert_eq!(call("xpath_string", &["//m:b", document, r#"{"m":"urn:n"}"#]).unwrap(), "x & y");
-    call("xpath_exists", &["//m:b", document]).unwrap_err();
+    for path in ["//m:b", "/none/@m:*", "m:f()", "$m:v"] {
+        let error = call("xpath_exists", &[path, document]).unwrap_err();
+        assert!(error.contains("prefix `m` is not defined"), "{path}: {error}");
+    }
 }
 
 #[test]
-fn schemas_validate_and_load_nothing() {
+fn xpath_stops_at_its_work_limit() {
+    let document = format!("<a>{}</a>", "<b/>".repeat(300));
+    assert_eq!(call("xpath_string", &["count(//b[../b])", &document]).unwrap(), "300");
+    let error = call("xpath_string", &["//b[../b[../b[../b[../none]]]]", &document]).unwrap_err();
+    assert!(error.contains("nodes that the path visits"), "{error}");
+}
+
+#[test]
+fn entities_and_schema_references_do_not_read_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, content: &str| {
+        std::fs::write(folder.path().join(name), content).unwrap();
+        format!("file://{}/{name}", folder.path().display())
+    };
+    let (text, dtd) = (file("text", "content"), file("a.dtd", r#"<!ENTITY e "content">"#));
+    for doctype in [
+        format!(r#"[<!ENTITY e SYSTEM "{text}">]"#),
+        format!(r#"SYSTEM "{dtd}""#),
+        format!(r#"[<!ENTITY % p SYSTEM "{dtd}"> %p;]"#),
+    ] {
+        let document = format!(r#"<?xml version="1.0"?><!DOCTYPE a {doctype}><a>&e;</a>"#);
+        assert!(call("xpath_string", &["/a", &document]).unwrap_err().contains("invalid XML"));
+    }
+    let url = file("schema.json", r#"{"type": "integer"}"#);
+    for keyword in ["$ref", "$dynamicRef", "$schema"] {
+        let error = call("json_matches_schema", &[&format!(r#"{{"{keyword}":"{url}"}}"#), "1"]);
+        assert!(error.unwrap_err().contains("unsupported"), "{keyword}");
+    }
+}
+
+#[test]
+fn schemas_validate_recursively() {
     let schema = r##"{"type":"array","items":{"$ref":"#"}}"##;
     assert_eq!(
         call("json_matches_schema", &[schema, &("[".repeat(100) + &"]".repeat(100))]).unwrap(),
@@ -107,8 +141,6 @@ fn schemas_validate_and_load_nothing() {
     );
     assert!(call("json_schema_errors", &[schema, "[1]"]).unwrap().contains("/0"));
     assert_eq!(call("json_matches_schema", &[r##"{"$ref":"#"}"##, "1"]).unwrap(), "false");
-    let external = format!(r#"{{"$ref":"file://{}/Cargo.toml"}}"#, env!("CARGO_MANIFEST_DIR"));
-    assert!(call("json_matches_schema", &[&external, "1"]).unwrap_err().contains("unsupported"));
 }
 
 #[test]
