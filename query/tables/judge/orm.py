@@ -1,15 +1,21 @@
 """Runs an ordinary SQLAlchemy ORM application on both systems, and compares its output."""
 
+import subprocess
 from argparse import Namespace
 from collections.abc import Iterator
 from datetime import date
 from decimal import Decimal
 
 import sqlalchemy as sa
-from servers import System
+from servers import System, postgres_program
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, joinedload, mapped_column, relationship, selectinload
+
+KEYS = """SELECT c.table_name, constraint_name, constraint_type, column_name, is_nullable, data_type
+    FROM information_schema.table_constraints c JOIN information_schema.key_column_usage k USING (constraint_name)
+    JOIN (SELECT table_name AS t, column_name AS n, is_nullable, data_type FROM information_schema.columns) a
+    ON t = c.table_name AND n = k.column_name WHERE c.table_schema = 'public' ORDER BY 1, 2"""
 
 
 class Base(DeclarativeBase):
@@ -81,6 +87,19 @@ def application(system: System) -> Iterator[object]:
         yield inspector.get_foreign_keys(table)
         yield inspector.get_unique_constraints(table)
         yield inspector.get_indexes(table)
+        yield [it["name"] for it in inspector.get_check_constraints(table)]
+    yield inspector.has_table("orders"), inspector.has_table("none"), inspector.has_index("orders", "none")
+    reflected = sa.MetaData()
+    reflected.reflect(engine)
+    yield [(it.name, it.columns.keys(), len(it.constraints)) for it in reflected.sorted_tables]
+    with engine.connect() as connection, engine.connect() as other:
+        connection.exec_driver_sql("CREATE TABLE draft (id int GENERATED ALWAYS AS IDENTITY (START WITH 5))")
+        yield sa.inspect(connection).has_table("draft"), sa.inspect(other).has_table("draft")
+        identity = sa.inspect(connection).get_columns("draft")[0]["identity"]
+        yield identity["always"], identity["start"], connection.scalar(sa.func.current_database())
+    for command in (r"\d customers", r"\d ix_orders_customer_id", KEYS):
+        psql = [postgres_program("psql"), "-X", system.url(), "-c", command]
+        yield subprocess.run(psql, check=True, text=True, stdout=subprocess.PIPE).stdout
     Base.metadata.drop_all(engine)
     yield sa.inspect(engine).get_table_names()
 

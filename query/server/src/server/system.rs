@@ -173,7 +173,7 @@ impl System {
         let reads_logs = visit_relations(&statement, |relation| {
             let parts = relation.0.iter().filter_map(|part| Some(part.as_ident()?.value.as_str()));
             match parts.collect::<Vec<_>>()[..] {
-                ["pg_catalog" | "information_schema", _] | ["pg_get_keywords"] => {
+                ["pg_catalog" | "information_schema", _] | ["pg_get_keywords" | "pg_indexes"] => {
                     reads_catalog = true;
                 }
                 ["unnest"] => {}

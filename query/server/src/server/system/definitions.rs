@@ -160,27 +160,21 @@ impl Definitions {
             Fill::Null | Fill::Version | Fill::Dropped => None,
         };
         let type_name = column.column_type.to_string();
-        let (modifier, length, precision, scale) = match column.column_type {
-            ColumnType::Varchar(length) => {
-                (i64::from(length) + MODIFIER_BASE, Some(length), None, None)
-            }
-            ColumnType::Numeric(precision, scale) => {
-                let modifier = (i64::from(precision) << 16) + i64::from(scale) + MODIFIER_BASE;
-                (modifier, None, Some(precision), Some(scale))
-            }
-            ColumnType::SmallInt => (-1, None, Some(16), Some(0)),
-            ColumnType::Integer => (-1, None, Some(32), Some(0)),
-            ColumnType::BigInt => (-1, None, Some(64), Some(0)),
-            ColumnType::Real => (-1, None, Some(24), None),
-            ColumnType::Double => (-1, None, Some(53), None),
-            _ => (-1, None, None, None),
+        let (length, precision, scale) = match column.column_type {
+            ColumnType::Varchar(length) => (Some(length), None, None),
+            ColumnType::Numeric(precision, scale) => (None, Some(precision), Some(scale)),
+            ColumnType::SmallInt => (None, Some(16), Some(0)),
+            ColumnType::Integer => (None, Some(32), Some(0)),
+            ColumnType::BigInt => (None, Some(64), Some(0)),
+            ColumnType::Real => (None, Some(24), None),
+            ColumnType::Double => (None, Some(53), None),
+            _ => (None, None, None),
         };
         let attribute = json!({
-            "attrelid": relation, "attname": name, "attnum": number, "atttypmod": modifier, "attlen": -1,
-            "atttypid": oid::type_named(&type_name).unwrap_or(oid::XML), "attnotnull": column.is_required,
-            "atthasdef": expression.is_some(), "attidentity": identity, "attgenerated": generated, "attislocal": true,
+            "attname": name, "attnotnull": column.is_required, "atthasdef": expression.is_some(),
+            "attidentity": identity, "attgenerated": generated,
         });
-        self.add("pg_attribute", attribute);
+        self.add_attribute((relation, number), column.column_type, attribute);
         let (default, generation) =
             if generated.is_empty() { (&expression, &None) } else { (&None, &expression) };
         let row = json!({
@@ -199,6 +193,27 @@ impl Definitions {
             );
             self.add_text("pg_column_default", (relation, number), sql);
         }
+    }
+
+    fn add_attribute(
+        &mut self,
+        (relation, number): (i32, usize),
+        column_type: ColumnType,
+        mut row: Value,
+    ) {
+        let modifier = match column_type {
+            ColumnType::Varchar(length) => i64::from(length) + MODIFIER_BASE,
+            ColumnType::Numeric(precision, scale) => {
+                (i64::from(precision) << 16) + i64::from(scale) + MODIFIER_BASE
+            }
+            _ => -1,
+        };
+        let shared = json!({
+            "attrelid": relation, "attnum": number, "atttypmod": modifier, "attlen": -1, "attislocal": true,
+            "atttypid": oid::type_named(&column_type.to_string()).unwrap_or(oid::XML), "attstorage": "p",
+        });
+        extend(&mut row, shared);
+        self.add("pg_attribute", row);
     }
 
     fn add_index(&mut self, table: &Table, index: &Index, position: usize) {
@@ -226,6 +241,9 @@ impl Definitions {
         self.add_text("pg_get_indexdef", (oid, 0), definition);
         for (at, slot) in index.slots.iter().enumerate() {
             self.add_text("pg_get_indexdef", (oid, at + 1), element(table, *slot));
+            let column = &table.columns[*slot];
+            let row = json!({ "attname": column.name.as_deref().unwrap_or("expr") });
+            self.add_attribute((oid, at + 1), column.column_type, row);
         }
         if index.is_constraint || position == 0 {
             let kind = if position == 0 { "PRIMARY KEY" } else { "UNIQUE" };

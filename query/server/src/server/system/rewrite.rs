@@ -28,6 +28,11 @@ const MISSING_COLUMNS: [&str; 2] = ["reloptions", "relacl"];
 const PGBENCH_PARTITIONS: &str = "SELECT 2 AS n, NULL AS partstrat, 0 AS count
     FROM pg_catalog.pg_class WHERE relname = 'pgbench_accounts'";
 
+/// Replaces the correlated subquery with which psql finds the triggers that a partition inherits.
+const PSQL_TRIGGERS: &str =
+    "SELECT tgname, NULL AS definition, tgenabled, tgisinternal, NULL AS parent
+    FROM pg_catalog.pg_trigger";
+
 /// Catalog tables that have no row for any column.
 const EMPTY_FOR_COLUMNS: [&str; 2] = ["pg_sequence", "pg_collation"];
 
@@ -38,6 +43,9 @@ pub(super) fn text(sql: &str) -> String {
     }
     if sql.starts_with("select o.n, p.partstrat") && sql.contains("'pgbench_accounts'") {
         return PGBENCH_PARTITIONS.to_owned();
+    }
+    if sql.starts_with("SELECT t.tgname, pg_catalog.pg_get_triggerdef(") {
+        return PSQL_TRIGGERS.to_owned();
     }
     // The compatibility parser would replace these correlated subqueries with null.
     let sql = &without_column_lookups(sql).unwrap_or_else(|| sql.to_owned());
@@ -87,19 +95,17 @@ fn column_lookup(subquery: &Query) -> Option<Expr> {
 
 /// Rewrites a parsed catalog query.
 pub(super) fn statement(sql: Sql) -> Statement {
-    let mut statement = without_rows(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
+    let mut statement = without_keys(&sql).unwrap_or_else(|| Statement::Statement(Box::new(sql)));
     visit(&mut statement, &mut Rewriter);
     statement
 }
 
-/// Returns an empty result with the same columns for a query that `DataFusion` cannot plan: one that lists triggers, which
-/// do not exist, or one that expands keys as the JDBC driver does.
-fn without_rows(sql: &Sql) -> Option<Statement> {
+/// Returns an empty result with the same columns for a query that expands keys as the JDBC driver does, which
+/// `DataFusion` cannot plan.
+fn without_keys(sql: &Sql) -> Option<Statement> {
     let text = sql.to_string();
     let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    let expands_keys =
-        mentions(&["pg_constraint", "pg_index"]) && mentions(&["_pg_expandarray", "conkey["]);
-    if !expands_keys && !mentions(&["pg_get_triggerdef"]) {
+    if !mentions(&["pg_constraint", "pg_index"]) || !mentions(&["_pg_expandarray", "conkey["]) {
         return None;
     }
     let Sql::Query(query) = sql else { return None };
@@ -143,6 +149,12 @@ impl VisitorMut for Rewriter {
     }
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        // The compatibility parser qualifies only the tables that it knows.
+        if let TableFactor::Table { name, .. } = table
+            && name.to_string() == "pg_indexes"
+        {
+            *name = vec![Ident::new("pg_catalog"), Ident::new("pg_indexes")].into();
+        }
         if let TableFactor::Table { name, alias, .. } = table
             && name.to_string() == "pg_catalog.pg_settings"
         {
