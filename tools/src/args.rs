@@ -56,7 +56,7 @@ pub(crate) use sequence::{
     CounterCreateArgs, CounterListArgs, CounterModeArg, CounterNextArgs, CounterRaiseArgs,
     CounterStatArgs, IdCommand, IdDecodeArgs, IdFormat, IdNextArgs, ObeliskCommand,
 };
-pub(crate) use sql::SqlArgs;
+pub(crate) use sql::{ExampleArgs, SqlArgs};
 pub(crate) use tls::{TlsCommand, TlsInitArgs, TlsIssueArgs};
 pub(crate) use txn::{TxnAbortArgs, TxnCommand, TxnListArgs};
 
@@ -158,6 +158,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Query logs and files with SQL
     Sql(SqlArgs),
+    /// Create an example database with generated data
+    Example(ExampleArgs),
     /// Manage key-value spaces: caches and tables that Redis clients can also use
     #[command(subcommand)]
     Kv(KvCommand),

@@ -76,6 +76,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Produce(args) => produce::run(&session, &args),
         Command::Consume(args) => consume::run(&session, args),
         Command::Sql(args) => sql::run(&session, global, args),
+        Command::Example(args) => sql::run(&session, global, args.into()),
         Command::Kv(command) => kv::run(&session, &command),
         Command::Group(command) => group::run(&session, &command),
         Command::Txn(command) => txn::run(&session, &command),

@@ -45,6 +45,9 @@ pub(crate) struct Args {
     /// Use the tables of this database
     #[arg(long, value_name = "NAME", conflicts_with = "serve")]
     pub(crate) database: Option<String>,
+    /// Create an example database; `pyralog example` passes this option
+    #[arg(long, hide = true, value_enum, conflicts_with_all = ["sql", "file", "serve", "database"])]
+    pub(crate) example: Option<crate::example::Example>,
     #[command(flatten)]
     pub(crate) http: ServerArgs,
     /// Output format [default: table; json with --json]

@@ -3,6 +3,7 @@
 
 mod args;
 mod client;
+mod example;
 mod progress;
 mod shell;
 
@@ -66,6 +67,9 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     })?;
     if args.http.serve {
         return serve(args, settings).map_err(without_sql);
+    }
+    if let Some(example) = args.example {
+        return example.load(args, &settings).map_err(without_sql);
     }
     let (format, stdout) = (args.format(), io::stdout());
     if format.is_binary() && stdout.is_terminal() {

@@ -16,3 +16,30 @@ pub(crate) struct SqlArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENTS")]
     pub(crate) words: Vec<OsString>,
 }
+
+/// Arguments of `example`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog example shop
+  pyralog sql --database shop \"SELECT status, count(*) FROM orders GROUP BY 1\"")]
+pub(crate) struct ExampleArgs {
+    /// The database to create; shop has users, addresses, orders, product documents and stock
+    #[arg(value_parser = ["shop"])]
+    name: String,
+    /// Server address; several addresses are tried in order [default: setting client.servers]
+    #[arg(long, short, value_name = "HOST:PORT", value_delimiter = ',')]
+    server: Vec<String>,
+}
+
+impl From<ExampleArgs> for SqlArgs {
+    fn from(args: ExampleArgs) -> Self {
+        let servers = args.server.iter().map(|server| format!("--server={server}"));
+        Self {
+            words: servers
+                .chain([format!("--example={}", args.name)])
+                .map(OsString::from)
+                .collect(),
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::path::Path;
+use std::process::Command;
 
 use pyralog_query::output::Format;
 use pyralog_shard::DataConfig;
@@ -10,17 +11,32 @@ use crate::cases::answer;
 use crate::server::Served;
 
 /// Returns the manual with the actual results. The `<<'END'` here-documents of shell examples fill the logs. Each `sql`
-/// block is a statement, and the `text` block after it is its result.
+/// block is a statement, and the `text` block after it is its result. A page that mentions `pyralog example shop` runs on that database.
 fn rerun(text: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start_with(DataConfig::Dir(folder.path().join("data")));
     let folder = folder.path().to_str().unwrap();
+    let is_shop = text.contains("pyralog example shop");
+    let program = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
+        command.env_clear().env("XDG_CACHE_HOME", folder).args(["--server", &served.address()]);
+        let output = command.args(arguments).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    if is_shop {
+        let output = program(&["--example", "shop"]);
+        assert!(output.starts_with("created the database shop"), "{output}");
+        assert!(program(&["--example", "shop"]).contains("already exists"));
+    }
     let (mut now, mut asked) = (String::new(), None::<String>);
     let mut fences = text.split("```");
     now += fences.next().unwrap();
     while let (Some(block), Some(between)) = (fences.next(), fences.next()) {
         let (language, body) = block.split_once('\n').unwrap();
         match (language, asked.take()) {
+            ("text", Some(sql)) if is_shop => {
+                write!(now, "```text\n{}```", program(&["--database", "shop", &sql])).unwrap();
+            }
             ("text", Some(sql)) => {
                 let sql = sql.replace("/tmp", folder);
                 write!(now, "```text\n{}```", answer(&served, &sql, Format::Table)).unwrap();
@@ -43,9 +59,23 @@ fn rerun(text: &str) -> String {
 
 #[test]
 fn every_example_of_the_manual_works() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients/sql.md");
+    check("clients/sql.md");
+}
+
+#[test]
+fn every_example_of_tables_works() {
+    check("models/tables.md");
+}
+
+#[test]
+fn every_example_of_documents_works() {
+    check("models/documents.md");
+}
+
+fn check(page: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
     let expected = std::fs::read_to_string(&path).unwrap();
-    assert!(expected.matches("```sql").count() > 5, "the manual has examples");
+    assert!(expected.matches("```sql").count() > 2, "the manual has examples");
     let found = rerun(&expected);
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &found).unwrap();
