@@ -25,7 +25,7 @@ use terminal_size::{Width, terminal_size_of};
 use args::Args;
 use client::LocalSession;
 
-/// The nice value of the process. Queries run at low priority, so that they do not slow a log server on the same host.
+/// The nice value of the threads that run queries, so that they slow neither short transactions nor a log server on the same host.
 const NICE: i32 = 15;
 
 /// The exit code of an unfinished statement after SIGTERM, which a shell also reports for a process that the signal kills.
@@ -36,7 +36,6 @@ const TERMINATED: i32 = 128 + 15;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
     // Statements are parsed and planned on the calling thread, and the stack of the main thread is too small for that.
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run_and_report);
     thread.ok().and_then(|it| it.join().ok()).unwrap_or(ExitCode::FAILURE)
@@ -68,6 +67,7 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     if args.http.serve {
         return serve(args, settings).map_err(without_sql);
     }
+    lower_priority();
     if let Some(example) = args.example {
         return example.load(args, &settings).map_err(without_sql);
     }
@@ -87,14 +87,25 @@ fn run(args: &Args) -> Result<(), (Failure, String)> {
     statements(args, &settings, &sql, &mut printer).map_err(|failure| (failure, sql))
 }
 
+/// Lowers the priority of the calling thread, and of the threads that it starts.
+fn lower_priority() {
+    rustix::process::nice(NICE).ok(); // If this fails, queries run at normal priority.
+}
+
 /// Serves queries and the console until Ctrl-C or SIGTERM.
 fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
-    let (server, bridge) = (args.http.settings()?, bridge(&settings)?);
+    let server = args.http.settings()?;
+    let mut connections = tokio::runtime::Builder::new_multi_thread();
+    connections.worker_threads(settings.threads).thread_stack_size(STACK_BYTES);
+    let connections =
+        connections.thread_name("connection").enable_all().build().map_err(no_threads)?;
+    lower_priority();
+    let (bridge, is_json) = (bridge(&settings)?, args.json);
     let (certificate, name) = (server.certificates.current(), server.names.first().cloned());
-    let listening = |Listening { console, postgres }: Listening| {
+    let listening = move |Listening { console, postgres }: Listening| {
         let scheme =
             if certificate.is_some() && !console.ip().is_loopback() { "https" } else { "http" };
-        if args.json {
+        if is_json {
             let console = format!("{scheme}://{console}/");
             println!("{}", serde_json::json!({ "console": console, "postgres": postgres }));
             return;
@@ -107,7 +118,13 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
             }
         }
     };
-    match bridge.run_last(pyralog_query::serve(settings, server, listening)) {
+    let serving =
+        connections.spawn(pyralog_query::serve(settings, server, bridge.handle(), listening));
+    let ended = bridge.run_last(async {
+        serving.await.map_err(|error| Failure::new(Status::Failure, error.to_string()))?
+    });
+    connections.shutdown_background();
+    match ended {
         Err(failure) if failure.status() == Status::Interrupted => Ok(()),
         ended => ended,
     }
@@ -144,8 +161,12 @@ fn text(args: &Args) -> Result<Option<String>, Failure> {
 
 /// Starts the thread pool that runs queries.
 fn bridge(settings: &Settings) -> Result<Bridge, Failure> {
-    Bridge::start(settings.threads)
-        .map_err(|error| Failure::new(Status::Failure, format!("cannot start threads: {error}")))
+    Bridge::start(settings.threads).map_err(no_threads)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
+fn no_threads(error: io::Error) -> Failure {
+    Failure::new(Status::Failure, format!("cannot start threads: {error}"))
 }
 
 fn statements(

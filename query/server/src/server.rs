@@ -49,6 +49,7 @@ use pyralog_http::{ApiError, HttpConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::limits::{
@@ -130,6 +131,8 @@ struct Shared {
     cache: QueryCache,
     databases: Arc<Databases>,
     queue: Queue,
+    /// The runtime for planned queries, which has a low priority.
+    queries: Handle,
     /// Limits the number of WebSocket connections.
     sockets: Arc<Semaphore>,
 }
@@ -180,12 +183,14 @@ pub struct Listening {
 }
 
 /// Opens the listeners, reports their addresses to `listening`, and serves requests until the future is dropped.
+/// Connections, point statements and commits run on the current runtime. Planned queries and background work run on `queries`.
 ///
 /// # Errors
 /// Fails if an address cannot be bound, or if it is reachable from other hosts without TLS.
 pub async fn serve(
     settings: Settings,
     server: ServerSettings,
+    queries: Handle,
     listening: impl FnOnce(Listening),
 ) -> Result<(), Failure> {
     let (listener, console) = match server.listen {
@@ -203,7 +208,7 @@ pub async fn serve(
     let settings = Settings { files: false, ..settings };
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
-    tokio::spawn(Arc::clone(&databases).maintain(|name, failure| {
+    queries.spawn(Arc::clone(&databases).maintain(|name, failure| {
         eprintln!("warning: cannot maintain the database {name}: {failure}");
     }));
     let shared = Arc::new(Shared {
@@ -215,11 +220,14 @@ pub async fn serve(
         bytes: server.bytes,
         certificates: server.certificates.clone(),
         postgres_scram: server.postgres_scram,
+        queries: queries.clone(),
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
-    let (refreshed, runtime) = (Arc::clone(&shared), Handle::current());
-    tokio::task::spawn_blocking(move || runtime.block_on(refresh(&refreshed)));
+    let refreshed = Arc::clone(&shared);
+    queries.spawn(async {
+        spawn_blocking(move || Handle::current().block_on(refresh(&refreshed)));
+    });
     if let Some((listener, _)) = postgres {
         let shared = Arc::clone(&shared);
         tokio::spawn(accept(listener, move |stream| postgres::serve(stream, Arc::clone(&shared))));

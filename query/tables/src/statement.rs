@@ -113,21 +113,10 @@ impl Statement {
         }
     }
 
-    /// Returns whether the statement begins or ends a transaction or a savepoint, or sets a transaction's modes.
+    /// Returns whether [`controls_transaction`] holds for the statement.
     #[must_use]
     pub fn is_transaction_control(&self) -> bool {
-        use datafusion::sql::sqlparser::ast::Set;
-        matches!(
-            self.standard(),
-            Some(
-                Sql::StartTransaction { .. }
-                    | Sql::Commit { .. }
-                    | Sql::Rollback { .. }
-                    | Sql::Savepoint { .. }
-                    | Sql::ReleaseSavepoint { .. }
-                    | Sql::Set(Set::SetTransaction { .. })
-            )
-        )
+        self.standard().is_some_and(controls_transaction)
     }
 
     /// Returns whether a statement for which [`Self::is_write`] holds returns rows.
@@ -151,6 +140,20 @@ impl Statement {
             _ => None,
         }
     }
+}
+
+/// Returns whether a statement begins or ends a transaction or a savepoint, or sets a transaction's modes.
+#[must_use]
+pub fn controls_transaction(sql: &Sql) -> bool {
+    matches!(
+        sql,
+        Sql::StartTransaction { .. }
+            | Sql::Commit { .. }
+            | Sql::Rollback { .. }
+            | Sql::Savepoint { .. }
+            | Sql::ReleaseSavepoint { .. }
+            | Sql::Set(datafusion::sql::sqlparser::ast::Set::SetTransaction { .. })
+    )
 }
 
 /// Consumes these words, if they all follow.

@@ -26,6 +26,8 @@ use pyralog_engine::failure::refused;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::{ServerAccount, rights};
 use pyralog_engine::settings::Settings;
+use pyralog_tables::SharedRead;
+use tokio::runtime::Handle;
 
 type Key = [u8; blake3::OUT_LEN];
 
@@ -40,6 +42,7 @@ pub(crate) struct Login {
     pub(crate) client: Client,
     /// Empty if the log server had no accounts.
     account: String,
+    rights: SharedRead<Option<Arc<Rights>>>,
     pub(crate) catalog: Catalog,
 }
 
@@ -54,6 +57,8 @@ pub(crate) struct Logins {
     anonymous: OnceCell<Arc<Login>>,
     turns: Vec<Arc<Mutex<()>>>,
     checks: Semaphore,
+    /// The runtime of the connections to the log server, which queries must not delay.
+    runtime: Handle,
 }
 
 #[async_trait]
@@ -65,15 +70,29 @@ impl ServerAccount for Logins {
 
 impl Login {
     fn new(client: Client, account: String) -> Arc<Self> {
-        Arc::new(Self { client, account, catalog: Catalog::default() })
+        Arc::new(Self {
+            client,
+            account,
+            rights: SharedRead::default(),
+            catalog: Catalog::default(),
+        })
     }
 
     /// Returns the current rights of the login.
     ///
     /// # Errors
     /// Fails if the login has ended, or if the log server is unavailable.
-    pub(crate) async fn rights(&self) -> Result<Rights, Failure> {
-        let rights = rights(&self.client).await.map_err(refused)?;
+    pub(crate) async fn rights(&self) -> Result<Arc<Rights>, Failure> {
+        let read = async |known: &mut Option<_>| {
+            rights(&self.client).await.map(|it| *known = Some(Arc::new(it)))
+        };
+        let rights = self
+            .rights
+            .current(read)
+            .await
+            .map_err(refused)?
+            .clone()
+            .expect("a read has succeeded");
         // The first account was created or the last one was removed, so the client's connections have different identities.
         if rights.account != self.account {
             let text = "the accounts have changed: log in again";
@@ -99,6 +118,7 @@ impl Logins {
             anonymous: OnceCell::new(),
             turns: (0..LOGIN_TURNS).map(|_| Arc::default()).collect(),
             checks: Semaphore::new(LOGIN_CHECKS_MAX),
+            runtime: Handle::current(),
         }))
     }
 
@@ -117,7 +137,7 @@ impl Logins {
                 client.map(|client| Login::new(client, String::new()))
             };
             let login = self.anonymous.get_or_try_init(connect).await.map_err(refused)?;
-            return Ok((Arc::clone(login), login.rights().await?));
+            return Ok((Arc::clone(login), Arc::unwrap_or_clone(login.rights().await?)));
         };
         if name.len() + password.len() > CREDENTIALS_BYTES_MAX {
             return Err(ErrorReply::from(ErrorCode::LoginFailed).into());
@@ -195,7 +215,7 @@ impl Logins {
             login = self.find(key, turn, security).await?;
             rights = login.rights().await;
         }
-        Ok((login, rights?))
+        Ok((login, Arc::unwrap_or_clone(rights?)))
     }
 
     /// Returns the login that is cached under this key, or logs in.
@@ -217,7 +237,7 @@ impl Logins {
             return Ok(login);
         }
         let (logins, security) = (Arc::clone(self), security.clone());
-        let checked = tokio::spawn(async move {
+        let checked = self.runtime.spawn(async move {
             let _turn = turn;
             logins.check(key, &security).await
         });

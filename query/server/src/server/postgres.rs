@@ -15,9 +15,11 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use pyralog_client::ErrorCode;
 use pyralog_http::tls::Stream;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter,
+};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Shared;
 use super::session::{ConnectionSession, REPORTED, Variables};
@@ -30,7 +32,7 @@ use portal::Portal;
 use pyralog_engine::failure::{Failure, Status};
 use statement::{Prepared, RESULT_TYPE_CHANGED, split};
 
-type ClientStream = BufReader<Box<dyn Stream>>;
+type ClientStream = BufReader<BufWriter<Box<dyn Stream>>>;
 
 /// The connection of an authenticated client.
 struct Connection {
@@ -42,6 +44,8 @@ struct Connection {
     /// The variables as the client last received them, or `None` before the first `ReadyForQuery`.
     reported: Option<Variables>,
     transaction: Option<Transaction>,
+    /// The time at which the open transaction last fetched the rights of `user`.
+    rights_checked: Option<Instant>,
     statements: BTreeMap<String, Arc<Prepared>>,
     portals: BTreeMap<String, Portal>,
 }
@@ -71,12 +75,13 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     let greeted = timeout(SILENCE_MAX, Box::pin(startup::greet(stream, &shared, &session))).await;
     let Ok(Ok(Some((stream, user)))) = greeted else { return };
     let mut connection = Connection {
-        stream: BufReader::new(stream),
+        stream: BufReader::new(BufWriter::new(stream)),
         user,
         key,
         session,
         reported: None,
         transaction: None,
+        rights_checked: None,
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
     };
@@ -85,6 +90,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     {
         connection.tables().prefer(&name).await;
     }
+    connection.apply_defaults().await;
     // An I/O error affects only this connection.
     Box::pin(connection.run()).await.ok();
 }
@@ -170,8 +176,9 @@ impl Connection {
         };
         let current = self.session.variables.read(Clone::clone);
         let previous = self.reported.replace(current.clone());
+        let has_changed = previous.as_ref() != Some(&current);
         send(&mut self.stream, |out| {
-            for (name, _) in REPORTED {
+            for (name, _) in REPORTED.into_iter().filter(|_| has_changed) {
                 let value = current.get(name);
                 if value != previous.as_ref().and_then(|previous| previous.get(name)) {
                     message(out, b'S', |out| {
@@ -238,7 +245,7 @@ impl Connection {
                 self.portals.insert(name, portal);
                 return Ok(());
             }
-            b'H' => return Ok(()),
+            b'H' => return Ok(send(&mut self.stream, |_| ()).await?),
             _ => {
                 let text = format!("messages of type {:?} are not supported", char::from(kind));
                 return Err(Failure::usage(text).with_sqlstate("08P01").into());
@@ -284,12 +291,15 @@ impl Connection {
         Ok(())
     }
 
+    /// Adds messages to the output, which is sent when it is full, or when the client must wait for it.
     async fn send(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Stop> {
-        Ok(send(&mut self.stream, write).await?)
+        let mut out = Vec::new();
+        write(&mut out);
+        Ok(self.send_bytes(&out).await?)
     }
 
     async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        send_bytes(&mut self.stream, bytes).await
+        write_bytes(&mut self.stream, bytes).await
     }
 }
 
@@ -335,18 +345,20 @@ async fn body(stream: &mut impl Stream, bytes_max: usize) -> io::Result<Bytes> {
     Ok(body.into())
 }
 
+/// Sends messages at once, after all earlier output.
 async fn send(stream: &mut impl Stream, write: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
     let mut out = Vec::new();
     write(&mut out);
-    send_bytes(stream, &out).await
+    write_bytes(stream, &out).await?;
+    timeout(SILENCE_MAX, stream.flush()).await?
 }
 
-/// Sends bytes, and fails if the client stops reading.
-async fn send_bytes(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
+/// Writes bytes, and fails if the client stops reading.
+async fn write_bytes(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
     for part in bytes.chunks(64 << 10) {
         timeout(SILENCE_MAX, stream.write_all(part)).await??;
     }
-    timeout(SILENCE_MAX, stream.flush()).await?
+    Ok(())
 }
 
 /// Appends an `ErrorResponse`.

@@ -12,7 +12,7 @@ use pyralog_tables::{Command, Statement as TableStatement};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::block_in_place;
+use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::queue::{Permit, Slot};
@@ -114,7 +114,10 @@ impl Query {
         let (slot, permit) = shared.queue.enter(account, &self.sql, self.cancel_key).await?;
         let (sender, parts) = mpsc::channel(1);
         let (user, pipe) = (user.clone(), Pipe { parts: sender, room: shared.bytes });
-        tokio::task::spawn_blocking(move || self.run(&user, output, permit, pipe));
+        // A new thread inherits the priority of the one that starts it.
+        shared.queries.spawn(async {
+            spawn_blocking(move || self.run(&user, output, permit, pipe));
+        });
         Ok(RunningQuery { parts, _slot: slot })
     }
 

@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
-use pyralog_tables::{Connection, Interface};
+use pyralog_tables::{Connection, Interface, Isolation};
 use tokio::sync::Mutex;
 
 use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
@@ -28,13 +28,19 @@ use pyralog_engine::session::{Session, Views};
 
 const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
+pub(super) const ISOLATION: &str = "transaction_isolation";
+pub(super) const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
+pub(super) const DEFAULT_READ_ONLY: &str = "default_transaction_read_only";
 
 /// The variables that `PostgreSQL` clients receive when they connect and whenever a value changes, with their defaults. `SET` changes
 /// only the first [`CHANGEABLE`]. The version is one that clients know, because some clients reject other servers.
-pub(super) const REPORTED: [(&str, &str); 16] = [
+pub(super) const REPORTED: [(&str, &str); 17] = [
     (TIME_ZONE, "UTC"),
     (STATEMENT_TIMEOUT, "0"),
     ("application_name", ""),
+    (DEFAULT_ISOLATION, "serializable"),
+    (DEFAULT_READ_ONLY, "off"),
+    (ISOLATION, "serializable"),
     ("server_version", "15.0"),
     ("server_version_num", "150000"),
     ("server_encoding", "UTF8"),
@@ -44,18 +50,16 @@ pub(super) const REPORTED: [(&str, &str); 16] = [
     ("integer_datetimes", "on"),
     ("standard_conforming_strings", "on"),
     ("search_path", "public"),
-    ("transaction_isolation", "serializable"),
-    ("default_transaction_isolation", "serializable"),
     ("max_identifier_length", "63"),
     ("max_index_keys", "32"),
 ];
-const CHANGEABLE: usize = 3;
+const CHANGEABLE: usize = 6;
 
 /// Values by lower-case name. Savepoints share them until they change.
 type Values = Arc<BTreeMap<String, String>>;
 
 /// The variables of a connection.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Variables {
     /// The values of the start-up message, which `RESET` restores.
     initial: Values,
@@ -68,7 +72,11 @@ impl Variables {
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let name = name.to_lowercase();
         let value = self.local.get(&name).or_else(|| self.session.get(&name));
-        value.map(String::as_str).or_else(|| Some(REPORTED[reported(&name)?].1))
+        match value {
+            None if name == ISOLATION => self.get(DEFAULT_ISOLATION),
+            None => Some(REPORTED[reported(&name)?].1),
+            Some(value) => Some(value),
+        }
     }
 
     /// Sets a variable, or restores its initial value if `value` is `None`.
@@ -97,6 +105,16 @@ impl Variables {
         let checked = match known.map(|index| REPORTED[index].0) {
             Some(TIME_ZONE) => zone_name(value),
             Some(STATEMENT_TIMEOUT) => duration(value).map(|_| value.to_owned()),
+            Some(ISOLATION | DEFAULT_ISOLATION) => {
+                let levels =
+                    ["serializable", "repeatable read", "read committed", "read uncommitted"];
+                Some(value.to_lowercase()).filter(|it| levels.contains(&it.as_str()))
+            }
+            Some(DEFAULT_READ_ONLY) => match value.to_lowercase().as_str() {
+                "on" | "true" | "yes" | "1" => Some("on".to_owned()),
+                "off" | "false" | "no" | "0" => Some("off".to_owned()),
+                _ => None,
+            },
             _ => Some(value.to_owned()),
         };
         let value = checked.ok_or_else(|| {
@@ -118,7 +136,16 @@ impl Variables {
     }
 
     pub(super) fn end_transaction(&mut self) {
-        self.local = Values::default();
+        if !self.local.is_empty() {
+            self.local = Values::default();
+        }
+    }
+
+    /// Returns the isolation level of new transactions, and whether they are read-only.
+    pub(super) fn transaction_defaults(&self) -> (Isolation, bool) {
+        let is_serializable = self.get(DEFAULT_ISOLATION) == Some("serializable");
+        let isolation = if is_serializable { Isolation::Serializable } else { Isolation::Snapshot };
+        (isolation, self.get(DEFAULT_READ_ONLY) == Some("on"))
     }
 
     /// Returns the time zone in a form that Arrow accepts.
@@ -206,6 +233,9 @@ impl ConnectionSession {
             }
             _ => return Ok(false),
         };
+        if name.eq_ignore_ascii_case(ISOLATION) {
+            return Ok(self.is_postgres); // Only `BEGIN` and `SET TRANSACTION` change it.
+        }
         let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
         if !self.is_postgres && !is_zone && !name.eq_ignore_ascii_case(STATEMENT_TIMEOUT) {
             return Ok(false);

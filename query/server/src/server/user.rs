@@ -81,7 +81,7 @@ impl User {
     /// # Errors
     /// As [`User::admit`].
     pub(super) async fn again(&self) -> Result<Self, Failure> {
-        Self { rights: Arc::new(self.login.rights().await?), ..self.clone() }.checked()
+        Self { rights: self.login.rights().await?, ..self.clone() }.checked()
     }
 
     /// Resolves when the login has ended or has lost a permission. A long-running query must then stop, because the log server

@@ -120,9 +120,19 @@ impl Program {
 #[test]
 fn queries_have_a_lower_priority_than_the_log_server() {
     let program = Program::start(&Served::start(), &[]);
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", program.child.id())).unwrap();
-    let nice = stat.rsplit(") ").next().unwrap().split(' ').nth(16);
-    assert!(nice.unwrap().parse::<i32>().unwrap() >= 15, "{stat}");
+    program.sql("SELECT 1");
+    let threads = std::fs::read_dir(format!("/proc/{}/task", program.child.id())).unwrap();
+    let stats: Vec<_> = threads
+        .filter_map(|it| std::fs::read_to_string(it.unwrap().path().join("stat")).ok())
+        .collect();
+    let nices = |name: &str| -> Vec<i32> {
+        let fields = stats.iter().filter_map(|stat| Some(stat.split_once(name)?.1));
+        fields.map(|fields| fields.split(' ').nth(16).unwrap().parse().unwrap()).collect()
+    };
+    let (queries, connections) = (nices("(query) "), nices("(connection) "));
+    let own = rustix::process::getpriority_process(None).unwrap();
+    assert!(!queries.is_empty() && queries.iter().all(|nice| *nice >= 15), "{stats:?}");
+    assert!(!connections.is_empty() && connections.iter().all(|nice| *nice == own), "{stats:?}");
 }
 
 #[test]

@@ -227,14 +227,8 @@ impl Connection {
         self.state.lock().await.open.as_ref().is_some_and(|open| !open.is_implicit)
     }
 
-    /// Returns the isolation levels of the current transaction and of later ones.
-    pub async fn isolation(&self) -> [Isolation; 2] {
-        let state = self.state.lock().await;
-        [state.modes().isolation, state.defaults.isolation]
-    }
-
-    /// Sets the isolation level of later transactions.
-    pub async fn set_default_isolation(&self, isolation: Isolation) {
-        self.state.lock().await.defaults.isolation = isolation;
+    /// Sets the modes of later transactions.
+    pub async fn set_defaults(&self, isolation: Isolation, is_read_only: bool) {
+        self.state.lock().await.defaults = Modes { isolation, is_read_only };
     }
 }

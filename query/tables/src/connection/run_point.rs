@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use pyralog_client::Rights;
 
@@ -38,7 +38,12 @@ impl Connection {
         Some((database, table))
     }
 
-    /// Returns the column that each parameter of a point statement is assigned to or compared with. `types` has the types
+    /// Returns whether the database is open and has the table of a statement.
+    pub async fn has_table(&self, shape: &Shape) -> bool {
+        self.known_table(&*self.state.lock().await, &shape.table).is_some()
+    }
+
+    /// Returns the type of the column that each parameter of a point statement is assigned to or compared with. `types` has the types
     /// that are known, and null for the others. Returns `None` if the statement needs the engine.
     pub async fn point_parameters(
         &self,
@@ -46,7 +51,7 @@ impl Connection {
         types: Vec<DataType>,
         time_zone: &Arc<str>,
         rights: &Rights,
-    ) -> Option<Vec<Option<Field>>> {
+    ) -> Option<Vec<Option<DataType>>> {
         let (database, table) = self.known_table(&*self.state.lock().await, &shape.table)?;
         let mut fields = vec![None; types.len()];
         let types =
@@ -58,7 +63,7 @@ impl Connection {
             fields
                 .get_mut(number)
                 .into_iter()
-                .for_each(|field| *field = Some(table.field(slot, time_zone)));
+                .for_each(|field| *field = Some(table.field(slot, time_zone).data_type().clone()));
         }
         Some(fields)
     }

@@ -108,8 +108,6 @@ impl Committer {
             for request in &mut group {
                 request.finish(outcome.clone());
             }
-            // The group stays listed until the latest snapshot includes it. After a failure, the next append is rejected.
-            self.follower.snapshot().await.ok();
         }
     }
 
@@ -121,19 +119,25 @@ impl Committer {
                 let added = add_if_valid(&request.transaction, &latest, &mut changes);
                 added.map_err(|failure| request.finish(Err(failure))).is_ok()
             });
-            if group.is_empty() || self.append(&latest, &changes).await? {
+            if group.is_empty() || self.append(&latest, changes).await? {
                 return Ok(());
             }
         }
     }
 
     /// Appends changes and their commit record if the log still ends at `latest`. Otherwise, catches up and returns `false`.
-    async fn append(&mut self, latest: &Snapshot, changes: &[(Bytes, Bytes)]) -> Result<bool> {
+    async fn append(
+        &mut self,
+        latest: &Snapshot,
+        mut changes: Vec<(Bytes, Bytes)>,
+    ) -> Result<bool> {
         let commit = self.commit_record(latest, changes.len() as u64)?.encode();
+        changes.push((COMMIT_KEY.into(), commit.into()));
         let records = changes.iter().map(|(key, value)| record(key, value));
-        let appended =
-            self.writer.append(latest.offset, records.chain([Record::keyed(COMMIT_KEY, &commit)]));
+        let appended = self.writer.append(latest.offset, records);
         let ConditionalOutcome::Rejected { end } = appended.await.map_err(commit_failure)? else {
+            // The commit stands even if this fails. The next snapshot then reads it from the log.
+            self.follower.apply_own(latest.offset, &changes).await.ok();
             return Ok(true);
         };
         if self.follower.snapshot().await?.offset == latest.offset {
@@ -161,7 +165,7 @@ impl Committer {
         loop {
             let latest = self.follower.snapshot().await?;
             transaction.validate(&latest)?;
-            if self.append(&latest, &[]).await.map_err(not_committed)? {
+            if self.append(&latest, Vec::new()).await.map_err(not_committed)? {
                 break;
             }
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use pyralog_client::{Client, ErrorCode, Offset, StateLog};
 use pyralog_engine::bridge::{SharedCell, run_blocking};
@@ -20,6 +19,7 @@ use super::tree::Cipher;
 use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, conflict, fail, is_conflict, storage};
 use crate::limits::{APPEND_BYTES_MAX, SEQUENCE_BLOCK_MAX, WAITING_COMMITS_MAX};
+use crate::shared_read::SharedRead;
 
 /// A database that this process has open.
 pub(crate) struct Database {
@@ -35,10 +35,7 @@ pub(crate) struct Follower {
     pub(crate) log: String,
     pub(crate) folder: Arc<StoreFolder>,
     transport: StateLog,
-    /// The store, and the number of the last read of the log that has succeeded.
-    store: Mutex<(Store, u64)>,
-    /// The number of reads of the log that have started.
-    reads: AtomicU64,
+    store: SharedRead<Store>,
     latest: SharedCell<Option<Arc<Snapshot>>>,
     /// The transactions of this process that are being committed, by number.
     pub(super) committing: watch::Sender<BTreeMap<u64, Arc<Transaction>>>,
@@ -48,25 +45,39 @@ impl Follower {
     /// Returns a snapshot that includes every commit that was acknowledged before the call. Concurrent calls share a read of
     /// the log.
     pub(crate) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
-        let started = self.reads.load(Ordering::SeqCst);
-        let (store, finished) = &mut *self.store.lock().await;
-        if *finished <= started {
-            let number = self.reads.fetch_add(1, Ordering::SeqCst) + 1;
-            let end = loop {
-                match Box::pin(self.catch_up(store)).await? {
-                    Some(end) => break end,
-                    None => store.reset()?,
-                }
-            };
-            let is_same =
-                |it: &Arc<Snapshot>| it.offset == end && it.commit == store.progress.commit;
-            if !self.latest.read(|latest| latest.as_ref().is_some_and(is_same)) {
-                let snapshot = Arc::new(store.snapshot(end)?);
-                self.latest.change(|latest| *latest = Some(snapshot));
+        let read = async |store: &mut Store| loop {
+            match Box::pin(self.catch_up(store)).await? {
+                Some(end) => return self.publish(store, end),
+                None => store.reset()?,
             }
-            *finished = number;
+        };
+        self.store.current(read).await.map(|_| self.latest())
+    }
+
+    /// Applies the records that this process has appended at `first`, which saves reading them back.
+    pub(super) async fn apply_own(&self, first: u64, records: &[(Bytes, Bytes)]) -> Result<()> {
+        let store = &mut *self.store.lock().await;
+        let end = first + records.len() as u64;
+        if store.progress.next != first {
+            return Ok(()); // A read of the log has returned them already.
         }
-        Ok(self.latest())
+        for (offset, (key, value)) in (first..).zip(records) {
+            let value = Some(&value[..]).filter(|value| !value.is_empty());
+            if store.apply(offset, key, value)? == Continuity::Broken {
+                return store.reset();
+            }
+        }
+        self.publish(store, end)
+    }
+
+    /// Makes the state of the store, which has reached `end`, the latest snapshot.
+    fn publish(&self, store: &mut Store, end: u64) -> Result<()> {
+        let is_same = |it: &Arc<Snapshot>| it.offset == end && it.commit == store.progress.commit;
+        if !self.latest.read(|latest| latest.as_ref().is_some_and(is_same)) {
+            let snapshot = Arc::new(store.snapshot(end)?);
+            self.latest.change(|latest| *latest = Some(snapshot));
+        }
+        Ok(())
     }
 
     pub(crate) fn log_id(&self) -> pyralog_client::LogId {
@@ -114,13 +125,13 @@ impl Follower {
 
     /// Writes the store's buffers to its files, so that the next process need not read those records again.
     pub(crate) async fn flush(&self) -> Result<()> {
-        self.store.lock().await.0.persist()
+        self.store.lock().await.persist()
     }
 
     /// Removes the history before `horizon`.
     pub(crate) async fn forget(&self, horizon: u64) -> Result<()> {
         loop {
-            let (store, _) = &mut *self.store.lock().await;
+            let store = &mut *self.store.lock().await;
             if !run_blocking(|| store.forget(horizon))? {
                 return Ok(());
             }
@@ -146,13 +157,12 @@ impl Database {
             log,
             folder: Arc::clone(&store.folder),
             transport,
-            store: Mutex::new((store, 0)),
-            reads: AtomicU64::new(0),
+            store: SharedRead::new(store),
             latest: SharedCell::default(),
             committing: watch::Sender::default(),
         });
         {
-            let (store, _) = &mut *follower.store.lock().await;
+            let store = &mut *follower.store.lock().await;
             if !follower.has_last_commit(store).await? {
                 store.reset()?;
             }

@@ -2,12 +2,16 @@
 //!
 //! The connection to the database has the transaction's snapshot and changes. This module scopes portals and variables.
 
-use datafusion::sql::sqlparser::ast::{CloseCursor, DiscardObject, Ident, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{
+    CloseCursor, ContextModifier, DiscardObject, Ident, Set, Statement as Sql,
+    TransactionAccessMode, TransactionMode,
+};
+use pyralog_tables::controls_transaction;
 
 use super::statement::normalized;
 use super::{Connection, missing_portal, missing_statement};
 use crate::limits::SAVEPOINTS_MAX;
-use crate::server::session::Variables;
+use crate::server::session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, Variables};
 use pyralog_engine::failure::Failure;
 
 /// An open transaction.
@@ -31,10 +35,41 @@ impl Transaction {
 impl Connection {
     /// Executes a control statement and returns its command tag, which is usually `tag`.
     pub(super) async fn control(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
-        let own = pyralog_tables::Statement::Sql(datafusion::sql::parser::Statement::Statement(
-            Box::new(statement.clone()),
-        ));
-        if own.is_transaction_control()
+        let before = self.session.variables.read(Clone::clone);
+        let tag = self.change_state(tag, statement).await;
+        if self.session.variables.read(|now| *now != before) {
+            self.apply_defaults().await;
+        }
+        tag
+    }
+
+    /// Gives later transactions the modes that the variables name.
+    pub(super) async fn apply_defaults(&self) {
+        let (isolation, is_read_only) =
+            self.session.variables.read(Variables::transaction_defaults);
+        self.tables().set_defaults(isolation, is_read_only).await;
+    }
+
+    /// Sets the variables that show the modes of the open transaction, or those of the session.
+    fn show_modes(&self, modes: &[TransactionMode], is_session: bool) -> Result<(), Failure> {
+        modes.iter().try_for_each(|mode| match (mode, is_session) {
+            (TransactionMode::IsolationLevel(level), false) => {
+                self.session.set(ISOLATION, Some(&level.to_string()), ContextModifier::Local)
+            }
+            (TransactionMode::IsolationLevel(level), true) => {
+                let level = level.to_string();
+                self.session.set(DEFAULT_ISOLATION, Some(&level), ContextModifier::Session)
+            }
+            (TransactionMode::AccessMode(access), true) => {
+                let value = (*access == TransactionAccessMode::ReadOnly).to_string();
+                self.session.set(DEFAULT_READ_ONLY, Some(&value), ContextModifier::Session)
+            }
+            (TransactionMode::AccessMode(_), false) => Ok(()),
+        })
+    }
+
+    async fn change_state(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
+        if controls_transaction(statement)
             && let Err(failure) = self.tables().control(statement).await
         {
             if matches!(statement, Sql::Commit { .. })
@@ -46,7 +81,15 @@ impl Connection {
         }
         let variables = self.session.variables.read(Clone::clone);
         match statement {
-            Sql::StartTransaction { .. } if self.transaction.is_none() => self.begin(),
+            Sql::StartTransaction { modes, .. } => {
+                if self.transaction.is_none() {
+                    self.begin();
+                }
+                self.show_modes(modes, false)?;
+            }
+            Sql::Set(Set::SetTransaction { modes, session, .. }) => {
+                self.show_modes(modes, *session)?
+            }
             Sql::Commit { chain, .. } | Sql::Rollback { chain, savepoint: None } => {
                 let Some(ended) = self.transaction.take() else { return Ok(tag.to_owned()) };
                 let is_rollback = ended.has_failed || tag == "ROLLBACK";
@@ -96,6 +139,7 @@ impl Connection {
     }
 
     fn begin(&mut self) {
+        self.rights_checked = None;
         let variables = self.session.variables.read(Clone::clone);
         self.transaction =
             Some(Transaction { has_failed: false, variables, savepoints: Vec::new() });

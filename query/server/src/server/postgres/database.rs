@@ -1,20 +1,40 @@
 //! The parts of the protocol that concern databases: point statements, `COPY … FROM STDIN` and implicit transactions.
 
 use axum::body::Bytes;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_tables::{Command as DatabaseCommand, CopyFrom, CopyInput, Shape, Statement};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
+use tokio::time::Instant;
 
 use super::portal::Portal;
-use super::statement::{Command, Prepared, translate};
+use super::statement::{Command, Prepared, needs_inference, stated_columns, translate};
 use super::{ClientStream, Connection, Stop, body, send};
-use crate::limits::COPY_MESSAGE_BYTES_MAX;
-use crate::output::postgres::{Forms, count, message};
+use crate::limits::{COPY_MESSAGE_BYTES_MAX, RIGHTS_PAUSE};
+use crate::output::postgres::{Forms, StatedColumn, arrow_type, count, message, oid, type_of};
 use crate::output::{Format, Printer};
 use crate::server::session::Variables;
-use crate::server::user::User;
+
+/// A statement that may reach its rows through an index, without a query plan.
+pub(super) struct PointStatement {
+    shape: Shape,
+    columns: Vec<Option<StatedColumn>>,
+}
+
+impl PointStatement {
+    fn of(prepared: &Prepared, types: &[u32]) -> Option<Self> {
+        let mut statement = match &prepared.command {
+            Command::Database(Statement::Sql(statement)) => statement.clone(),
+            _ => prepared.parsed.clone()?,
+        };
+        let columns = stated_columns(&statement, types);
+        translate(&mut statement, types);
+        let EngineStatement::Statement(sql) = statement else { return None };
+        Some(Self { shape: Shape::of(*sql, types.len())?, columns })
+    }
+}
 
 /// The `CopyData` messages of a client.
 struct ClientData<'a> {
@@ -112,31 +132,74 @@ impl Connection {
         Ok(())
     }
 
+    /// Fetches the user's rights, unless the open transaction has done so recently. Like a running query, a transaction
+    /// notices a revocation within [`RIGHTS_PAUSE`].
+    async fn check_rights(&mut self) -> Result<(), Failure> {
+        let is_recent = |checked: Instant| checked.elapsed() < RIGHTS_PAUSE;
+        if self.transaction.is_none() || !self.rights_checked.is_some_and(is_recent) {
+            let now = Instant::now();
+            (self.user, self.rights_checked) = (self.user.again().await?, Some(now));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a statement may be a point statement on a table of the connection's database.
+    async fn is_point(&self, point: &PointStatement) -> bool {
+        // A view may hide the table.
+        self.tables().has_table(&point.shape).await && !self.session.has_views().await
+    }
+
+    /// Gives each untyped parameter of a point statement the type of its column. Returns `None` if that leaves any without a type.
+    pub(super) async fn point_types(
+        &mut self,
+        prepared: &Prepared,
+        types: &[u32],
+    ) -> Result<Option<Vec<u32>>, Failure> {
+        let Some(point) = PointStatement::of(prepared, types) else { return Ok(None) };
+        if !self.is_point(&point).await {
+            return Ok(None);
+        }
+        self.check_rights().await?;
+        let time_zone = self.session.variables.read(Variables::time_zone);
+        let known = types.iter().map(|&oid| {
+            if oid == oid::UNSPECIFIED { DataType::Null } else { arrow_type(oid, &time_zone) }
+        });
+        let columns = self
+            .tables()
+            .point_parameters(&point.shape, known.collect(), &time_zone, &self.user.rights)
+            .await;
+        let resolve =
+            |(&oid, column): (&u32, Option<DataType>)| match column.map(|it| type_of(&it).0) {
+                column if oid == oid::UNSPECIFIED => column,
+                Some(oid::FLOAT4 | oid::FLOAT8) | None if needs_inference(oid) => None,
+                _ => Some(oid),
+            };
+        Ok(columns.and_then(|columns| types.iter().zip(columns).map(resolve).collect()))
+    }
+
     /// Runs a statement with parameters of these types on this task, outside the queue, and returns its encoded result.
     /// Returns `None` if it is not a point statement.
     pub(super) async fn run_point(
         &mut self,
-        user: &User,
-        (mut statement, types): (EngineStatement, &[u32]),
+        (prepared, types): (&Prepared, &[u32]),
         values: &[ScalarValue],
-        forms: &Forms,
+        codes: &[u16],
     ) -> Result<Option<Bytes>, Failure> {
-        translate(&mut statement, types);
-        let EngineStatement::Statement(sql) = statement else { return Ok(None) };
-        let Some(shape) = Shape::of(*sql, values.len()) else { return Ok(None) };
-        let tables = self.tables().clone();
-        if self.session.has_views().await {
-            return Ok(None); // A view may hide the table.
-        }
-        let Some(outcome) =
-            Box::pin(tables.run_point(&shape, values, &forms.time_zone, &user.rights)).await?
-        else {
+        let Some(point) = prepared.point.get_or_init(|| PointStatement::of(prepared, types)) else {
             return Ok(None);
         };
-        let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms.clone() });
+        if !self.is_point(point).await {
+            return Ok(None);
+        }
+        self.check_rights().await?;
+        let forms = self.forms(codes.to_vec(), &point.columns);
+        let run =
+            self.tables().run_point(&point.shape, values, &forms.time_zone, &self.user.rights);
+        let Some(outcome) = Box::pin(run).await? else { return Ok(None) };
+        let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms });
+        let rows_max = self.user.shared.settings.rows;
         outcome.write(
-            &mut Printer::new(&mut encoded, Format::Postgres, None, user.shared.settings.rows)
-                .with_forms(forms),
+            &mut Printer::new(&mut encoded, Format::Postgres, None, rows_max).with_forms(forms),
         )?;
         Ok(Some(encoded.into()))
     }

@@ -17,7 +17,7 @@ use super::{Connection, Stop, missing_portal, unless_disconnected};
 use crate::arguments::prepare_typed;
 use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
 use crate::output::postgres::oid::{self, array_of};
-use crate::output::postgres::{Forms, count, message, string};
+use crate::output::postgres::{Forms, StatedColumn, count, message, string};
 use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
 use crate::server::session::{Variables, view_command};
 use crate::server::system::System;
@@ -251,6 +251,9 @@ impl Connection {
 
     async fn infer_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
         let mut types = prepared.declared_types.clone();
+        if let Some(types) = self.point_types(prepared, &types).await? {
+            return Ok(types);
+        }
         let (user, system, mut statement) = self.parse(prepared).await?;
         let mut hints = TypeHints { types: &mut types, arrays: BTreeSet::new() };
         visit(&mut statement, &mut hints);
@@ -398,25 +401,27 @@ impl Connection {
         for &index in prepared.floats.get().into_iter().flatten() {
             values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
         }
+        if matches!(output(Forms::default()), Output::Rows(_))
+            && let Some(result) = self.run_point((prepared, &types), &values, &codes).await?
+        {
+            return Ok((result, None));
+        }
         let (user, system, statement) = self.parse(prepared).await?;
-        let stated = stated_columns(&statement, &types);
-        let forms = self.session.variables.read(|variables| Forms {
+        let output = output(self.forms(codes, &stated_columns(&statement, &types)));
+        let query = self.query(prepared, (system, statement), &types, values);
+        self.first_part(&user, query, output).await.map(|(part, query)| (part, Some(query)))
+    }
+
+    /// Returns the encoding of a result with these format codes and stated columns.
+    pub(super) fn forms(&self, codes: Vec<u16>, stated: &[Option<StatedColumn>]) -> Forms {
+        self.session.variables.read(|variables| Forms {
             codes,
             time_zone: variables.time_zone(),
             leading: stated.iter().map_while(Clone::clone).collect(),
             trailing: stated.iter().rev().map_while(Clone::clone).collect(),
             are_lists_arrays: variables.get("pyralog.lists") == Some("array"),
             tag: String::new(),
-        });
-        let output = output(forms);
-        if let (Output::Rows(forms), None) = (&output, &system)
-            && let Some(result) =
-                self.run_point(&user, (statement.clone(), &types), &values, forms).await?
-        {
-            return Ok((result, None));
-        }
-        let query = self.query(prepared, (system, statement), &types, values);
-        self.first_part(&user, query, output).await.map(|(part, query)| (part, Some(query)))
+        })
     }
 
     /// Returns the result of a portal, and starts its query if necessary.

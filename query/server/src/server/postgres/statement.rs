@@ -13,16 +13,16 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
+use super::database::PointStatement;
 use super::fields::Fields;
 use crate::arguments::{index, placeholder_index};
 use crate::output::postgres::StatedColumn;
 use crate::output::postgres::oid::{self, array_of, type_named};
-use crate::server::query::{database_statement, parse_one};
 use crate::server::session::{parse_command, view_command};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::statement::{call, visit};
-use pyralog_tables::uuid;
+use pyralog_tables::{Statement as TableStatement, controls_transaction, uuid};
 
 /// The kinds of statements that a connection executes differently.
 pub(super) enum Command {
@@ -44,6 +44,10 @@ pub(super) enum Command {
 pub(super) struct Prepared {
     pub(super) sql: String,
     pub(super) command: Command,
+    /// The syntax tree of a [`Command::Query`] that the engine's grammar accepts.
+    pub(super) parsed: Option<Statement>,
+    /// The form in which the statement may run without a query plan.
+    pub(super) point: OnceLock<Option<PointStatement>>,
     /// The parameter types that the client has specified, with [`oid::UNSPECIFIED`] for the others.
     pub(super) declared_types: Vec<u32>,
     /// The parameter types after inference.
@@ -62,8 +66,9 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Classifies a statement. Errors in a query are reported when the query is planned.
     pub(super) fn new(mut sql: String, mut declared_types: Vec<u32>) -> Result<Self, Failure> {
-        let tokens = Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize().ok();
-        let count = tokens.iter().flatten().filter_map(|token| match token {
+        let tokens =
+            sql.contains('$').then(|| Tokenizer::new(&PostgreSqlDialect {}, &sql).tokenize().ok());
+        let count = tokens.iter().flatten().flatten().filter_map(|token| match token {
             Token::Placeholder(name) => Some(index(name)?.saturating_add(1)),
             _ => None,
         });
@@ -77,19 +82,13 @@ impl Prepared {
         for unknown in declared_types.iter_mut().filter(|oid| **oid == oid::UNKNOWN) {
             *unknown = oid::UNSPECIFIED;
         }
-        let is_blank = |token: &Token| matches!(token, Token::Whitespace(_) | Token::SemiColon);
-        let first = tokens.map(|tokens| tokens.into_iter().find(|token| !is_blank(token)));
-        let command = match first {
-            Some(None) => Command::Empty,
-            Some(Some(Token::Word(word))) if !word.value.eq_ignore_ascii_case("SELECT") => {
-                classify(&mut sql)?
-            }
-            _ => Command::Query,
-        };
+        let (command, parsed) = classify(&mut sql)?;
         let (types, is_described) = (OnceLock::new(), OnceLock::new());
         Ok(Self {
             sql,
             command,
+            parsed,
+            point: OnceLock::new(),
             declared_types,
             types,
             floats: OnceLock::new(),
@@ -153,6 +152,9 @@ pub(super) fn normalized(name: &Ident) -> String {
 
 /// Splits a text at the semicolons between its statements. A text without a statement, or with a lexical error, stays whole.
 pub(super) fn split(sql: &str) -> Vec<&str> {
+    if !sql.trim_end().trim_end_matches(';').contains(';') {
+        return vec![sql];
+    }
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize_with_location();
     let (mut characters, mut location) = (sql.char_indices(), Location::new(1, 1));
     let (mut statements, mut start, mut is_blank) = (Vec::new(), 0, true);
@@ -365,15 +367,29 @@ impl VisitorMut for Translator<'_> {
     }
 }
 
-/// Returns the kind of a statement. For `DECLARE`, replaces `sql` with the query of the cursor.
-fn classify(sql: &mut String) -> Result<Command, Failure> {
-    if let Some(tag) = parse_one(sql).ok().as_ref().and_then(view_command) {
-        return Ok(Command::View(tag));
-    }
-    if let Some(statement) = database_statement(sql).filter(|it| !it.is_transaction_control()) {
-        return Ok(Command::Database(statement));
-    }
-    let Some(statement) = parse_command(sql) else { return Ok(Command::Query) };
+/// Returns the kind of a statement, and the syntax tree of a query. For `DECLARE`, replaces `sql` with the query of the cursor.
+fn classify(sql: &mut String) -> Result<(Command, Option<Statement>), Failure> {
+    let mut statements = match pyralog_tables::parse(sql) {
+        Ok(statements) if statements.is_empty() => return Ok((Command::Empty, None)),
+        statements => statements.unwrap_or_default(),
+    };
+    let command = match statements.pop().filter(|_| statements.is_empty()) {
+        Some(TableStatement::Sql(it)) if let Some(tag) = view_command(&it) => Command::View(tag),
+        Some(it) if it.is_write() || matches!(it, TableStatement::Command(_)) => {
+            Command::Database(it)
+        }
+        Some(TableStatement::Sql(Statement::Statement(it))) if matches!(*it, Sql::Query(_)) => {
+            return Ok((Command::Query, Some(Statement::Statement(it))));
+        }
+        Some(TableStatement::Sql(Statement::Statement(it))) if controls_transaction(&it) => {
+            classify_control(*it, sql)?
+        }
+        _ => parse_command(sql).map_or(Ok(Command::Query), |it| classify_control(it, sql))?,
+    };
+    Ok((command, None))
+}
+
+fn classify_control(statement: Sql, sql: &mut String) -> Result<Command, Failure> {
     let unsupported = || {
         Failure::usage("a cursor can only read forward, as text, within its transaction")
             .with_sqlstate("0A000")
