@@ -291,6 +291,12 @@ impl Space {
         self.execute_all(commands, RetrySafety::NotIdempotent).await
     }
 
+    /// Executes Redis commands that only read, like [`Space::run`]. Requires only the read permission. The reply to any
+    /// other command is an error.
+    pub async fn read(&self, commands: &[&[&[u8]]]) -> Result<Vec<Reply>, ClientError> {
+        self.execute_all(commands, RetrySafety::Idempotent).await
+    }
+
     fn log(&self) -> Arc<RoutedLog> {
         Arc::clone(&self.log.lock().unwrap_or_else(PoisonError::into_inner))
     }

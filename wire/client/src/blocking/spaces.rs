@@ -36,6 +36,7 @@ waits! { Space(&self) {
     scan(prefix: &[u8], cursor: u64) -> KeyPage;
     stats() -> SpaceStats;
     run(commands: &[&[&[u8]]]) -> Vec<Reply>;
+    read(commands: &[&[&[u8]]]) -> Vec<Reply>;
     watch() -> KeyWatcher as KeyWatcher;
     with_near_cache(bytes: usize, age_max: Duration) -> Space as Space;
 } }
