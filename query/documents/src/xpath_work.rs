@@ -43,7 +43,7 @@ impl MeteredPath {
             {
                 prefixes.insert(prefix.to_owned());
             }
-            let test = match token {
+            let node_test = match token {
                 "." => Some(("self", "node()".to_owned())),
                 ".." => Some(("parent", "node()".to_owned())),
                 _ if !is_name || follows_operand => None,
@@ -53,21 +53,21 @@ impl MeteredPath {
                 }
                 _ if !rest.starts_with('(') => Some((axis, token.to_owned())),
                 _ if NODE_TYPES.contains(&token) => {
-                    let (mut test, mut part) = (token.to_owned(), "");
+                    let (mut node_test, mut part) = (token.to_owned(), "");
                     while part != ")" && !rest.is_empty() {
                         (part, rest) = rest.split_at(token_len(rest));
-                        test += part.trim();
+                        node_test += part.trim();
                     }
                     rest = rest.trim_start();
-                    Some((axis, test))
+                    Some((axis, node_test))
                 }
                 _ => None,
             };
-            if let Some((step_axis, test)) = test {
+            if let Some((step_axis, node_test)) = node_test {
                 // Every node of the axis is counted, and only then tested, because a test that fails is work too.
                 let filter = match step_axis {
-                    "attribute" | "namespace" => format!("{test}[{VISIT}()]"),
-                    _ => format!("node()[{VISIT}()][self::{test}]"),
+                    "attribute" | "namespace" => format!("{node_test}[{VISIT}()]"),
+                    _ => format!("node()[{VISIT}()][self::{node_test}]"),
                 };
                 text.extend([step_axis, "::", &filter]);
                 (follows_operand, axis) = (true, "child");
