@@ -11,6 +11,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+/// The qualifier of a name that follows the word `KEYSPACE`. Without it, the name of a Redis space means the space's log.
+pub const KEYSPACE_SCHEMA: &str = "$keyspace";
+
 /// Applies a mutating visitor to the query of a statement.
 pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
     let flow = match statement {

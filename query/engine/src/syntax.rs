@@ -18,7 +18,7 @@ use crate::failure::{Failure, explain};
 use crate::limits::{OPERATORS_MAX, RELATIONS_MAX};
 use crate::moment::{self, NameAfterLog};
 use crate::rules::ASOF_MARKER;
-use crate::statement::{name_refresh, visit};
+use crate::statement::{KEYSPACE_SCHEMA, name_refresh, visit};
 
 /// Parses the statements of a text.
 ///
@@ -40,7 +40,8 @@ pub fn parse_with<T>(
     let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
     check_depth(&tokens)?;
     let all = || {
-        let tokens = drop_model_names(name_external(&name_refresh(moment::join(tokens.clone()))));
+        let tokens =
+            resolve_model_words(name_external(&name_refresh(moment::join(tokens.clone()))));
         let mut parser =
             DFParserBuilder::new(mark_asof_joins(tokens)?).with_dialect(&SqlDialect).build()?;
         let mut statements = Vec::new();
@@ -79,9 +80,9 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     Ok(statement)
 }
 
-/// Removes the word from `JOIN DOCUMENT name alias` and `JOIN KEYSPACE name alias`, because the catalog knows the model of
-/// each name. Without an alias, the word is the name of a table.
-fn drop_model_names(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+/// Removes the word from `JOIN DOCUMENT name alias`, because the catalog knows the model of each name. In
+/// `JOIN KEYSPACE name alias`, the word becomes [`KEYSPACE_SCHEMA`]. Without an alias, the word is the name of a table.
+fn resolve_model_words(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is_name = |token: &TokenWithSpan| match &token.token {
         Token::Word(word) => {
             !RESERVED_FOR_TABLE_ALIAS.contains(&word.keyword) && word.keyword != Keyword::AS
@@ -96,7 +97,10 @@ fn drop_model_names(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 || keyword(&it[3]) == Keyword::AS)
     };
     while let Some(at) = tokens.windows(4).position(is_model) {
-        tokens.remove(at + 1);
+        if tokens.remove(at + 1).to_string().eq_ignore_ascii_case("keyspace") {
+            let schema = [Token::make_word(KEYSPACE_SCHEMA, Some('"')), Token::Period];
+            tokens.splice(at + 1..=at, schema.map(TokenWithSpan::wrap));
+        }
     }
     tokens
 }
@@ -252,6 +256,10 @@ impl Dialect for SqlDialect {
         };
         let right = parser.parse_subexpr(precedence);
         Some(right.map(|right| comparison(Box::new(left.clone()), Box::new(right))))
+    }
+
+    fn supports_alter_column_type_using(&self) -> bool {
+        true
     }
 
     fn is_identifier_start(&self, letter: char) -> bool {

@@ -11,6 +11,7 @@ use datafusion::arrow::datatypes::{DataType, Float64Type, IntervalUnit, TimeUnit
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
+use pyralog_formats::hex::from_hex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, arrow, fail, unsupported};
@@ -251,7 +252,7 @@ impl ColumnType {
             Self::Text => texts,
             Self::Bytea => {
                 let bytes = strings.map(|it| {
-                    it.map(|text| from_hex(text).ok_or_else(|| self.invalid(text))).transpose()
+                    it.map(|text| parse_bytea(text).ok_or_else(|| self.invalid(text))).transpose()
                 });
                 Arc::new(bytes.collect::<Result<BinaryArray>>()?)
             }
@@ -327,14 +328,7 @@ impl ColumnType {
 }
 
 /// Decodes `\x` and hexadecimal digits. Other text stands for itself, unless it has a backslash.
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let Some(digits) = text.strip_prefix("\\x") else {
-        return (!text.contains('\\')).then(|| text.into());
-    };
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    digits
-        .as_bytes()
-        .chunks(2)
-        .map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?))
-        .collect()
+#[must_use]
+pub fn parse_bytea(text: &str) -> Option<Vec<u8>> {
+    text.strip_prefix("\\x").map_or_else(|| (!text.contains('\\')).then(|| text.into()), from_hex)
 }

@@ -13,6 +13,7 @@ use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::ServerAccount;
 use pyralog_engine::settings::Settings;
+use pyralog_wire::name::user_of;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, RwLock};
 
@@ -101,6 +102,15 @@ pub(crate) async fn create_log(
     };
     match created {
         Err(error) if error.code() == Some(ErrorCode::LogExists) => Ok(false),
+        // Only a server without a data directory makes a durable log an in-memory one, which cannot be compacted.
+        Err(error)
+            if error.code() == Some(ErrorCode::InvalidConfig)
+                && error.to_string().contains("in-memory log") =>
+        {
+            let text =
+                "a database needs durable storage, but the log server runs with --memory-only";
+            Err(fail("55000", text).hint("start it with `pyralog serve --data-dir DIR`"))
+        }
         created => Ok(created.map(|_| true)?),
     }
 }
@@ -280,8 +290,8 @@ impl OpenDatabase {
         let lacks = |privilege: &&Privilege| {
             let permission =
                 if **privilege == Privilege::Select { Permission::Read } else { Permission::Write };
-            let mut holders = std::iter::once(&rights.account)
-                .chain(&rights.roles)
+            let mut holders = std::iter::once(user_of(&rights.account))
+                .chain(rights.roles.iter().map(String::as_str))
                 .filter_map(|name| table.grants.get(name));
             !rights.allow(permission, Scope::Log, &self.storage.follower.log)
                 && !holders.any(|held| held.contains(privilege))

@@ -8,20 +8,20 @@ use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::{DFSchema, ExprSchema as _, ScalarValue};
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr as Logical, ExprSchemable as _, lit};
+use datafusion::logical_expr::{Expr as Logical, ExprSchemable as _, cast, lit};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType as SqlType, ExactNumberInfo, Expr, Ident, ObjectName, Query, SelectItem,
-    Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
+    BinaryOperator, CastKind, DataType as SqlType, ExactNumberInfo, Expr, Ident, ObjectName, Query,
+    SelectItem, Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
 };
 use pyralog_engine::session::{Session, parse};
-use pyralog_engine::statement::{call, visit};
+use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 
 use crate::catalog::{Catalog, Model, Table};
 use crate::column_type::TYPE_KEY;
 use crate::error::{Result, fail, too_large};
 use crate::limits::NAME_BYTES_MAX;
-use crate::uuid;
+use crate::{space, uuid};
 
 /// The number of decimal digits that a double always preserves.
 const DOUBLE_DIGITS: u8 = 15;
@@ -40,12 +40,17 @@ pub(crate) fn last_name(object: &ObjectName) -> String {
 pub(crate) fn table_name(object: &ObjectName) -> Result<String> {
     match &object.0[..] {
         [_] => Ok(last_name(object)),
-        [schema, _] if schema.as_ident().map(name).as_deref() == Some("public") => {
+        [schema, _] if schema.as_ident().is_some_and(|it| has_tables(&name(it))) => {
             Ok(last_name(object))
         }
         _ => Err(fail("3F000", format!("{object} is not in the schema `public`"))
             .hint("select a database with USE or --database")),
     }
+}
+
+/// Returns whether a name with this qualifier can be a table of a database.
+pub(crate) fn has_tables(schema: &str) -> bool {
+    ["public", KEYSPACE_SCHEMA].contains(&schema)
 }
 
 /// Checks the name of a new object.
@@ -198,7 +203,10 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
             if let TableFactor::Table { name: table, alias, .. } = factor {
                 let written = last_name(table);
                 let found = self.catalog.find(pyralog_engine::moment::split(&written).0);
-                let found = found.map(Arc::as_ref).filter(|it| it.model != Model::Relational);
+                let is_keyspace =
+                    table.0[0].as_ident().is_some_and(|it| it.value == KEYSPACE_SCHEMA);
+                let found = found.map(Arc::as_ref).or(is_keyspace.then(|| &*space::DEFINITION));
+                let found = found.filter(|it| it.model != Model::Relational);
                 let known = self
                     .aliases
                     .entry(alias.as_ref().map_or(written, |it| name(&it.name)))
@@ -240,7 +248,7 @@ pub fn install(session: &Session) -> Result<()> {
 }
 
 /// Gives a literal the type of the table column that it is combined with. The engine reads `0.1` as a double, which would
-/// make arithmetic on a `NUMERIC` column inexact.
+/// make arithmetic on a `NUMERIC` column inexact, and it does not compare a boolean with a string.
 #[derive(Debug)]
 struct TypedLiterals;
 
@@ -250,6 +258,8 @@ impl ExprPlanner for TypedLiterals {
         expr: RawBinaryExpr,
         schema: &DFSchema,
     ) -> datafusion::common::Result<PlannerResult<RawBinaryExpr>> {
+        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+        let is_comparison = matches!(expr.op, Eq | NotEq | Lt | LtEq | Gt | GtEq);
         let typed = |value: &Logical, other: &Logical| {
             let tag = |field: &Field| field.metadata().get(TYPE_KEY).cloned();
             let has = |wanted: &str| {
@@ -261,17 +271,24 @@ impl ExprPlanner for TypedLiterals {
             };
             match value.as_literal()? {
                 ScalarValue::Float64(Some(float)) if has("numeric") => decimal(&float.to_string())
-                    .filter(|_| other.get_type(schema).is_ok_and(|it| DataType::is_decimal(&it))),
+                    .filter(|_| other.get_type(schema).is_ok_and(|it| DataType::is_decimal(&it)))
+                    .map(lit),
+                ScalarValue::Utf8(Some(_))
+                    if is_comparison
+                        && other.get_type(schema).is_ok_and(|it| it == DataType::Boolean) =>
+                {
+                    Some(cast(value.clone(), DataType::Boolean))
+                }
                 ScalarValue::Utf8(Some(text))
                     if matches!(other, Logical::Column(_)) && has("uuid") =>
                 {
-                    uuid::normalize(text).map(Into::into)
+                    uuid::normalize(text).map(lit)
                 }
                 _ => None,
             }
         };
         let (left, right) = (typed(&expr.left, &expr.right), typed(&expr.right, &expr.left));
-        let (left, right) = (left.map_or(expr.left, lit), right.map_or(expr.right, lit));
+        let (left, right) = (left.unwrap_or(expr.left), right.unwrap_or(expr.right));
         Ok(PlannerResult::Original(RawBinaryExpr { op: expr.op, left, right }))
     }
 }

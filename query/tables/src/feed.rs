@@ -24,7 +24,7 @@ use crate::limits::{BATCH_BYTES, BATCH_ROWS};
 use crate::rows::decode_cells;
 use crate::storage::{Database, Isolation};
 
-/// The header whose value is the id of the database's log, a colon, and the position of the event.
+/// The header whose value is `CLUSTER-LOG:POSITION`: the ids of the cluster and the database's log, and the event's position.
 const POSITION_HEADER: &str = "pyralog.position";
 
 /// Encodes the change from one row to another as three cells: the feed, the key and the value of its record. A change
@@ -131,7 +131,8 @@ pub(crate) async fn relay(database: &Database, mut from: u64) -> Result<u64> {
 
 /// Appends the events that a feed lacks.
 async fn append(database: &Database, log: &str, events: &[(u64, Bytes)]) -> Result<()> {
-    let (client, source) = (&database.follower.client, format!("{}:", database.follower.log_id()));
+    let client = &database.follower.client;
+    let source = format!("{:x}-{}:", client.server().cluster, database.follower.log_id());
     if matches!(client.metadata(log).await, Err(ClientError::UnknownLog { .. })) {
         create_feed_log(database, log).await?;
     }
@@ -141,7 +142,7 @@ async fn append(database: &Database, log: &str, events: &[(u64, Bytes)]) -> Resu
     );
     loop {
         let end = writer.end().await?;
-        let last = last_position(&feed, end, &source).await?;
+        let last = last_position(&feed, end, &source, events).await?;
         let missing = events.iter().filter(|(position, _)| Some(*position) > last).map(
             |(position, event)| {
                 let [key, value] =
@@ -171,7 +172,15 @@ async fn append(database: &Database, log: &str, events: &[(u64, Bytes)]) -> Resu
 
 /// Returns the position of the last event of this database among the newest records of a feed. Other producers may have
 /// appended a few records after it.
-async fn last_position(feed: &StateLog, end: Offset, source: &str) -> Result<Option<u64>> {
+///
+/// A restored cluster has a new id and reuses positions, because its feed may be newer than its database. A record of the
+/// earlier cluster therefore counts only if it is one of `events`.
+async fn last_position(
+    feed: &StateLog,
+    end: Offset,
+    source: &str,
+    events: &[(u64, Bytes)],
+) -> Result<Option<u64>> {
     let mut last = None;
     for distance in [1, BATCH_ROWS as u64] {
         let from = end
@@ -184,9 +193,15 @@ async fn last_position(feed: &StateLog, end: Offset, source: &str) -> Result<Opt
                 .iter()
                 .find(|(name, _)| *name == POSITION_HEADER)
                 .and_then(|it| it.1);
-            last = last.max(
-                header.and_then(|it| str::from_utf8(it).ok()?.strip_prefix(source)?.parse().ok()),
-            );
+            let header = header.and_then(|it| str::from_utf8(it).ok()).unwrap_or_default();
+            let position = header.rsplit_once(':').and_then(|(_, it)| it.parse().ok());
+            let is_event = |position: &u64| {
+                let found = events.binary_search_by_key(position, |(known, _)| *known);
+                found.is_ok_and(|at| {
+                    cell::bytes(cell::cell(&events[at].1, 2)).as_deref() == record.value
+                }) && !header.starts_with(&source[..=source.find('-').unwrap_or(0)])
+            };
+            last = last.max(position.filter(|it| header.starts_with(source) || is_event(it)));
         });
         match read.await {
             Err(error) if error.code() != Some(pyralog_client::ErrorCode::OffsetOutOfRange) => {

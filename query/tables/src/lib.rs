@@ -34,12 +34,13 @@ mod provider;
 mod rewrite;
 mod rows;
 mod rules;
+mod space;
 mod statement;
 mod storage;
 mod writer;
 
 pub use category::syntax::SchemaCommand;
-pub use column_type::{ColumnType, TYPE_KEY};
+pub use column_type::{ColumnType, TYPE_KEY, parse_bytea};
 pub use connection::{Connection, CopyInput, Interface};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};

@@ -56,7 +56,11 @@ impl Databases {
         let mut open = std::collections::BTreeMap::new();
         self.open.change(|all| open = std::mem::take(all));
         for database in open.values() {
-            database.relay().await?;
+            // If this account may only read, or another process was first, the work is left to that process.
+            database
+                .relay()
+                .await
+                .or_else(|it| if it.is_refusal() || is_conflict(&it) { Ok(()) } else { Err(it) })?;
             database.storage.follower.flush().await?;
         }
         Ok(())
@@ -164,8 +168,10 @@ impl Databases {
 }
 
 impl OpenDatabase {
+    /// Overwrites the records of other producers, and relays the change events.
     async fn relay(&self) -> Result<()> {
         let mut position = self.relayed.lock().await;
+        Box::pin(self.storage.overwrite_strays()).await?;
         let latest = self.storage.follower.latest();
         let has_feeds = latest.catalog.tables.values().any(|table| table.feed.is_some());
         if has_feeds

@@ -3,6 +3,7 @@
 mod commit;
 mod database;
 mod read_set;
+mod screen;
 mod store;
 mod transaction;
 mod tree;

@@ -45,7 +45,14 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("pyralog-documents", &[]),
     (
         "pyralog-tables",
-        &["pyralog-client", "pyralog-documents", "pyralog-engine", "pyralog-state", "pyralog-wire"],
+        &[
+            "pyralog-client",
+            "pyralog-documents",
+            "pyralog-engine",
+            "pyralog-formats",
+            "pyralog-state",
+            "pyralog-wire",
+        ],
     ),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (

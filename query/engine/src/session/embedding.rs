@@ -7,9 +7,10 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
 use datafusion::common::{ScalarValue, TableReference};
 use datafusion::sql::parser::Statement;
+use pyralog_client::{Permission, Space};
 
 use super::{CATALOG, Session, Sink};
-use crate::failure::{Failure, Status};
+use crate::failure::{Failure, Status, refused};
 
 /// A sink that records the columns of a result, and stops the query before its first row.
 #[derive(Default)]
@@ -49,6 +50,19 @@ impl Session {
         probe.0.ok_or_else(|| {
             result.err().unwrap_or_else(|| Failure::usage("the statement has no result"))
         })
+    }
+
+    /// Opens a Redis space with the session's account. Returns `None` if there is no such space.
+    ///
+    /// # Errors
+    /// Fails if the account may not read the space, or with a connection, timeout or server error.
+    pub async fn space(&mut self, name: &str) -> Result<Option<Space>, Failure> {
+        self.require(Permission::Read, name).await?;
+        let client = self.client().await.map_err(refused)?;
+        if client.list_spaces().await.map_err(refused)?.iter().all(|space| space.name != name) {
+            return Ok(None);
+        }
+        client.space(name).await.map(Some).map_err(refused)
     }
 
     /// Returns the values of the placeholders.

@@ -35,6 +35,7 @@ struct QueryRequest {
     #[serde(default)]
     args: Vec<Value>,
     format: Option<String>,
+    database: Option<String>,
 }
 
 impl QueryRequest {
@@ -71,38 +72,44 @@ impl QueryRequest {
         if kind == "application/json" {
             return serde_json::from_slice(&body).map_err(|error| {
                 ApiError::invalid(format!(
-                    "expected {{\"sql\":…,\"args\":[…],\"format\":…}}: {error}"
+                    "expected {{\"sql\":…,\"args\":[…],\"format\":…,\"database\":…}}: {error}"
                 ))
             });
         }
         let sql = String::from_utf8(body.into())
             .map_err(|_| ApiError::invalid("the query is not valid UTF-8"))?;
-        Ok(Self { sql, args: Vec::new(), format: None })
+        Ok(Self { sql, args: Vec::new(), format: None, database: None })
+    }
+
+    /// Adds the parameters of the URL that the body does not have.
+    fn with_parameters(mut self, uri: &Uri) -> Result<Self, ApiError> {
+        for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+            let field = match &*name {
+                "format" => &mut self.format,
+                "database" => &mut self.database,
+                _ => {
+                    let text = format!(
+                        "unknown parameter {name:?}; the parameters are format and database"
+                    );
+                    return Err(ApiError::invalid(text));
+                }
+            };
+            field.get_or_insert_with(|| value.into_owned());
+        }
+        Ok(self)
     }
 }
 
-/// Returns the format that the body, the URL or the `Accept` header selects, and its content type.
+/// Returns the format that is named or that the `Accept` header selects, and its content type.
 fn result_format(
     named: Option<&str>,
-    uri: &Uri,
     headers: &HeaderMap,
 ) -> Result<(Format, &'static str), ApiError> {
-    let mut named = named.map(str::to_owned);
-    for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
-        match &*name {
-            "format" => named = named.or_else(|| Some(value.into_owned())),
-            _ => {
-                return Err(ApiError::invalid(format!(
-                    "unknown parameter {name:?}; the only parameter is format"
-                )));
-            }
-        }
-    }
     let accepted =
         headers.get(header::ACCEPT).and_then(|types| types.to_str().ok()).unwrap_or("*/*");
     let accepted = accepted.split(',').filter_map(|kind| kind.split(';').next()).map(str::trim);
-    let found = match &named {
-        Some(named) => FORMATS.iter().find(|(_, name, ..)| name == named),
+    let found = match named {
+        Some(named) => FORMATS.iter().find(|(_, name, ..)| *name == named),
         None => accepted.into_iter().find_map(|accepted| {
             let is = |kind: &&str| kind.eq_ignore_ascii_case(accepted);
             FORMATS.iter().find(|(_, _, kind, others)| is(kind) || others.iter().any(is))
@@ -116,9 +123,13 @@ fn result_format(
 
 pub(super) async fn run_query(user: User, request: Request) -> Result<Response, HttpError> {
     let (uri, headers) = (request.uri().clone(), request.headers().clone());
-    let QueryRequest { sql, args, format } = QueryRequest::read(request).await?;
-    let (format, kind) = result_format(format.as_deref(), &uri, &headers)?;
+    let QueryRequest { sql, args, format, database } =
+        QueryRequest::read(request).await?.with_parameters(&uri)?;
+    let (format, kind) = result_format(format.as_deref(), &headers)?;
     let query = Query::with_json(sql, &args, None).await?;
+    if let Some(name) = database {
+        query.session.tables(&user.shared).select(&name).await;
+    }
     let mut running = query.start(&user, Output::Result(format)).await?;
     let first = match running.next().await {
         Some(Err(failure)) => return Err(failure.into()),

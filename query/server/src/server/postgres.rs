@@ -226,6 +226,12 @@ impl Connection {
                 // A portal that fails is dropped, which cancels its query.
                 let name = fields.text()?;
                 let mut portal = self.portals.remove(&name).ok_or_else(|| missing_portal(&name))?;
+                if kind == b'D'
+                    && let Some(description) = self.describe_write(&portal, &name).await?
+                {
+                    self.portals.insert(name, portal);
+                    return Ok(self.send_bytes(&description).await?);
+                }
                 self.prepare_write(&portal, kind).await?;
                 if kind == b'E' {
                     let rows_max = Some(fields.long()?).filter(|rows| *rows > 0);

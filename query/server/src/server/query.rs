@@ -315,7 +315,7 @@ pub(super) fn check_read_only(statement: &Statement) -> Result<(), Failure> {
         Statement::Explain(explain) => check_read_only(&explain.statement),
         Statement::Statement(sql) if reads(sql) => Ok(()),
         _ => Err(Failure::usage(
-            "the query server is read-only: it accepts SELECT, EXPLAIN, SHOW and DESCRIBE",
+            "the query server is read-only for logs and files, and POST /sql also for tables",
         )
         .hint("`pyralog sql` runs all statements")
         .with_sqlstate("25006")),

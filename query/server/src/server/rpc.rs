@@ -143,6 +143,9 @@ impl From<Failure> for Fault {
     fn from(failure: Failure) -> Self {
         let is_unavailable = failure.status() == Status::Unavailable;
         let mut data = json!({ "retriable": is_unavailable });
+        if let Some(code) = failure.sqlstate() {
+            data["sqlstate"] = code.into();
+        }
         if let Some(hint) = failure.advice() {
             data["hint"] = hint.into();
         }

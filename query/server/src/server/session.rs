@@ -266,7 +266,13 @@ impl ConnectionSession {
             }
         }
         *session.views_mut() = views.clone();
-        session.run(&statement, &mut Printer::new(io::sink(), Format::Csv, None, None)).await?;
+        let sink = &mut Printer::new(io::sink(), Format::Csv, None, None);
+        match self.tables.get() {
+            Some(it) => {
+                drop(it.run(session, &pyralog_tables::Statement::Sql(statement), sink).await?)
+            }
+            None => session.run(&statement, sink).await?,
+        }
         if session.views_mut().bytes() > SQL_BYTES_MAX {
             let text =
                 format!("the views of a connection can have {} MiB of SQL", SQL_BYTES_MAX >> 20);

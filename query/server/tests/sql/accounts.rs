@@ -21,17 +21,17 @@ use crate::rpc::Rpc;
 use crate::server::Served;
 
 /// A name and a password; `None` for an anonymous client.
-type Who<'a> = Option<(&'a str, &'a str)>;
+pub(crate) type Who<'a> = Option<(&'a str, &'a str)>;
 
-const ROOT: Who = Some(("root", "root's password"));
-const ANN: Who = Some(("ann", "ann:s password"));
-const TOKEN: Who = Some(("ann+ci", "SECRET"));
+pub(crate) const ROOT: Who = Some(("root", "root's password"));
+pub(crate) const ANN: Who = Some(("ann", "ann:s password"));
+pub(crate) const TOKEN: Who = Some(("ann+ci", "SECRET"));
 
 /// A result, or the protocol's error code and the message.
-type Outcome = Result<String, (String, String)>;
+pub(crate) type Outcome = Result<String, (String, String)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Protocol {
+pub(crate) enum Protocol {
     CommandLine,
     Http,
     WebSocket,
@@ -47,7 +47,7 @@ const PROTOCOLS: [(Protocol, &str, &str); 4] = [
 ];
 
 /// A log server with the logs `orders` and `secret`, and a query server that runs as `root`. All programs share one cache.
-struct World {
+pub(crate) struct World {
     program: Program,
     postgres: String,
     served: Served,
@@ -81,13 +81,13 @@ impl World {
         Self { postgres: program.postgres(), program, served, folder }
     }
 
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let world = Self::open();
         world.add_accounts();
         world
     }
 
-    fn client(&self, who: Who) -> Client {
+    pub(crate) fn client(&self, who: Who) -> Client {
         let (name, password) = who.unwrap();
         let security = Security::default().with_password(name, password);
         Client::connect_with([self.served.address()], ClientConfig::default(), security).unwrap()
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Leaves `ann` with these grants and no others.
-    fn grant(&self, grants: &[&str]) {
+    pub(crate) fn grant(&self, grants: &[&str]) {
         let root = self.client(ROOT);
         let had = root.accounts().unwrap().remove(0).grants;
         if !had.is_empty() {
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    fn sql(&self, protocol: Protocol, who: Who, sql: &str) -> Outcome {
+    pub(crate) fn sql(&self, protocol: Protocol, who: Who, sql: &str) -> Outcome {
         match protocol {
             Protocol::CommandLine => self.run(who, sql),
             Protocol::Http => self.http(who, "POST /sql", sql),
@@ -166,7 +166,7 @@ fn refusal(code: &impl ToString, document: &Value) -> (String, String) {
 }
 
 #[track_caller]
-fn assert_refused(outcome: Outcome, code: &str, words: &str) {
+pub(crate) fn assert_refused(outcome: Outcome, code: &str, words: &str) {
     let (found, message) = outcome.unwrap_err();
     assert!(found == code && message.contains(words), "{found} {message}, not {code} {words}");
 }

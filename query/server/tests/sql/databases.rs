@@ -2,14 +2,18 @@
 
 use std::process::Command;
 
+use pyralog_client::{CreateSpace, SpaceConfig};
 use pyralog_shard::DataConfig;
+use serde_json::json;
 use tempfile::TempDir;
 
+use crate::http::Program;
+use crate::rpc::Rpc;
 use crate::server::Served;
 
 pub(crate) struct Shop {
-    served: Served,
-    cache: TempDir,
+    pub(crate) served: Served,
+    pub(crate) cache: TempDir,
     _data: TempDir,
 }
 
@@ -17,9 +21,21 @@ impl Shop {
     pub(crate) fn new(schema: &str) -> Self {
         let data = tempfile::tempdir().unwrap();
         let served = Served::start_with(DataConfig::Dir(data.path().join("data")));
-        let shop = Self { served, cache: tempfile::tempdir().unwrap(), _data: data };
+        let shop = Self::on(served, data);
         shop.run(&format!("CREATE DATABASE shop; {schema}")).unwrap();
         shop
+    }
+
+    /// Uses a running server whose files are in `data`, and creates no database.
+    pub(crate) fn on(served: Served, data: TempDir) -> Self {
+        Self { served, cache: tempfile::tempdir().unwrap(), _data: data }
+    }
+
+    /// Starts a query server with the same cache directory.
+    pub(crate) fn serve(&self) -> Program {
+        let variables =
+            ["XDG_CACHE_HOME", "TMPDIR"].map(|name| (name, self.cache.path().to_owned()));
+        Program::start_with(&self.served, &["--postgres", "127.0.0.1:0"], &variables)
     }
 
     /// Returns the output as CSV, or the error message.
@@ -33,7 +49,7 @@ impl Shop {
     }
 
     #[track_caller]
-    fn check(&self, sql: &str, ending: &str) {
+    pub(crate) fn check(&self, sql: &str, ending: &str) {
         let output = self.run(sql).unwrap();
         assert!(output.ends_with(ending), "{output}");
     }
@@ -108,4 +124,131 @@ fn documents_keep_their_bytes_and_join_with_keys_that_have_not_expired() {
         "\"{\"\"sku\"\":  \"\"x\"\", \"\"n\"\": 1.10}\"\n",
     );
     shop.check("SELECT p.sku AS sku, s.left AS n FROM DOCUMENT products p JOIN KEYSPACE stock s ON s.key = p.id", "sku,n\nx,3\n");
+}
+
+#[test]
+fn a_redis_space_is_a_table_of_its_current_values() {
+    let shop = Shop::new("CREATE TABLE t (id TEXT); INSERT INTO t VALUES ('a'), ('h'), ('gone')");
+    let create = CreateSpace { partitions: 2, ..CreateSpace::new("cache", SpaceConfig::default()) };
+    shop.served.client.create_space(create).unwrap();
+    let space = shop.served.client.space("cache").unwrap();
+    let commands = r#"set a 1,set a {"n":2},hset h n 3,rpush l x y,sadd s x,zadd z 1.5 x,xadd x * f 1,set gone 1,del gone,set old 1,pexpireat old 1,set due 1 pxat 4102444800000"#;
+    let many = (0..2500).map(|number| format!("set n{number} {number}"));
+    for command in commands.split(',').map(str::to_owned).chain(many) {
+        space.run(&[&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()]).unwrap();
+    }
+    let expected = r#"key,value,_type,year
+a,"{""n"":2}",string,
+due,1,string,2100
+h,"{""n"":""3""}",hash,
+l,"[""x"",""y""]",list,
+s,"[""x""]",set,
+x,,stream,
+z,"{""x"":1.5}",zset,
+"#;
+    let columns = "key, value, _type, extract(year FROM expires_at) AS year";
+    shop.check(
+        &format!("SELECT {columns} FROM KEYSPACE cache c WHERE key NOT LIKE 'n%' ORDER BY 1"),
+        expected,
+    );
+    shop.check(
+        "SELECT t.id, c.n AS n FROM t JOIN KEYSPACE cache c ON c.key = t.id ORDER BY 1",
+        "id,n\na,2\nh,3\n",
+    );
+    for (condition, count) in
+        [("true", 2507), ("key LIKE 'n24%'", 111), ("key IN ('a', 'gone', 'a', 'l')", 2)]
+    {
+        shop.check(
+            &format!("SELECT count(*) FROM KEYSPACE cache c WHERE {condition}"),
+            &format!("\n{count}\n"),
+        );
+    }
+    assert!(
+        shop.run("SELECT * FROM KEYSPACE none n")
+            .unwrap_err()
+            .contains("no keyspace or Redis space `none`")
+    );
+    // The default database does not exist.
+    let answer = shop.serve().ask(
+        "POST /sql",
+        "Content-Type: application/sql\r\n",
+        "SELECT c.n FROM KEYSPACE cache c WHERE key = 'a'",
+    );
+    assert_eq!(answer.json()["rows"], json!([["2"]]), "{answer:?}");
+}
+
+#[test]
+fn a_type_changes_with_using_and_booleans_compare_with_strings() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0), (2, 5)",
+    );
+    shop.run("ALTER TABLE t ALTER COLUMN n TYPE BOOLEAN USING n > 0").unwrap();
+    shop.check("SELECT id FROM t WHERE n = 'yes'", "id\n2\n");
+    shop.check("DELETE FROM t WHERE 'f' >= n RETURNING id", "id\n1\n");
+    assert!(shop.run("SELECT id FROM t WHERE n = 'maybe'").unwrap_err().contains("maybe"));
+}
+
+#[test]
+fn a_server_without_files_explains_why_it_has_no_databases() {
+    let shop = Shop::on(Served::start(), tempfile::tempdir().unwrap());
+    let error = shop.run("CREATE DATABASE shop").unwrap_err();
+    assert!(error.contains("--memory-only"), "{error}");
+}
+
+#[test]
+fn an_http_request_can_name_its_database() {
+    let shop = Shop::new("CREATE TABLE t (id INT); INSERT INTO t VALUES (7)");
+    let (program, kind) = (shop.serve(), "Content-Type: application/json\r\n");
+    let ask = |request, body: serde_json::Value| program.ask(request, kind, &body.to_string());
+    let sql = "SELECT id FROM t";
+    assert_eq!(ask("POST /sql?database=shop&format=csv", json!({ "sql": sql })).body, "id\n7\n");
+    assert_eq!(
+        ask("POST /sql", json!({ "sql": sql, "database": "shop" })).json()["rows"],
+        json!([[7]])
+    );
+    assert!(
+        ask("POST /sql?database=none", json!({ "sql": sql })).body.contains("no database `none`")
+    );
+    assert!(
+        ask("POST /sql?database=shop", json!({ "sql": "DELETE FROM t" }))
+            .body
+            .contains("read-only")
+    );
+}
+
+#[test]
+fn json_rpc_has_transactions() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, n INT)");
+    let program = shop.serve();
+    let mut clients = [0, 1].map(|_| Rpc::on_shop(&program));
+    assert_eq!(
+        clients[0].ask(
+            "query.execute",
+            &json!({ "sql": "INSERT INTO t VALUES ($1, $2)", "args": [1, 10] })
+        )["result"]["rows"],
+        json!([[1]])
+    );
+    for (client, sql, expected) in [
+        (0, "BEGIN", json!([])),
+        (0, "UPDATE t SET n = n + 1 RETURNING n", json!([[11]])),
+        (1, "SELECT n FROM t", json!([[10]])),
+        (0, "COMMIT", json!([])),
+        (1, "BEGIN", json!([])),
+        (1, "DELETE FROM t", json!([[1]])),
+        (1, "INSERT INTO t VALUES (2, 0), (2, 0)", json!("23505")),
+        (1, "SELECT n FROM t", json!("25P02")),
+        (1, "ROLLBACK", json!([])),
+        (0, "BEGIN", json!([])),
+        (0, "UPDATE t SET n = 0", json!([[1]])),
+        (1, "UPDATE t SET n = n + 1", json!([[1]])),
+        (0, "COMMIT", json!("40001")),
+        (0, "CREATE VIEW v AS SELECT n FROM t", json!([])),
+        (0, "SELECT n FROM v", json!([[12]])),
+        (1, "BEGIN", json!([])),
+        (1, "DELETE FROM t", json!([[1]])),
+    ] {
+        assert_eq!(clients[client].sql(sql), expected, "{sql}");
+    }
+    drop(clients);
+    shop.check("SELECT * FROM t", "id,n\n1,12\n");
 }

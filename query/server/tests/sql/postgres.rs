@@ -206,6 +206,22 @@ fn a_changed_result_type_fails_unless_the_client_describes_the_portal() {
 }
 
 #[test]
+fn describing_a_portal_writes_nothing() {
+    let shop = crate::databases::Shop::new("CREATE TABLE t (id INT PRIMARY KEY)");
+    let mut program = shop.serve();
+    let mut client = RawConnection::open(&mut program);
+    client.exchange(&[("Q", b"USE shop\0")]);
+    let (parse, bind) =
+        (("P", &b"\0INSERT INTO t VALUES (1) RETURNING id\0\0\0"[..]), ("B", &[0; 8][..]));
+    let (describe, execute, sync) = (("D", &b"P\0"[..]), ("E", &[0; 5][..]), ("S", &[][..]));
+    assert_eq!(client.exchange(&[parse, bind, describe, sync]), "12TZ");
+    assert_eq!(client.exchange(&[bind, describe, ("H", &[]), sync]), "2TZ");
+    shop.check("SELECT count(*) FROM t", "\n0\n");
+    assert_eq!(client.exchange(&[bind, describe, ("H", &[]), execute, sync]), "2TDCZ");
+    shop.check("SELECT count(*) FROM t", "\n1\n");
+}
+
+#[test]
 fn random_parameters_and_settings_never_break_a_connection() {
     const PIECES: [&str; 30] = [
         "{",

@@ -27,6 +27,20 @@ impl Rpc {
         Some(Self(client(request, stream).ok()?.0))
     }
 
+    /// Connects and selects the database `shop`.
+    pub(crate) fn on_shop(program: &Program) -> Self {
+        let mut rpc = Self::connect(program);
+        assert_eq!(rpc.sql("USE shop"), json!([]));
+        rpc
+    }
+
+    /// Returns the rows of a statement, or else its SQLSTATE or its whole error.
+    pub(crate) fn sql(&mut self, sql: &str) -> Value {
+        let response = self.ask("query.execute", &json!({ "sql": sql }));
+        let mut parts = ["/result/rows", "/error/data/sqlstate", "/error"].into_iter();
+        parts.find_map(|part| response.pointer(part)).unwrap().clone()
+    }
+
     fn send(&mut self, message: &str) {
         self.0.send(Message::text(message)).unwrap();
     }

@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
+use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
 use pyralog_client::Rights;
 use pyralog_engine::moment::{self, Moment};
 use pyralog_engine::session::{Description, Session, Sink};
-use pyralog_engine::statement::lists_tables;
+use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables};
 
 use super::{Connection, View};
 use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::{Change, Clauses, TARGET, assigned_parameters};
-use crate::dialect::{adapt, table_name};
+use crate::dialect::{adapt, has_tables, table_name};
 use crate::error::{Result, fail};
 use crate::provider::TableScan;
+use crate::space::SpaceScan;
 use crate::storage::{Isolation, Transaction};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
@@ -24,6 +26,50 @@ pub(super) struct Attached {
     names: Vec<TableReference>,
     /// The statement as the engine must run it.
     pub(super) statement: EngineStatement,
+}
+
+impl Attached {
+    fn new(session: &Session, statement: &EngineStatement) -> Self {
+        Self { context: session.context().clone(), names: Vec::new(), statement: statement.clone() }
+    }
+
+    fn add(
+        &mut self,
+        session: &Session,
+        name: TableReference,
+        table: impl TableProvider,
+    ) -> Result<()> {
+        session.ensure_schema(&name);
+        self.context.register_table(name.clone(), Arc::new(table))?;
+        self.names.push(name);
+        Ok(())
+    }
+
+    /// Adds the Redis spaces among `references`, once the tables of `catalog` are attached, and adapts the statement.
+    async fn finish(
+        mut self,
+        session: &mut Session,
+        references: Vec<TableReference>,
+        catalog: &Catalog,
+    ) -> Result<Self> {
+        for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
+            let (name, moment) = moment::split(reference.table());
+            if session.has_table(&reference) {
+                continue;
+            }
+            let Some(space) = session.space(name).await? else {
+                return Err(fail("42P01", format!("there is no keyspace or Redis space `{name}`")));
+            };
+            if moment.is_some() {
+                return Err(crate::error::unsupported("AS OF for a Redis space"));
+            }
+            self.add(session, reference, SpaceScan::new(space, session.time_zone().into()))?;
+        }
+        if !self.names.is_empty() {
+            adapt(&mut self.statement, catalog);
+        }
+        Ok(self)
+    }
 }
 
 impl Drop for Attached {
@@ -56,6 +102,11 @@ fn is_locking(statement: &EngineStatement) -> bool {
 }
 
 impl Connection {
+    /// Selects a database. If it does not exist, the statements that need it fail.
+    pub async fn select(&self, database: &str) {
+        self.state.lock().await.database = Some(database.to_owned());
+    }
+
     /// Runs a statement that changes no table.
     pub(super) async fn read(
         &self,
@@ -77,13 +128,16 @@ impl Connection {
     ) -> Result<Option<Attached>> {
         let state = &mut *self.state.lock().await;
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
-        if state.database.is_none()
-            || session.referenced(statement)?.iter().all(|name| session.has_table(name))
-                && !lists_tables(statement, &session.referenced(statement)?)
+        let references = session.referenced(statement)?;
+        if references.iter().all(|name| session.has_table(name))
+            && !lists_tables(statement, &references)
         {
             return Ok(None);
         }
-        let Some(mut view) = self.view(state).await? else { return Ok(None) };
+        let Some(mut view) = self.view(state).await? else {
+            let attached = Attached::new(session, statement);
+            return attached.finish(session, references, &Catalog::default()).await.map(Some);
+        };
         view.transaction.isolation = state.read_isolation(is_locking(statement));
         self.attach(session, statement, &view, None).await.map(Some)
     }
@@ -98,18 +152,13 @@ impl Connection {
     ) -> Result<Attached> {
         let (rights, planner) =
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
-        let mut attached = Attached {
-            context: session.context().clone(),
-            names: Vec::new(),
-            statement: statement.clone(),
-        };
-        let mut references = session.referenced(statement)?;
-        if lists_tables(statement, &references) {
+        let (mut attached, named) =
+            (Attached::new(session, statement), session.referenced(statement)?);
+        let mut references = named.clone();
+        if lists_tables(statement, &named) {
             references.extend(view.visible(&rights).tables.into_keys().map(TableReference::bare));
         }
-        for reference in
-            references.into_iter().filter(|it| it.schema().is_none_or(|schema| schema == "public"))
-        {
+        for reference in references.into_iter().filter(|it| it.schema().is_none_or(has_tables)) {
             let has_keys = reference.table() == TARGET;
             let found = match (moment::split(reference.table()), target) {
                 _ if session.has_table(&reference) => None,
@@ -127,9 +176,7 @@ impl Connection {
                 },
             };
             let Some((transaction, table)) = found else { continue };
-            if !lists_tables(statement, &session.referenced(statement)?)
-                && moment::split(reference.table()).1.is_none()
-            {
+            if named.contains(&reference) && moment::split(reference.table()).1.is_none() {
                 view.database.authorize(&rights, &table, &[Privilege::Select])?;
             }
             let scan = TableScan {
@@ -139,14 +186,9 @@ impl Connection {
                 table,
                 has_keys,
             };
-            session.ensure_schema(&reference);
-            attached.context.register_table(reference.clone(), Arc::new(scan))?;
-            attached.names.push(reference);
+            attached.add(session, reference, scan)?;
         }
-        if !attached.names.is_empty() {
-            adapt(&mut attached.statement, &view.transaction.catalog);
-        }
-        Ok(attached)
+        attached.finish(session, named, &view.transaction.catalog).await
     }
 
     /// Returns the parameter types and result columns of a statement without running it.

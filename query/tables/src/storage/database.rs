@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::commit::{CommitRequest, Committer};
+use super::screen::{Screen, Strays};
 use super::store::{COMMIT_KEY, Continuity, Snapshot, Store, StoreFolder};
 use super::transaction::{Isolation, Transaction};
 use super::tree::Cipher;
@@ -40,6 +41,7 @@ pub(crate) struct Follower {
     /// The number of reads of the log that have started.
     reads: AtomicU64,
     latest: SharedCell<Option<Arc<Snapshot>>>,
+    pub(super) strays: Strays,
     /// The transactions of this process that are being committed, by number.
     pub(super) committing: watch::Sender<BTreeMap<u64, Arc<Transaction>>>,
 }
@@ -80,14 +82,12 @@ impl Follower {
 
     /// Applies the new records and returns the end of the log, or `None` if the store must be rebuilt.
     async fn catch_up(&self, store: &mut Store) -> Result<Option<u64>> {
-        let (next, mut applied) = (store.progress.next, Ok(Continuity::Intact));
+        let (next, mut screen) = (store.progress.next, Screen::new(store, &self.strays));
         let from = (FetchFrom::Offset(Offset::new(next)), None);
-        let end = replay(&self.transport, from, ReadLevel::Linearizable, |_, record| {
-            if let (Ok(Continuity::Intact), Some(key)) = (&applied, record.key) {
-                applied = store.apply(record.offset.get(), key, record.value);
-            }
+        let end = replay(&self.transport, from, ReadLevel::Linearizable, |batch, record| {
+            screen.push(batch, record);
         });
-        match (end.await, applied?) {
+        match (end.await, screen.finish()?) {
             (_, Continuity::Broken) => Ok(None),
             // The log was restored from an older backup.
             (Err(error), _) if next > 0 && error.code() == Some(ErrorCode::OffsetOutOfRange) => {
@@ -149,6 +149,7 @@ impl Database {
             store: Mutex::new((store, 0)),
             reads: AtomicU64::new(0),
             latest: SharedCell::default(),
+            strays: Strays::default(),
             committing: watch::Sender::default(),
         });
         {

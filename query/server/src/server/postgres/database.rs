@@ -98,13 +98,6 @@ impl Connection {
         if let (b'D', [b'E', a, b, c, d, ..]) = (kind, next) {
             next =
                 next.get(1 + u32::from_be_bytes([*a, *b, *c, *d]) as usize..).unwrap_or_default();
-        } else if kind == b'D' && next.first() == Some(&b'S') && portal.statement.is_planned() {
-            // Describing a portal starts it.
-            return Err(Failure::usage(
-                "a portal with RETURNING must be executed when it is described",
-            )
-            .with_sqlstate("0A000")
-            .into());
         }
         if next.first() != Some(&b'S') {
             self.tables().begin_implicit().await;

@@ -70,10 +70,7 @@ impl Decoder<'_> {
         let text = match self.oid {
             oid::NUMERIC => return decimal(trimmed),
             oid::BYTEA => {
-                let bytes = text.strip_prefix("\\x").map_or_else(|| Some(text.into()), from_hex);
-                // The escape format is not supported.
-                let is_escaped = !text.starts_with("\\x") && text.contains('\\');
-                return bytes.filter(|_| !is_escaped).map(|it| ScalarValue::Binary(Some(it)));
+                return pyralog_tables::parse_bytea(text).map(|it| ScalarValue::Binary(Some(it)));
             }
             oid::UUID => return uuid::normalize(text).map(Into::into),
             oid::INTERVAL => interval(trimmed),
@@ -293,12 +290,4 @@ fn interval(text: &str) -> String {
         parts.map(|(number, unit)| format!("{sign}{number} {unit}")).collect::<Vec<_>>().join(" ")
     });
     words.collect::<Vec<_>>().join(" ")
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    text.as_bytes()
-        .chunks(2)
-        .map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?))
-        .collect()
 }

@@ -7,6 +7,7 @@ use axum::body::Bytes;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::sql::parser::Statement;
+use tokio::io::AsyncBufReadExt as _;
 
 use super::fields::Fields;
 use super::parameters::{Decoder, as_number};
@@ -17,7 +18,7 @@ use super::{Connection, Stop, missing_portal, unless_disconnected};
 use crate::arguments::prepare_typed;
 use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
 use crate::output::postgres::oid::{self, array_of};
-use crate::output::postgres::{Forms, count, message, string};
+use crate::output::postgres::{Forms, count, message, row_description, string};
 use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
 use crate::server::session::{Variables, view_command};
 use crate::server::system::System;
@@ -119,9 +120,9 @@ impl Connection {
         statement.is_described.get_or_init(|| ());
         let types = self.parameter_types(&statement).await?;
         let description = match &statement.command {
-            Command::Database(command @ pyralog_tables::Statement::Command(_)) => command
-                .fixed_columns()
-                .map(|it| crate::output::postgres::row_description(&it, &Forms::default()).into()),
+            Command::Database(command @ pyralog_tables::Statement::Command(_)) => {
+                command.fixed_columns().map(|it| row_description(&it, &Forms::default()).into())
+            }
             _ if statement.has_rows() => {
                 let nulls = self.nulls(&types)?;
                 let (description, _) =
@@ -143,6 +144,30 @@ impl Connection {
             }
         })
         .await
+    }
+
+    /// Returns the `RowDescription` of a portal that writes, without starting it. Returns `None` if [`Self::describe_portal`]
+    /// may start the portal, because it does not write or because the next message executes it.
+    pub(super) async fn describe_write(
+        &mut self,
+        portal: &Portal,
+        name: &str,
+    ) -> Result<Option<Bytes>, Stop> {
+        let Command::Database(statement) = &portal.statement.command else { return Ok(None) };
+        if !statement.is_write() || !statement.has_returning() || portal.result.is_some() {
+            return Ok(None);
+        }
+        if let [b'E', _, _, _, _, body @ ..] = self.stream.fill_buf().await?
+            && matches!(body.strip_prefix(name.as_bytes()), Some([0, ..]))
+        {
+            return Ok(None);
+        }
+        self.check_transaction(&portal.statement)?;
+        let (values, codes) = (portal.parameters.clone(), portal.codes.clone());
+        Ok(Some(match statement.fixed_columns() {
+            Some(columns) => row_description(&columns, &Forms { codes, ..Forms::default() }).into(),
+            None => self.run_statement(&portal.statement, values, codes, Output::Columns).await?.0,
+        }))
     }
 
     /// Starts the query of a portal and returns its `RowDescription`, or `None` if the statement returns no rows.

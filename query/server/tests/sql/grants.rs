@@ -1,0 +1,69 @@
+//! Tests of the privileges on single tables of a database.
+
+use crate::accounts::{ANN, Protocol, ROOT, TOKEN, World, assert_refused};
+
+/// Returns servers with two tables in the default database, on which `ann` has no privileges.
+fn world() -> World {
+    let world = World::new();
+    world.grant(&["read:query"]);
+    let schema = "CREATE TABLE pay (id INT PRIMARY KEY, word TEXT); INSERT INTO pay VALUES (1, 'gold');
+        CREATE TABLE notes (id INT PRIMARY KEY, pay_id INT, word TEXT); INSERT INTO notes VALUES (1, 1, 'tea');
+        CREATE SCHEMA CATEGORY c AS (ARROW paid: notes (pay_id) -> pay)";
+    world.sql(Protocol::Postgres, ROOT, schema).unwrap();
+    world
+}
+
+#[test]
+fn each_statement_needs_its_privilege_until_that_is_revoked() {
+    let world = world();
+    let root = |sql: String| world.sql(Protocol::Postgres, ROOT, &sql).unwrap();
+    for (privilege, sql) in [
+        ("SELECT", "SELECT word FROM notes WHERE id = 1"),
+        ("SELECT", "SELECT max(word) FROM notes AS OF (now())"),
+        ("INSERT", "INSERT INTO notes VALUES (2, 1, 'x') ON CONFLICT DO NOTHING"),
+        ("UPDATE", "UPDATE notes SET word = 'y' WHERE id = 2"),
+        ("DELETE", "DELETE FROM notes WHERE id > 1"),
+    ] {
+        root(format!("GRANT ALL ON notes TO ann; REVOKE {privilege} ON notes FROM ann"));
+        let words = format!("ann lacks the privilege {privilege} on `notes`");
+        assert_refused(world.sql(Protocol::Postgres, ANN, sql), "42501", &words);
+        assert_refused(world.sql(Protocol::WebSocket, ANN, sql), "-32002", &words);
+        root(format!("GRANT {privilege} ON notes TO ann"));
+        for (protocol, who) in [(Protocol::Postgres, ANN), (Protocol::WebSocket, TOKEN)] {
+            world.sql(protocol, who, sql).unwrap();
+        }
+    }
+}
+
+#[test]
+fn privileges_on_one_table_give_no_access_to_others_or_to_definitions() {
+    let world = world();
+    let (root, ann) = (
+        |sql| world.sql(Protocol::Postgres, ROOT, sql).unwrap(),
+        |sql| world.sql(Protocol::Postgres, ANN, sql),
+    );
+    root("GRANT ALL ON notes TO ann");
+    for sql in [
+        "SELECT word FROM pay",
+        "SELECT word FROM pay, information_schema.tables",
+        "SELECT word FROM KEYSPACE pay p",
+        "UPDATE notes SET word = (SELECT max(word) FROM pay)",
+        "VERIFY SCHEMA c",
+        "GRANT SELECT ON pay TO ann",
+        "TRUNCATE notes",
+        "CREATE CHANGEFEED FOR notes",
+        "DROP SCHEMA CATEGORY c",
+        "CREATE SCHEMA CATEGORY d AS (OBJECT notes)",
+        "MIGRATE SCHEMA c USING (RENAME COLUMN notes.word TO w)",
+        "EXPLAIN MIGRATION c USING (DROP COLUMN pay.word)",
+        "EXPLAIN MIGRATION c",
+    ] {
+        assert_refused(world.sql(Protocol::WebSocket, ANN, sql), "-32002", "ann lacks");
+    }
+    assert!(!ann("SHOW SCHEMA").unwrap().contains("table  pay"));
+    assert!(!ann("SELECT table_name FROM information_schema.tables").unwrap().contains("pay"));
+    root("GRANT SELECT ON pay TO ann; MIGRATE SCHEMA c USING (RENAME TABLE pay TO wages)");
+    assert_eq!(ann("VERIFY SCHEMA c").unwrap() + &ann("SELECT word FROM wages").unwrap(), "gold ");
+    world.grant(&["read:query", "manage:log:_db.pyralog"]);
+    ann("MIGRATE SCHEMA c ROLLBACK").unwrap();
+}
