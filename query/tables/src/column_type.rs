@@ -160,6 +160,8 @@ impl ColumnType {
             Self::Numeric(..) => Some("numeric"),
             Self::Uuid => Some("uuid"),
             Self::Json => Some("json"),
+            Self::Varchar(_) => Some("varchar"),
+            Self::Bytea => Some("bytea"),
             _ => None,
         }
     }
@@ -251,9 +253,7 @@ impl ColumnType {
         Ok(match self {
             Self::Text => texts,
             Self::Bytea => {
-                let bytes = strings.map(|it| {
-                    it.map(|text| parse_bytea(text).ok_or_else(|| self.invalid(text))).transpose()
-                });
+                let bytes = strings.map(|it| it.map(bytea).transpose());
                 Arc::new(bytes.collect::<Result<BinaryArray>>()?)
             }
             _ => Arc::new(
@@ -325,6 +325,13 @@ impl ColumnType {
             ),
         }
     }
+}
+
+/// Decodes a value of type `bytea` like [`parse_bytea`], or fails as `PostgreSQL` does.
+pub(crate) fn bytea(text: &str) -> Result<Vec<u8>> {
+    let failure = || ColumnType::Bytea.invalid(text);
+    let code = if text.starts_with("\\x") { "22023" } else { "22P02" };
+    parse_bytea(text).ok_or_else(|| failure().with_sqlstate(code))
 }
 
 /// Decodes `\x` and hexadecimal digits. Other text stands for itself, unless it has a backslash.

@@ -18,7 +18,7 @@ use pyralog_engine::session::{Session, parse};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 
 use crate::catalog::{Catalog, Model, Table};
-use crate::column_type::TYPE_KEY;
+use crate::column_type::{TYPE_KEY, bytea};
 use crate::error::{Result, fail, too_large};
 use crate::limits::NAME_BYTES_MAX;
 use crate::{space, uuid};
@@ -287,8 +287,20 @@ impl ExprPlanner for TypedLiterals {
                 _ => None,
             }
         };
-        let (left, right) = (typed(&expr.left, &expr.right), typed(&expr.right, &expr.left));
+        let convert = |value: &Logical, other: &Logical| match value.as_literal() {
+            Some(ScalarValue::Utf8(Some(text))) if is_comparison && is_bytea(other, schema) => {
+                bytea(text).map(|it| Some(lit(it))).map_err(pyralog_engine::error::external)
+            }
+            _ => Ok(typed(value, other)),
+        };
+        let (left, right) = (convert(&expr.left, &expr.right)?, convert(&expr.right, &expr.left)?);
         let (left, right) = (left.unwrap_or(expr.left), right.unwrap_or(expr.right));
         Ok(PlannerResult::Original(RawBinaryExpr { op: expr.op, left, right }))
     }
+}
+
+/// Returns whether an expression is a `bytea` column of a table. A binary column of a log is compared with the bytes of a string.
+fn is_bytea(expr: &Logical, schema: &DFSchema) -> bool {
+    let field = expr.try_as_col().and_then(|it| schema.field_from_column(it).ok());
+    field.and_then(|it| it.metadata().get(TYPE_KEY)).is_some_and(|tag| tag == "bytea")
 }

@@ -70,15 +70,17 @@ impl Forms {
 
     /// Returns the OID of a result column, and the length of its values as [`type_of`] does. Only a list of scalars can be an array.
     fn column_type(&self, schema: &Schema, index: usize) -> (u32, i16) {
-        let declared =
-            || oid::type_named(schema.field(index).metadata().get(pyralog_tables::TYPE_KEY)?);
+        let tag = schema.field(index).metadata().get(pyralog_tables::TYPE_KEY);
+        let declared = || oid::type_named(tag?);
         let stated = self
             .stated(schema, index)
             .map(|it| it.oid)
             .filter(|it| *it != oid::UNSPECIFIED)
             .or_else(declared);
+        let is_varchar = tag.is_some_and(|it| it == "varchar") && stated == declared();
         let stated_element = stated.and_then(oid::element_of);
         let scalar = |data_type, stated| match type_of(data_type) {
+            (oid::TEXT, len) if is_varchar => (oid::VARCHAR, len),
             (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
             found => found,
         };

@@ -269,7 +269,7 @@ impl ConnectionSession {
         let sink = &mut Printer::new(io::sink(), Format::Csv, None, None);
         match self.tables.get() {
             Some(it) => {
-                drop(it.run(session, &pyralog_tables::Statement::Sql(statement), sink).await?)
+                drop(it.run(session, &pyralog_tables::Statement::Sql(statement), sink).await?);
             }
             None => session.run(&statement, sink).await?,
         }

@@ -186,6 +186,8 @@ fn a_type_changes_with_using_and_booleans_compare_with_strings() {
     shop.check("SELECT id FROM t WHERE n = 'yes'", "id\n2\n");
     shop.check("DELETE FROM t WHERE 'f' >= n RETURNING id", "id\n1\n");
     assert!(shop.run("SELECT id FROM t WHERE n = 'maybe'").unwrap_err().contains("maybe"));
+    shop.run(r"ALTER TABLE t ADD COLUMN b BYTEA DEFAULT '\x00ff'").unwrap();
+    shop.check(r"SELECT id FROM t WHERE b = '\x00ff'", "id\n2\n");
 }
 
 #[test]

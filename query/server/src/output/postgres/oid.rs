@@ -7,6 +7,7 @@ pub(crate) const INT8: u32 = 20;
 pub(crate) const INT2: u32 = 21;
 pub(crate) const INT4: u32 = 23;
 pub(crate) const TEXT: u32 = 25;
+pub(crate) const VARCHAR: u32 = 1043;
 pub(crate) const OID: u32 = 26;
 pub(crate) const JSON: u32 = 114;
 pub(crate) const XML: u32 = 142;

@@ -63,7 +63,7 @@ pub(super) fn text(sql: &str) -> String {
 /// Replaces the subqueries that look up the default or the sequence of a column with function calls.
 fn without_column_lookups(sql: &str) -> Option<String> {
     let mut statement = sql.contains("pg_attrdef").then(|| parse_command(sql))??;
-    let _: ControlFlow<()> = visit_expressions_mut(&mut statement, |expr| {
+    let _flow: ControlFlow<()> = visit_expressions_mut(&mut statement, |expr| {
         if let Expr::Subquery(subquery) = expr
             && let Some(call) = column_lookup(subquery)
         {
