@@ -4,14 +4,22 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+// Nothing may depend on the query packages, so their limits are compiled here.
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/documents/src/limits.rs"]
+mod documents;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/tables/src/limits.rs"]
+mod tables;
+
 use std::fmt::Write as _;
 use std::path::Path;
 
 const HEAD: &str = "\
 # Limits
 
-The limits that users meet. A test takes the values from the code; `tools/tests/golden/limits.txt` lists all limits with their
-reasons.
+The limits that users meet. A test takes the values from the code; `tools/tests/golden/limits.txt` lists all limits of the log
+server with their reasons. The query packages have theirs in `limits.rs`.
 ";
 
 /// A section of the page: its title and its rows. A row has a description, the package that exports the limit, and the
@@ -128,6 +136,29 @@ const SECTIONS: [Section; 8] = [
     ),
 ];
 
+/// The description, value and unit of the limits of databases.
+const DATABASES: [(&str, u64, &str); 19] = [
+    ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
+    ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
+    ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
+    ("Columns of a table", tables::COLUMNS_MAX as u64, ""),
+    ("Tables of a database", tables::TABLES_MAX as u64, ""),
+    ("Changes of a transaction", tables::TRANSACTION_BYTES_MAX, "bytes"),
+    ("Duration of a transaction", tables::TRANSACTION_TIME_MAX.as_secs(), "seconds"),
+    ("Savepoints of a transaction", tables::SAVEPOINTS_MAX as u64, ""),
+    ("Result of `RETURNING`", tables::RETURNED_BYTES_MAX as u64, "bytes"),
+    ("Processes of a host that have a database open", tables::STORES_MAX as u64, ""),
+    ("Schema categories of a database", tables::CATEGORIES_MAX as u64, ""),
+    ("Arrows and equations of a category", tables::CATEGORY_RULES_MAX as u64, ""),
+    ("Steps of a migration", tables::MIGRATION_STEPS_MAX as u64, ""),
+    ("Document", documents::DOCUMENT_BYTES_MAX as u64, "bytes"),
+    ("Nesting of a document", documents::DOCUMENT_DEPTH_MAX as u64, ""),
+    ("JSONPath or XPath expression", documents::PATH_BYTES_MAX as u64, "bytes"),
+    ("Nodes that a JSONPath query visits", documents::PATH_NODES_MAX as u64, ""),
+    ("Nodes that an XPath evaluation visits", documents::XPATH_WORK_MAX as u64, ""),
+    ("Data that a patch copies or moves", documents::PATCH_BYTES_MAX as u64, "bytes"),
+];
+
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
@@ -194,6 +225,10 @@ fn page() -> String {
             let (_, value, unit, _) = row.unwrap_or_else(|| panic!("{package} exports no {name}"));
             writeln!(page, "| {what} | {} |", shown(*value, unit)).unwrap();
         }
+    }
+    page += "\n## Databases\n\n| what | limit |\n|---|---|\n";
+    for (what, value, unit) in DATABASES {
+        writeln!(page, "| {what} | {} |", shown(value, unit)).unwrap();
     }
     page
 }
