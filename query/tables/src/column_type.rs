@@ -314,10 +314,15 @@ impl ColumnType {
         } else {
             text.parse::<f64>().is_ok()
         };
+        let fields = || text.split(['-', ':', ' ', '.']);
+        let has_time_fields = fields().count() >= 3 && fields().all(|it| it.parse::<u32>().is_ok());
         let shown: String = text.chars().take(100).collect();
         match self {
             _ if target.is_numeric() && is_number => {
                 fail("22003", format!("{shown} is out of range for type {self}"))
+            }
+            _ if target.is_temporal() && has_time_fields => {
+                fail("22008", format!("{shown} is out of range for type {self}"))
             }
             _ => fail(
                 if target.is_temporal() { "22007" } else { "22P02" },

@@ -31,6 +31,7 @@ fn records(shop: &Shop, log: &str) -> Vec<Pair> {
     all
 }
 
+#[expect(clippy::disallowed_methods, reason = "the deadline bounds a wait for another process")]
 fn wait_until(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_mins(1);
     while !condition() {
