@@ -11,6 +11,7 @@ use datafusion::arrow::datatypes::{DataType, Float64Type, IntervalUnit, TimeUnit
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
+use pyralog_formats::hex::from_hex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, arrow, fail, unsupported};
@@ -159,6 +160,8 @@ impl ColumnType {
             Self::Numeric(..) => Some("numeric"),
             Self::Uuid => Some("uuid"),
             Self::Json => Some("json"),
+            Self::Varchar(_) => Some("varchar"),
+            Self::Bytea => Some("bytea"),
             _ => None,
         }
     }
@@ -250,9 +253,7 @@ impl ColumnType {
         Ok(match self {
             Self::Text => texts,
             Self::Bytea => {
-                let bytes = strings.map(|it| {
-                    it.map(|text| from_hex(text).ok_or_else(|| self.invalid(text))).transpose()
-                });
+                let bytes = strings.map(|it| it.map(bytea).transpose());
                 Arc::new(bytes.collect::<Result<BinaryArray>>()?)
             }
             _ => Arc::new(
@@ -313,10 +314,15 @@ impl ColumnType {
         } else {
             text.parse::<f64>().is_ok()
         };
+        let fields = || text.split(['-', ':', ' ', '.']);
+        let has_time_fields = fields().count() >= 3 && fields().all(|it| it.parse::<u32>().is_ok());
         let shown: String = text.chars().take(100).collect();
         match self {
             _ if target.is_numeric() && is_number => {
                 fail("22003", format!("{shown} is out of range for type {self}"))
+            }
+            _ if target.is_temporal() && has_time_fields => {
+                fail("22008", format!("{shown} is out of range for type {self}"))
             }
             _ => fail(
                 if target.is_temporal() { "22007" } else { "22P02" },
@@ -326,15 +332,15 @@ impl ColumnType {
     }
 }
 
+/// Decodes a value of type `bytea` like [`parse_bytea`], or fails as `PostgreSQL` does.
+pub(crate) fn bytea(text: &str) -> Result<Vec<u8>> {
+    let failure = || ColumnType::Bytea.invalid(text);
+    let code = if text.starts_with("\\x") { "22023" } else { "22P02" };
+    parse_bytea(text).ok_or_else(|| failure().with_sqlstate(code))
+}
+
 /// Decodes `\x` and hexadecimal digits. Other text stands for itself, unless it has a backslash.
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let Some(digits) = text.strip_prefix("\\x") else {
-        return (!text.contains('\\')).then(|| text.into());
-    };
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    digits
-        .as_bytes()
-        .chunks(2)
-        .map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?))
-        .collect()
+#[must_use]
+pub fn parse_bytea(text: &str) -> Option<Vec<u8>> {
+    text.strip_prefix("\\x").map_or_else(|| (!text.contains('\\')).then(|| text.into()), from_hex)
 }
