@@ -56,14 +56,18 @@ impl StorageId {
     pub(crate) const OUTBOX: Self = Self(3);
     /// Change events of an open transaction. Its commit moves them to [`Self::OUTBOX`].
     pub(crate) const NEW_EVENTS: Self = Self(4);
-    /// Local only: the previous value of each changed key, by storage id and offset.
-    pub(crate) const UNDO: Self = Self(5);
-    /// Local only: the time of each commit, by offset.
-    pub(crate) const COMMITS: Self = Self(6);
-    /// Local only: the progress of the store.
-    pub(crate) const PROGRESS: Self = Self(7);
     /// The lowest id of a table or index.
     pub(crate) const FIRST_TABLE: Self = Self(16);
+    /// Local only: the previous values of changed keys, by storage id and offset. Local ids are the highest, so that a sorted
+    /// ingestion writes them last.
+    pub(crate) const UNDO: Self = Self(u32::MAX - 2);
+    /// Local only: the time of each commit, by offset.
+    pub(crate) const COMMITS: Self = Self(u32::MAX - 1);
+    /// Local only: the progress of the store.
+    pub(crate) const PROGRESS: Self = Self(u32::MAX);
+
+    /// The length of an id in a key.
+    pub(crate) const BYTES: usize = 5;
 
     /// Returns the id with which a key begins.
     pub(crate) fn of(key: &[u8]) -> Option<Self> {

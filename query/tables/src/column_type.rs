@@ -208,6 +208,14 @@ impl ColumnType {
             return Ok(values);
         }
         self.accept(values.data_type())?;
+        // Most integers need no cleaning, which would copy their text.
+        if target.is_integer()
+            && values.data_type() == &DataType::Utf8
+            && let Ok(parsed) = cast(&values, &target)
+            && parsed.null_count() == values.null_count()
+        {
+            return Ok(parsed);
+        }
         let values = self.prepare(values, &target)?;
         let converted = cast(&values, &target).map_err(arrow)?;
         let lost = |row: &usize| converted.is_null(*row) && values.is_valid(*row);

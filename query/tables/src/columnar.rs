@@ -136,8 +136,7 @@ impl Columnar {
         else {
             return Ok(None);
         };
-        let committed =
-            transaction.snapshot.changes(id, file.offset).map(|change| change.map(|it| it.0));
+        let committed = transaction.snapshot.changes(id, file.offset);
         let keys = committed.chain(transaction.changes(id).map(|change| change.map(|it| it.0)));
         let keys: Vec<Bytes> = keys.take(COLUMNAR_CHANGES_MAX + 1).collect::<Result<_>>()?;
         if keys.len() as u64 > file.rows / 10 && !transaction.has_changed(id) {

@@ -157,8 +157,7 @@ impl<'a> Execution<'a> {
                 .filter_map(|row| self.upsert(upsert, row).transpose())
                 .collect::<Result<_>>()?;
         } else {
-            rows.iter()
-                .try_for_each(|row| self.writer.replace(&self.change.table, None, Some(row)))?;
+            self.writer.insert(&self.change.table, &rows)?;
         }
         self.report(&rows)
     }

@@ -26,6 +26,18 @@ pub const CHANGE_OVERHEAD_BYTES: u64 = 48;
 /// Bytes of changes that a transaction keeps in memory. Further changes spill to disk.
 pub const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 
+/// Bytes after which a block of spilled changes ends. A lookup reads and searches one in a few microseconds.
+pub const RUN_BLOCK_BYTES: usize = 16 << 10;
+
+/// Rows from which a statement sorts its new rows instead of inserting each. Sorting needs a temporary file.
+pub const LOAD_ROWS_MIN: usize = 1024;
+
+/// Bytes of ascending changes after which the store writes the following ones directly to a file. That needs several syncs.
+pub const INGEST_BYTES_MIN: usize = 1 << 20;
+
+/// Bytes by which the local ingestion of a large commit may lag behind its appends, which have 1 MiB each.
+pub const STAGED_BYTES_MAX: u32 = 8 << 20;
+
 /// Bytes of changes in a transaction. The log must receive them within [`LARGE_COMMIT_TIME_MAX`], which needs 75 MB/s.
 pub const TRANSACTION_BYTES_MAX: u64 = 64 << 30;
 
@@ -112,6 +124,9 @@ pub const BLOCK_CACHE_BYTES: u64 = 128 << 20;
 
 /// Bytes of a memtable of the LSM tree. A process that starts replays up to this much of the journal.
 pub const MEMTABLE_BYTES: u64 = 16 << 20;
+
+/// Threads that flush and compact an LSM tree. With only two, one spins while the other compacts.
+pub const TREE_THREADS: usize = 4;
 
 /// Processes on one host that can have a database open. Each has its own copy of the LSM tree.
 pub const STORES_MAX: usize = 64;

@@ -2,13 +2,17 @@
 
 mod commit;
 mod database;
+mod ingest;
+mod loader;
 mod read_set;
+mod run;
 mod store;
 mod transaction;
 mod tree;
 mod write_set;
 
 pub(crate) use database::Database;
+pub(crate) use loader::Loader;
 pub(crate) use store::Snapshot;
 pub use transaction::Isolation;
 pub(crate) use transaction::{Entries, Transaction};

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
-use pyralog_engine::bridge::wait_for;
+use pyralog_engine::bridge::{run_blocking, wait_for};
 
 use crate::access::Access;
-use crate::catalog::{Fill, ForeignKey, Index, Reference, ReferentialAction, Table, push_cells};
-use crate::cell::{self, Bytes};
+use crate::catalog::{
+    Fill, ForeignKey, Index, Model, Reference, ReferentialAction, Table, push_cells,
+};
+use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, fail, storage, too_large};
 use crate::expression::{Inputs, Planner};
 use crate::feed;
-use crate::limits::PENDING_REFERENCES_MAX;
+use crate::limits::{LOAD_ROWS_MIN, PENDING_REFERENCES_MAX};
 use crate::rows;
-use crate::storage::{Database, Isolation, Transaction};
+use crate::storage::{Database, Isolation, Loader, Transaction};
 
 /// Foreign keys, each as its table and its position there.
 type ChildKeys = Arc<[(Arc<Table>, usize)]>;
@@ -31,6 +33,10 @@ pub(crate) struct Writer<'a> {
     orphaned: VecDeque<(Reference, Option<Vec<u8>>)>,
     /// The foreign keys that refer to each table that the statement has changed.
     children: BTreeMap<String, ChildKeys>,
+    /// The number of rows that [`Self::add_entries`] has received.
+    added: usize,
+    /// The entries that are added when the statement ends, and their table.
+    load: Option<(Loader, Arc<Table>)>,
 }
 
 impl<'a> Writer<'a> {
@@ -39,8 +45,8 @@ impl<'a> Writer<'a> {
         database: &'a Database,
         planner: &'a Planner,
     ) -> Self {
-        let (unresolved, orphaned, children) = Default::default();
-        Self { transaction, planner, database, unresolved, orphaned, children }
+        let (unresolved, orphaned, children, added, load) = Default::default();
+        Self { transaction, planner, database, unresolved, orphaned, children, added, load }
     }
 
     /// Returns inputs without rows and parameters.
@@ -120,6 +126,83 @@ impl<'a> Writer<'a> {
         Ok(Some((key, found)))
     }
 
+    /// Inserts rows. The statement must not change or read their table in any other way.
+    pub(crate) fn insert(&mut self, table: &Arc<Table>, rows: &[Bytes]) -> Result<()> {
+        if table.model == Model::Keyspace {
+            // The deletion of an expired row must precede its replacement in the feed.
+            return rows.iter().try_for_each(|row| self.replace(table, None, Some(row)));
+        }
+        self.store_new(table, rows)?;
+        let Some(log) = &table.feed else { return Ok(()) };
+        rows.iter().try_for_each(|row| {
+            self.transaction.publish(feed::event(log, table, [None, Some(row)])?)
+        })
+    }
+
+    /// Returns whether the entries of these new rows can and should wait for the end of the statement.
+    fn is_load(&mut self, table: &Table, rows: &[Bytes]) -> bool {
+        self.added += rows.len();
+        // A new row of a keyspace replaces an expired one, and a foreign key must find the earlier rows of the statement.
+        self.added >= LOAD_ROWS_MIN
+            && table.model != Model::Keyspace
+            && table.foreign_keys.iter().all(|key| key.parent != table.name)
+    }
+
+    /// Stores rows like [`Self::insert`], without effects on the feed.
+    pub(crate) fn store_new(&mut self, table: &Arc<Table>, rows: &[Bytes]) -> Result<()> {
+        self.add_entries(table, &table.indexes.iter().collect::<Vec<_>>(), rows)?;
+        let mut checked = rows.iter().take_while(|_| !table.foreign_keys.is_empty());
+        checked.try_for_each(|row| self.check_references(table, None, row))
+    }
+
+    /// Adds the entries of rows to some indexes, which the statement must not read.
+    pub(crate) fn add_entries(
+        &mut self,
+        table: &Arc<Table>,
+        indexes: &[&Index],
+        rows: &[Bytes],
+    ) -> Result<()> {
+        if !self.is_load(table, rows) {
+            let mut entries = rows.iter().flat_map(|row| indexes.iter().map(move |it| (it, row)));
+            return entries
+                .try_for_each(|(index, row)| self.store_entry(table, index, None, Some(row)));
+        }
+        let (loader, _) = match &mut self.load {
+            Some(load) => load,
+            None => self.load.insert((Loader::new(self.transaction)?, Arc::clone(table))),
+        };
+        let (primary, mut row_key, mut key) = (table.primary(), Vec::new(), Vec::new());
+        for row in rows {
+            row_key.clear();
+            primary.id.push(&mut row_key);
+            push_cells(&mut row_key, row, &primary.slots);
+            for index in indexes {
+                if index.id == primary.id {
+                    loader.push(index.id, &row_key, row)?;
+                    continue;
+                }
+                key.clear();
+                index.id.push(&mut key);
+                if !(push_cells(&mut key, row, &index.slots) && index.is_unique) {
+                    key.extend_from_slice(&row_key[StorageId::BYTES..]);
+                }
+                loader.push(index.id, &key, &row_key)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the entries that have waited for the end of the statement.
+    fn finish_load(&mut self) -> Result<()> {
+        let Some((mut loader, table)) = self.load.take() else { return Ok(()) };
+        run_blocking(|| {
+            table.indexes.iter().try_for_each(|index| {
+                let duplicate = loader.finish(self.transaction, index.id, index.is_unique)?;
+                duplicate.map_or(Ok(()), |key| Err(duplicate_key(&table, index, &key)))
+            })
+        })
+    }
+
     /// Inserts, updates or deletes a row.
     pub(crate) fn replace(
         &mut self,
@@ -175,14 +258,7 @@ impl<'a> Writer<'a> {
         }
         let (Some(row), Some((key, value))) = (new, after) else { return Ok(()) };
         if is_moved && index.is_unique && self.duplicate(table, index, row)?.is_some() {
-            let values = table.describe(&index.slots, cell::cells(&key).skip(1));
-            let (name, constraint) = (&table.name, index.name.as_deref().unwrap_or_default());
-            return Err(fail(
-                "23505",
-                format!(
-                    "the key {values} of `{name}` violates the unique constraint `{constraint}`"
-                ),
-            ));
+            return Err(duplicate_key(table, index, &key));
         }
         self.transaction.put(&key, value)
     }
@@ -244,6 +320,7 @@ impl<'a> Writer<'a> {
 
     /// Executes the referential actions, and checks the foreign keys that are not deferred.
     pub(crate) fn finish(mut self) -> Result<()> {
+        self.finish_load()?;
         while let Some((reference, moved)) = self.orphaned.pop_front() {
             self.follow(reference, moved.as_deref())?;
         }
@@ -310,6 +387,15 @@ fn check(transaction: &Transaction, reference: &Reference) -> Result<()> {
         return Ok(());
     }
     Err(violation(reference))
+}
+
+fn duplicate_key(table: &Table, index: &Index, key: &[u8]) -> pyralog_engine::failure::Failure {
+    let values = table.describe(&index.slots, cell::cells(key).skip(1));
+    let (name, constraint) = (&table.name, index.name.as_deref().unwrap_or_default());
+    fail(
+        "23505",
+        format!("the key {values} of `{name}` violates the unique constraint `{constraint}`"),
+    )
 }
 
 fn violation(Reference { child, key, cells }: &Reference) -> pyralog_engine::failure::Failure {

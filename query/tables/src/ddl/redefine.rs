@@ -126,10 +126,7 @@ impl Ddl<'_> {
             let defaults = (old.columns.len()..table.columns.len())
                 .map(|slot| Ok((slot, writer.defaults(table, slot, rows.len())?)));
             let values = conversions.chain(defaults).collect::<Result<_>>()?;
-            writer
-                .changed_rows(table, &rows, values)?
-                .iter()
-                .try_for_each(|row| writer.store(table, None, Some(row)))?;
+            writer.store_new(table, &writer.changed_rows(table, &rows, values)?)?;
         }
         writer.finish()
     }
@@ -158,13 +155,9 @@ impl Ddl<'_> {
         for batch in batches(entries) {
             let (_, rows) = batch?;
             rules.check(table, writer.inputs().on(&rows))?;
-            for row in &rows {
-                indexes
-                    .iter()
-                    .try_for_each(|index| writer.store_entry(table, index, None, Some(row)))?;
-                if has_keys {
-                    writer.check_references(table, None, row)?;
-                }
+            writer.add_entries(table, &indexes, &rows)?;
+            if has_keys {
+                rows.iter().try_for_each(|row| writer.check_references(table, None, row))?;
             }
         }
         writer.finish()

@@ -14,14 +14,18 @@ use std::time::Duration;
 
 use pyralog_client::{
     ClientError, Codec, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ErrorCode,
-    Record, TransactionConfig, TransactionalProducer,
+    Offset, PartitionId, Record, TransactionConfig, TransactionalProducer,
 };
 use pyralog_engine::failure::Failure;
+use pyralog_state::replay;
+use pyralog_wire::message::{FetchFrom, ReadLevel};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::database::Follower;
-use super::store::{COMMIT_KEY, CommitRecord, Snapshot};
+use super::ingest::StagedChanges;
+use super::run;
+use super::store::{COMMIT_KEY, CommitRecord, Snapshot, Store};
 use super::transaction::Transaction;
 use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, conflict, fail, storage};
@@ -48,6 +52,34 @@ pub(super) struct Committer {
     writer: ConditionalWriter,
     /// The end of the log at the last rejected append, and the time at which it was first reported.
     blocked: Option<(u64, Instant)>,
+}
+
+/// A large transaction whose records are in the log.
+struct SentTransaction {
+    /// The state before the transaction.
+    base: Arc<Snapshot>,
+    records: u64,
+    staged: Option<StagedChanges>,
+}
+
+impl SentTransaction {
+    /// Waits until the committed records are visible, and applies their staged copy to the store.
+    async fn adopt(self, follower: &Follower, store: &mut Store, deadline: Instant) -> Result<()> {
+        let Some(staged) = self.staged else { return Ok(()) };
+        let (mut from, mut start) = (Offset::new(self.base.offset), None);
+        while Instant::now() < deadline {
+            let range = (FetchFrom::Offset(from), Some(from));
+            let read = replay(&follower.transport, range, ReadLevel::Linearizable, |_, record| {
+                start = start.or((record.key == Some(OPEN_KEY)).then(|| record.offset.get() + 1));
+            });
+            from = read.await?;
+            if let Some(start) = start {
+                return store.adopt(staged, &self.base, start..start + self.records).await;
+            }
+            sleep(POLL_PAUSE / 10).await;
+        }
+        Ok(())
+    }
 }
 
 impl CommitRequest {
@@ -166,13 +198,15 @@ impl Committer {
             }
         }
         let mut producer = self.producer().await?;
-        let previous = match self.send_large(&mut producer, transaction).await {
-            Ok(previous) => previous,
+        let sent = match self.send_large(&mut producer, transaction).await {
+            Ok(sent) => sent,
             Err(failure) => {
                 producer.abort().await.ok(); // Otherwise the next blocked writer aborts it.
                 return Err(failure);
             }
         };
+        // Without the lock, a reader could start to fetch the records that the store is about to adopt.
+        let (mut store, previous) = (self.follower.store.lock().await, sent.base.commit);
         let deadline = Instant::now() + RESOLVE_TIME_MAX;
         let mut is_in_doubt = false;
         while let Err(error) = producer.commit().await {
@@ -186,6 +220,8 @@ impl Committer {
                 return Err(commit_failure(error));
             }
         }
+        sent.adopt(&self.follower, &mut store.0, deadline).await.ok(); // The store then reads the log.
+        drop(store);
         // The commit becomes visible shortly after the coordinator has stored it. It must not be acknowledged before.
         loop {
             match self.follower.snapshot().await {
@@ -198,29 +234,35 @@ impl Committer {
         }
     }
 
-    /// Blocks other writers, validates a transaction and appends its records. Returns the preceding commit.
+    /// Blocks other writers, validates a transaction and appends its records.
     async fn send_large(
         &self,
         producer: &mut TransactionalProducer,
         transaction: &Transaction,
-    ) -> Result<CommitRecord> {
+    ) -> Result<SentTransaction> {
         let log = &self.follower.log;
         producer.begin().await.map_err(aborted)?;
         producer.send(log, Record::keyed(OPEN_KEY, &[])).await.map_err(aborted)?;
         producer.flush().await.map_err(aborted)?;
         let latest = self.follower.snapshot().await?;
         transaction.validate(&latest)?;
-        let mut records = 0;
-        for change in transaction.writes.all() {
-            let (key, value) = change?;
-            let key = positioned(key, latest.offset + records);
-            producer.send(log, record(&key, &value)).await.map_err(aborted)?;
-            records += 1;
+        let (staged, now, mut records) =
+            (StagedChanges::start(&latest), self.follower.client.now(), 0);
+        for block in transaction.writes.blocks() {
+            let block = positioned_block(block?, latest.offset + records);
+            for (key, value) in run::entries(&block) {
+                let record = record(key, value).created_at(now).to_partition(PartitionId::ZERO);
+                producer.send(log, record).await.map_err(aborted)?;
+                records += 1;
+            }
+            if let Some(staged) = &staged {
+                staged.push(block).await;
+            }
         }
         let commit = self.commit_record(&latest, records)?.encode();
         producer.send(log, Record::keyed(COMMIT_KEY, &commit)).await.map_err(aborted)?;
         producer.flush().await.map_err(aborted)?;
-        Ok(latest.commit)
+        Ok(SentTransaction { base: latest, records, staged })
     }
 
     /// Creates the producer of large transactions, which ends any open one.
@@ -260,6 +302,19 @@ fn positioned(key: Bytes, position: u64) -> Bytes {
         Some(StorageId::NEW_EVENTS) => cell::at(StorageId::OUTBOX.key(), position).into(),
         _ => key,
     }
+}
+
+/// Applies [`positioned`] to a block whose first change has this position.
+fn positioned_block(block: Vec<u8>, position: u64) -> Vec<u8> {
+    if run::entries(&block).next().and_then(|it| StorageId::of(it.0)) != Some(StorageId::NEW_EVENTS)
+    {
+        return block;
+    }
+    let mut moved = Vec::new();
+    for ((key, event), position) in run::entries(&block).zip(position..) {
+        run::push_entry(&mut moved, &positioned(key.into(), position), event);
+    }
+    moved
 }
 
 fn record<'a>(key: &'a [u8], value: &'a [u8]) -> Record<'a> {

@@ -34,9 +34,9 @@ pub(crate) struct Follower {
     pub(crate) client: Client,
     pub(crate) log: String,
     pub(crate) folder: Arc<StoreFolder>,
-    transport: StateLog,
+    pub(super) transport: StateLog,
     /// The store, and the number of the last read of the log that has succeeded.
-    store: Mutex<(Store, u64)>,
+    pub(super) store: Mutex<(Store, u64)>,
     /// The number of reads of the log that have started.
     reads: AtomicU64,
     latest: SharedCell<Option<Arc<Snapshot>>>,

@@ -4,25 +4,35 @@
 //! the previous commit and the number of its records, so a reader notices if compaction has removed something that it has
 //! not seen, such as a tombstone. The store is then rebuilt from the start of the log.
 //!
-//! For every change, the store also keeps an *undo entry* with the key and its previous value. These entries list the changes
-//! after a snapshot, which serves validation, `AS OF`, and the mask over columnar files.
+//! The store also keeps *undo entries*, which list the changes after a snapshot. They serve validation, `AS OF`, and the mask
+//! over columnar files. An undo entry is a block of keys of one commit, with their previous values. An empty key stands for all
+//! keys from its value on, none of which existed.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::tree::{Cipher, Tree, TreeBatch, TreeVersion, pair, split_pair};
+use pyralog_engine::bridge::run_blocking;
+
+use super::ingest::{StagedChanges, ingest};
+use super::run::{self, RunWriter, SpillFile};
+use super::transaction::Entries;
+use super::tree::{Cipher, Tree, TreeBatch, TreeVersion};
 use crate::catalog::Catalog;
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, fail, storage, too_large};
-use crate::limits::{BATCH_BYTES, BLOCK_CACHE_BYTES, KEY_BYTES_MAX, STORES_MAX, SWEEP_KEYS};
+use crate::limits::{
+    BATCH_BYTES, BLOCK_CACHE_BYTES, INGEST_BYTES_MIN, KEY_BYTES_MAX, STORES_MAX, SWEEP_KEYS,
+    TREE_THREADS,
+};
 
 /// The key of commit records. Its first byte is invalid in UTF-8, like that of all other keys.
 pub(super) const COMMIT_KEY: &[u8] = b"\xF7commit";
 
 const FORMAT: u64 = 1;
-const TREE_PREFIX: &str = "rows";
+const TREE_PREFIX: &str = "keys";
 
 /// The value of a commit record: [`FORMAT`] and these fields, as little-endian 64-bit integers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,11 +77,36 @@ pub(crate) struct Snapshot {
 pub(super) struct Store {
     tree: Tree,
     pub(super) progress: Progress,
-    /// The changes that are not in the tree yet, their size, and the version that they apply to.
-    pending: Option<(TreeBatch, usize, TreeVersion)>,
+    /// The changes that are not in the tree yet.
+    pending: Option<Pending>,
+    /// The last key of the current commit, and the size of the ascending changes that end with it.
+    ascending: (Vec<u8>, usize),
     /// The catalog, unless it has changed since it was loaded.
     catalog: Option<Arc<Catalog>>,
     pub(super) folder: Arc<StoreFolder>,
+}
+
+enum Pending {
+    Batch(PendingBatch),
+    /// Many ascending changes, and the offset of the first.
+    Sorted(RunWriter, u64),
+}
+
+struct PendingBatch {
+    changes: TreeBatch,
+    /// The undo entry of each table and index, with its offset.
+    undo: BTreeMap<StorageId, (u64, Vec<u8>)>,
+    bytes: usize,
+    /// The version that the changes apply to.
+    version: TreeVersion,
+}
+
+/// A step that returns a table or index to an earlier state.
+pub(crate) enum Undo {
+    /// Sets a key to its previous value, which is empty if the key did not exist.
+    Restore(Bytes, Bytes),
+    /// Deletes all keys within a range.
+    Clear(KeyRange),
 }
 
 /// The locked directory of a store.
@@ -114,10 +149,17 @@ impl CommitRecord {
 }
 
 impl Progress {
-    fn encode(self) -> Vec<u8> {
+    pub(super) fn encode(self) -> Vec<u8> {
         let own =
             [self.next, self.commit_end, self.records, self.horizon, self.has_caught_up.into()];
         [encode(own), self.commit.encode()].concat()
+    }
+
+    fn read(tree: &Tree) -> Result<Self> {
+        match tree.version().get(&StorageId::PROGRESS.key())? {
+            Some(bytes) => Self::decode(&bytes).ok_or_else(|| storage("unknown format")),
+            None => Ok(Self::default()),
+        }
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -166,6 +208,7 @@ impl Store {
     fn open_in(folder: &Arc<StoreFolder>, cipher: Option<Arc<Cipher>>) -> Result<Self> {
         let builder = fjall::Database::builder(folder.path.join("lsm"))
             .cache_size(BLOCK_CACHE_BYTES)
+            .worker_threads(TREE_THREADS)
             .manual_journal_persist(true)
             .journal_compression(fjall::CompressionType::None)
             .max_journaling_size(64 << 20)
@@ -175,21 +218,20 @@ impl Store {
         let kept =
             names.iter().position(|name| name.starts_with(TREE_PREFIX)).map(|at| names.remove(at));
         for name in names {
-            Tree::open(&files, &name, None)?.delete()?;
+            Tree::open(&files, &name, &folder.path, None)?.delete()?;
         }
-        let tree = Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), cipher)?;
-        let progress = match tree.version().get(&StorageId::PROGRESS.key())? {
-            Some(bytes) => Progress::decode(&bytes).ok_or_else(|| storage("unknown format"))?,
-            None => Progress::default(),
-        };
-        Ok(Self { tree, progress, pending: None, catalog: None, folder: Arc::clone(folder) })
+        let tree =
+            Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), &folder.path, cipher)?;
+        let progress = Progress::read(&tree)?;
+        let (pending, ascending, catalog) = Default::default();
+        Ok(Self { tree, progress, pending, ascending, catalog, folder: Arc::clone(folder) })
     }
 
     /// Discards all content. Existing snapshots stay readable, but their transactions cannot commit.
     pub(super) fn reset(&mut self) -> Result<()> {
         self.tree.delete()?;
         self.tree = self.tree.sibling(TREE_PREFIX)?;
-        (self.progress, self.pending, self.catalog) = (Progress::default(), None, None);
+        (self.progress, self.pending, self.ascending, self.catalog) = Default::default();
         Ok(())
     }
 
@@ -203,31 +245,70 @@ impl Store {
         if key == COMMIT_KEY {
             return self.apply_commit(offset, CommitRecord::decode(value.unwrap_or_default())?);
         }
-        let Some(id) = StorageId::of(key).filter(|_| key.len() <= KEY_BYTES_MAX) else {
+        let id = StorageId::of(key).filter(|id| *id < StorageId::UNDO);
+        let Some(id) = id.filter(|_| key.len() <= KEY_BYTES_MAX) else {
             return Ok(Continuity::Intact);
         };
-        // All entries of a batch have one sequence number, so it must not contain a key twice. That can happen only where
-        // compaction has removed a commit record.
-        if offset != self.progress.next && self.pending.is_some() {
+        let (stored, is_ascending) = (value.unwrap_or_default(), *key > *self.ascending.0);
+        let ascending_bytes =
+            if is_ascending { self.ascending.1 + key.len() + stored.len() } else { 0 };
+        let is_sorted = ascending_bytes > INGEST_BYTES_MIN && self.tree.is_ordered();
+        let continues = match &self.pending {
+            None => true,
+            Some(Pending::Sorted(..)) => is_sorted,
+            // All entries of a batch have one sequence number, so it must not contain a key twice. That can happen only where
+            // compaction has removed a commit record.
+            Some(Pending::Batch(batch)) => {
+                !is_sorted && offset == self.progress.next && batch.bytes < BATCH_BYTES / 4
+            }
+        };
+        if !continues {
             self.flush()?;
         }
-        let (batch, bytes, version) =
-            self.pending.get_or_insert_with(|| (self.tree.batch(), 0, self.tree.version()));
-        let undo = pair(key, version.get(key)?.as_deref().unwrap_or_default());
-        batch.put(&undo_key(id, offset), Some(&undo));
-        batch.put(key, value);
-        *bytes += undo.len() + value.map_or(0, <[u8]>::len);
+        let pending = match &mut self.pending {
+            Some(pending) => pending,
+            None if is_sorted => {
+                let run = RunWriter::new(&SpillFile::create(&self.tree)?);
+                self.pending.insert(Pending::Sorted(run, offset))
+            }
+            None => self.pending.insert(Pending::Batch(PendingBatch::new(&self.tree))),
+        };
+        match pending {
+            Pending::Sorted(run, _) => run.push(key, stored)?,
+            Pending::Batch(batch) => batch.put(id, offset, key, value)?,
+        }
+        key.clone_into(&mut self.ascending.0);
+        self.ascending.1 = ascending_bytes;
         (self.progress.next, self.progress.records) = (offset + 1, self.progress.records + 1);
         if id == StorageId::CATALOG {
             self.catalog = None;
         }
-        if *bytes >= BATCH_BYTES / 4 {
-            self.flush()?;
-        }
         Ok(Continuity::Intact)
     }
 
+    /// Applies the records of a large transaction at `offsets` from their staged copy, unless the store has changed since
+    /// `base`. The commit record remains to be applied.
+    pub(super) async fn adopt(
+        &mut self,
+        staged: StagedChanges,
+        base: &Snapshot,
+        offsets: std::ops::Range<u64>,
+    ) -> Result<()> {
+        let Progress { commit, records, .. } = self.progress;
+        if self.tree.is(&base.version.tree) && (commit, records) == (base.commit, 0) {
+            let records = offsets.end - offsets.start;
+            (self.progress, self.catalog) =
+                (Progress { next: offsets.end, records, ..self.progress }, None);
+            staged.finish(self.progress).await.or_else(|_| self.reset())?;
+        }
+        Ok(())
+    }
+
     fn apply_commit(&mut self, offset: u64, commit: CommitRecord) -> Result<Continuity> {
+        if matches!(self.pending, Some(Pending::Sorted(..))) {
+            self.flush()?;
+        }
+        self.ascending.1 = 0;
         let progress = &mut self.progress;
         if (commit.previous, commit.records) != (progress.commit.id, progress.records) {
             if progress.has_caught_up {
@@ -237,17 +318,46 @@ impl Store {
         }
         *progress =
             Progress { next: offset + 1, commit, commit_end: offset + 1, records: 0, ..*progress };
-        let (batch, ..) =
-            self.pending.get_or_insert_with(|| (self.tree.batch(), 0, self.tree.version()));
+        let mut batch = self.take_batch();
         batch.put(&cell::at(StorageId::COMMITS.key(), offset), Some(&commit.time_us.to_be_bytes()));
-        self.flush().map(|()| Continuity::Intact)
+        self.write(batch).map(|()| Continuity::Intact)
     }
 
     /// Writes the pending changes together with the progress, so that they match after a crash.
     fn flush(&mut self) -> Result<()> {
-        let mut batch = self.pending.take().map_or_else(|| self.tree.batch(), |(batch, ..)| batch);
+        let sorted = self.pending.take_if(|pending| matches!(pending, Pending::Sorted(..)));
+        let Some(Pending::Sorted(run, offset)) = sorted else {
+            let batch = self.take_batch();
+            return self.write(batch);
+        };
+        let (version, progress) = (self.tree.version(), self.progress);
+        let written = run_blocking(|| {
+            ingest(&version, offset, Arc::new(run.finish()?).blocks(), || Some(progress))
+        });
+        self.check_written(written)
+    }
+
+    /// Returns the pending batch with its undo entries.
+    fn take_batch(&mut self) -> TreeBatch {
+        let Some(Pending::Batch(mut batch)) = self.pending.take() else { return self.tree.batch() };
+        for (id, (offset, undo)) in batch.undo {
+            batch.changes.put(&undo_key(id, offset), Some(&undo));
+        }
+        batch.changes
+    }
+
+    fn write(&mut self, mut batch: TreeBatch) -> Result<()> {
         batch.put(&StorageId::PROGRESS.key(), Some(&self.progress.encode()));
-        batch.commit()
+        self.check_written(batch.commit())
+    }
+
+    /// Returns to the stored progress if the pending changes could not be written, so that they are read again.
+    fn check_written(&mut self, written: Result<()>) -> Result<()> {
+        if written.is_err() {
+            (self.progress, self.ascending) = Default::default();
+            self.progress = Progress::read(&self.tree)?;
+        }
+        written
     }
 
     /// Returns the current state, after all records up to the end of the log at `end` have been applied.
@@ -302,7 +412,21 @@ impl Store {
     }
 }
 
-fn undo_key(id: StorageId, offset: u64) -> Vec<u8> {
+impl PendingBatch {
+    fn new(tree: &Tree) -> Self {
+        Self { changes: tree.batch(), undo: BTreeMap::new(), bytes: 0, version: tree.version() }
+    }
+
+    fn put(&mut self, id: StorageId, offset: u64, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let previous = self.version.get(key)?.unwrap_or_default();
+        run::push_entry(&mut self.undo.entry(id).or_insert((offset, Vec::new())).1, key, &previous);
+        self.changes.put(key, value);
+        self.bytes += key.len() + previous.len() + value.map_or(0, <[u8]>::len);
+        Ok(())
+    }
+}
+
+pub(super) fn undo_key(id: StorageId, offset: u64) -> Vec<u8> {
     let mut key = StorageId::UNDO.key();
     id.push(&mut key);
     cell::at(key, offset)
@@ -325,18 +449,33 @@ impl Snapshot {
         self.version.scan(range)
     }
 
-    /// Returns the keys of a table or index that have changed from offset `from` on, each with its previous value, newest
-    /// first.
-    pub(crate) fn changes(
+    /// Returns the steps that undo the changes of a table or index from offset `from` on, newest first.
+    pub(crate) fn undo(
         &self,
         id: StorageId,
         from: u64,
-    ) -> impl Iterator<Item = Result<(Bytes, Option<Bytes>)>> + use<> {
-        self.version.scan(undo_key(id, from)..undo_key(id, u64::MAX)).rev().map(|entry| {
-            let (_, undo) = entry?;
-            let (key, value) =
-                split_pair(&undo).ok_or_else(|| storage("an undo entry is corrupt"))?;
-            Ok((key.into(), (!value.is_empty()).then(|| value.into())))
+    ) -> impl Iterator<Item = Result<Undo>> + use<> {
+        let step = move |(key, previous): (&[u8], &[u8])| match key {
+            [] => Ok(Undo::Clear(previous.to_vec()..id.range().end)),
+            _ => Ok(Undo::Restore(key.into(), previous.into())),
+        };
+        let blocks = self.version.scan(undo_key(id, from)..undo_key(id, u64::MAX)).rev();
+        blocks.flat_map(move |entry| match entry {
+            Ok((_, block)) => run::entries(&block).map(step).collect(),
+            Err(failure) => vec![Err(failure)],
+        })
+    }
+
+    /// Returns the keys of a table or index that have changed from offset `from` on. A key can occur more than once.
+    pub(crate) fn changes(&self, id: StorageId, from: u64) -> impl Iterator<Item = Result<Bytes>> {
+        self.undo(id, from).flat_map(|undo| {
+            let (key, added) = match undo {
+                // An added key that no longer exists has a later undo step.
+                Ok(Undo::Clear(range)) => (None, Some(Box::new(self.scan(range)) as Entries)),
+                Ok(Undo::Restore(key, _)) => (Some(Ok(key)), None),
+                Err(failure) => (Some(Err(failure)), None),
+            };
+            key.into_iter().chain(added.into_iter().flatten().map(|entry| entry.map(|it| it.0)))
         })
     }
 

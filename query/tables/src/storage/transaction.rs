@@ -9,12 +9,11 @@ use std::sync::Arc;
 use pyralog_engine::bridge::SharedCell;
 
 use super::read_set::ReadSet;
-use super::store::Snapshot;
+use super::store::{Snapshot, Undo};
 use super::write_set::WriteSet;
 use crate::catalog::{Catalog, Reference};
 use crate::cell::{self, Bytes, KeyRange, StorageId};
-use crate::error::{Result, conflict, too_large};
-use crate::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
+use crate::error::{Result, conflict};
 
 /// Keys with their values.
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send>;
@@ -115,16 +114,6 @@ impl Transaction {
 
     /// Sets a key to a value that is not empty.
     pub(crate) fn put(&mut self, key: &[u8], value: Bytes) -> Result<()> {
-        if key.len() > KEY_BYTES_MAX {
-            let text = format!("a key has {} bytes, but the limit is {KEY_BYTES_MAX}", key.len());
-            return Err(too_large(text).hint("index a hash of the value, such as md5(column)"));
-        }
-        if value.len() > ROW_BYTES_MAX {
-            return Err(too_large(format!(
-                "a row has {} bytes, but the limit is {ROW_BYTES_MAX}",
-                value.len()
-            )));
-        }
         self.writes.put(key.into(), value, &self.snapshot.version.tree)
     }
 
@@ -149,7 +138,7 @@ impl Transaction {
     /// Returns the keys of a table or index that this transaction has changed, each with its value, which is empty after a
     /// deletion.
     pub(crate) fn changes(&self, id: StorageId) -> Entries {
-        Box::new(self.writes.scan(id.range()))
+        self.writes.scan(id.range())
     }
 
     /// Returns the size of the changes that are in memory.
@@ -159,9 +148,9 @@ impl Transaction {
 
     /// Undoes, in this transaction's view, the changes to a table or index from `offset` on.
     pub(crate) fn rewind(&mut self, id: StorageId, offset: u64) -> Result<()> {
-        self.snapshot.changes(id, offset).try_for_each(|change| {
-            let (key, value) = change?;
-            self.put(&key, value.unwrap_or_default())
+        self.snapshot.undo(id, offset).try_for_each(|undo| match undo? {
+            Undo::Restore(key, value) => self.put(&key, value),
+            Undo::Clear(range) => self.peek_range(range).try_for_each(|it| self.delete(&it?.0)),
         })
     }
 
@@ -183,7 +172,7 @@ impl Transaction {
             ids.remove(&StorageId::CATALOG);
         }
         for change in ids.into_iter().flat_map(|id| latest.changes(id, from)) {
-            let (key, _) = change?;
+            let key = change?;
             self.check(&key, || Ok(latest.get(&key)?.is_some()))?;
         }
         Ok(())

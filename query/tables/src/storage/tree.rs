@@ -4,6 +4,7 @@
 //! and scans by a prefix of cells stay efficient. A scan by a range of values reads the enclosing prefix, and its entries are
 //! not in order. Callers may therefore rely only on the order of ids and positions.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ use fjall::config::PartitioningPolicy;
 use fjall::{Keyspace, KeyspaceCreateOptions, Readable as _};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-use crate::cell::{self, Bytes, KeyRange};
+use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, storage};
 use crate::limits::MEMTABLE_BYTES;
 
@@ -27,7 +28,9 @@ pub(super) struct Cipher {
 pub(super) struct Tree {
     files: fjall::Database,
     keyspace: Keyspace,
-    cipher: Option<Arc<Cipher>>,
+    pub(super) cipher: Option<Arc<Cipher>>,
+    /// The directory for temporary files.
+    pub(super) folder: Arc<Path>,
 }
 
 /// An immutable state of a [`Tree`].
@@ -79,7 +82,7 @@ impl Cipher {
         cell::with_prefix(self.hide(&range.start[..len]))
     }
 
-    fn seal(&self, key: &[u8], value: &[u8]) -> Vec<u8> {
+    pub(super) fn seal(&self, key: &[u8], value: &[u8]) -> Vec<u8> {
         let number = self.nonces.fetch_add(1, Ordering::Relaxed).to_le_bytes();
         let mut sealed = pair(key, value);
         let done = self.seal_key.seal_in_place_append_tag(nonce(number), Aad::empty(), &mut sealed);
@@ -88,7 +91,7 @@ impl Cipher {
         sealed
     }
 
-    fn open(&self, stored: &[u8]) -> Result<(Bytes, Bytes)> {
+    pub(super) fn open(&self, stored: &[u8]) -> Result<(Bytes, Bytes)> {
         let mut stored = stored.to_vec();
         let opened = stored.split_last_chunk_mut().and_then(|(sealed, number)| {
             split_pair(self.seal_key.open_in_place(nonce(*number), Aad::empty(), sealed).ok()?)
@@ -105,12 +108,12 @@ fn nonce(number: [u8; 8]) -> Nonce {
 }
 
 /// Encodes a key and a value as one byte string.
-pub(super) fn pair(key: &[u8], value: &[u8]) -> Vec<u8> {
+fn pair(key: &[u8], value: &[u8]) -> Vec<u8> {
     let len = u16::try_from(key.len()).expect("keys are limited to `KEY_BYTES_MAX`");
     [&len.to_le_bytes(), key, value].concat()
 }
 
-pub(super) fn split_pair(pair: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_pair(pair: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = pair.split_first_chunk()?;
     rest.split_at_checked(u16::from_le_bytes(*len).into())
 }
@@ -120,6 +123,7 @@ impl Tree {
     pub(super) fn open(
         files: &fjall::Database,
         name: &str,
+        folder: &Path,
         cipher: Option<Arc<Cipher>>,
     ) -> Result<Self> {
         // Partitioned filters are paged through the block cache, which bounds their memory.
@@ -132,13 +136,13 @@ impl Tree {
                 .index_block_partitioning_policy(partitioned())
         };
         let keyspace = files.keyspace(name, options).map_err(storage)?;
-        Ok(Self { files: files.clone(), keyspace, cipher })
+        Ok(Self { files: files.clone(), keyspace, cipher, folder: folder.into() })
     }
 
     /// Creates an empty tree in the same files, with a unique name that begins with `prefix`.
     pub(super) fn sibling(&self, prefix: &str) -> Result<Self> {
         let name = format!("{prefix}{:016x}", getrandom::u64().map_err(storage)?);
-        Self::open(&self.files, &name, self.cipher.clone())
+        Self::open(&self.files, &name, &self.folder, self.cipher.clone())
     }
 
     /// Deletes the tree. Its existing versions stay readable.
@@ -166,21 +170,28 @@ impl Tree {
         TreeBatch { tree: self.clone(), batch: self.files.batch().durability(None) }
     }
 
-    /// Writes entries, which must be sorted, directly to a file. They bypass the journal and the memtable.
-    pub(super) fn ingest(&self, entries: impl Iterator<Item = (Bytes, Bytes)>) -> Result<()> {
+    /// Returns whether the entries are stored in the order of their keys.
+    pub(super) fn is_ordered(&self) -> bool {
+        self.cipher.is_none()
+    }
+
+    /// Writes changes directly to files, and applies them atomically if `write` returns `true`. The tree must be ordered,
+    /// and the keys must ascend. An empty value is a deletion.
+    pub(super) fn ingest(
+        &self,
+        write: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<()>) -> Result<bool>,
+    ) -> Result<()> {
+        assert!(self.is_ordered(), "an ingestion would store plain text");
         let mut ingestion = self.keyspace.start_ingestion().map_err(storage)?;
-        let mut write = |(key, value): (Bytes, Bytes)| ingestion.write(key, value).map_err(storage);
-        if let Some(cipher) = &self.cipher {
-            let seal = |(key, value): (Bytes, Bytes)| {
-                (cipher.hide(&key).into(), cipher.seal(&key, &value).into())
-            };
-            let mut sealed: Vec<(Bytes, Bytes)> = entries.map(seal).collect();
-            sealed.sort_unstable();
-            sealed.into_iter().try_for_each(&mut write)?;
-        } else {
-            entries.into_iter().try_for_each(&mut write)?;
-        }
-        ingestion.finish().map_err(storage)
+        let is_complete = write(&mut |key, value| {
+            match value {
+                [] => ingestion.write_tombstone(key),
+                _ => ingestion.write(key, value),
+            }
+            .map_err(storage)
+        })?;
+        // The next process that opens the tree removes the files of an incomplete ingestion.
+        if is_complete { ingestion.finish().map_err(storage) } else { Ok(()) }
     }
 }
 
@@ -190,6 +201,15 @@ impl TreeVersion {
         let Some(cipher) = cipher else { return self.snapshot.get(keyspace, key).map_err(storage) };
         let sealed = self.snapshot.get(keyspace, cipher.hide(key)).map_err(storage)?;
         sealed.map(|sealed| Ok(cipher.open(&sealed)?.1)).transpose()
+    }
+
+    /// Returns a key that no key of a table or index exceeds.
+    pub(super) fn key_bound(&self, id: StorageId) -> Result<Bytes> {
+        Ok(match self.scan(id.range()).next_back().transpose()? {
+            None => id.key().into(),
+            Some((last, _)) if self.tree.is_ordered() => last,
+            Some(_) => id.range().end.into(),
+        })
     }
 
     pub(super) fn scan(

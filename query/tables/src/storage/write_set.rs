@@ -1,66 +1,72 @@
-//! The uncommitted changes of a transaction. They are kept in memory, and spill to a temporary LSM tree.
+//! The uncommitted changes of a transaction. They are kept in memory, and spill to sorted runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::tree::{Tree, TreeVersion};
+use super::run::{self, Run, RunWriter, SpillFile, size};
+use super::transaction::Entries;
+use super::tree::Tree;
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, too_large};
-use crate::limits::{BATCH_ROWS, BUFFERED_BYTES_MAX, CHANGE_OVERHEAD_BYTES, TRANSACTION_BYTES_MAX};
+use crate::limits::{BUFFERED_BYTES_MAX, KEY_BYTES_MAX, ROW_BYTES_MAX};
 
 /// A map from keys to new values. An empty value is a deletion. A clone is independent, and is copied only when it changes.
 #[derive(Clone, Default)]
 pub(super) struct WriteSet {
     buffered: Arc<BTreeMap<Bytes, Bytes>>,
     pub(super) buffered_bytes: u64,
-    spilled: Option<Spilled>,
-    spilled_bytes: u64,
+    /// The older changes of each table and index, oldest first. Each run is more than twice as large as the next, so a
+    /// lookup reads few of them.
+    spilled: BTreeMap<StorageId, Vec<Arc<Run>>>,
+    file: Option<Arc<SpillFile>>,
     /// The tables and indexes that have changes.
     pub(super) ids: BTreeSet<StorageId>,
 }
 
-/// The spilled changes that a write set sees.
-#[derive(Clone)]
-struct Spilled {
-    file: Arc<SpillTree>,
-    version: TreeVersion,
-    /// The number of spills that `version` includes.
-    runs: u64,
-    /// The highest key, which saves the lookups of an ascending load.
-    last: Bytes,
-}
-
-struct SpillTree {
-    tree: Tree,
-    runs: AtomicU64,
-}
-
-impl Drop for SpillTree {
-    fn drop(&mut self) {
-        self.tree.delete().ok(); // The next process that opens the store deletes it.
+/// Checks the limits of a key and its value.
+pub(super) fn check_size(key: &[u8], value: &[u8]) -> Result<()> {
+    if key.len() > KEY_BYTES_MAX {
+        let text = format!("a key has {} bytes, but the limit is {KEY_BYTES_MAX}", key.len());
+        return Err(too_large(text).hint("index a hash of the value, such as md5(column)"));
     }
-}
-
-fn size(key: &[u8], value: &[u8]) -> u64 {
-    (key.len() + value.len()) as u64 + CHANGE_OVERHEAD_BYTES
+    if value.len() > ROW_BYTES_MAX {
+        let text = format!("a row has {} bytes, but the limit is {ROW_BYTES_MAX}", value.len());
+        return Err(too_large(text));
+    }
+    Ok(())
 }
 
 impl WriteSet {
     pub(super) fn bytes(&self) -> u64 {
-        self.buffered_bytes + self.spilled_bytes
+        self.buffered_bytes + self.spilled.values().flatten().map(|run| run.bytes).sum::<u64>()
+    }
+
+    fn runs(&self, id: StorageId) -> &[Arc<Run>] {
+        self.spilled.get(&id).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match (self.buffered.get(key), &self.spilled) {
-            (None, Some(spilled)) if *key <= *spilled.last => spilled.version.get(key),
-            (value, _) => Ok(value.cloned()),
+        if let Some(value) = self.buffered.get(key) {
+            return Ok(Some(value.clone()));
         }
+        let runs = self.runs(StorageId::of(key).unwrap_or_default());
+        runs.iter().rev().find_map(|run| run.get(key).transpose()).transpose()
     }
 
-    /// Records a change. A spill creates a sibling of `tree`.
+    /// Returns the highest changed key of a table or index.
+    pub(super) fn last_key(&self, id: StorageId) -> Option<&[u8]> {
+        self.runs(id).iter().map(|run| &run.last[..]).max().max(self.last_buffered(id))
+    }
+
+    fn last_buffered(&self, id: StorageId) -> Option<&[u8]> {
+        let KeyRange { start, end } = id.range();
+        self.buffered.range(Bytes::from(start)..Bytes::from(end)).next_back().map(|it| &it.0[..])
+    }
+
+    /// Records a change. A spill creates a file beside `tree`.
     pub(super) fn put(&mut self, key: Bytes, value: Bytes, tree: &Tree) -> Result<()> {
+        check_size(&key, &value)?;
         self.ids.extend(StorageId::of(&key));
         let overhead = size(&key, &[]);
         self.buffered_bytes += overhead + value.len() as u64;
@@ -70,53 +76,65 @@ impl WriteSet {
         if self.buffered_bytes > BUFFERED_BYTES_MAX { self.spill(tree) } else { Ok(()) }
     }
 
-    fn spill(&mut self, tree: &Tree) -> Result<()> {
-        if self.bytes() > TRANSACTION_BYTES_MAX {
-            return Err(too_large(format!(
-                "a transaction can change {} GiB",
-                TRANSACTION_BYTES_MAX >> 30
-            )));
+    /// Records the changes in a run of one table or index.
+    pub(super) fn put_run(&mut self, id: StorageId, run: Run, tree: &Tree) -> Result<()> {
+        if self.last_buffered(id).is_some() {
+            self.spill(tree)?;
         }
-        // After a rollback to a savepoint, the tree may contain runs that this write set must not see.
-        let is_newest = |it: &&Spilled| it.runs == it.file.runs.load(Ordering::Relaxed);
-        let file = if let Some(spilled) = self.spilled.as_ref().filter(is_newest) {
-            Arc::clone(&spilled.file)
-        } else {
-            let file =
-                Arc::new(SpillTree { tree: tree.sibling("spill")?, runs: AtomicU64::new(0) });
-            let mut kept = self
-                .spilled
-                .iter()
-                .flat_map(|it| it.version.scan(vec![0]..vec![cell::AFTER]))
-                .peekable();
-            while kept.peek().is_some() {
-                let run: Vec<_> = kept.by_ref().take(16 * BATCH_ROWS).collect::<Result<_>>()?;
-                file.tree.ingest(run.into_iter())?;
+        self.ids.insert(id);
+        self.push_run(id, run, tree)
+    }
+
+    /// Returns the file that the runs of this transaction share.
+    pub(super) fn file(&mut self, tree: &Tree) -> Result<Arc<SpillFile>> {
+        let file = self.file.take().map_or_else(|| SpillFile::create(tree), Ok)?;
+        Ok(Arc::clone(self.file.insert(file)))
+    }
+
+    fn spill(&mut self, tree: &Tree) -> Result<()> {
+        let (file, buffered) = (self.file(tree)?, std::mem::take(&mut self.buffered));
+        let mut rest = buffered.iter().peekable();
+        self.buffered_bytes = 0;
+        while let Some(id) = rest.peek().and_then(|(key, _)| StorageId::of(key)) {
+            let mut run = RunWriter::new(&file);
+            while let Some((key, value)) = rest.next_if(|(key, _)| StorageId::of(key) == Some(id)) {
+                run.push(key, value)?;
             }
-            file
-        };
-        let runs = file.runs.fetch_add(1, Ordering::Relaxed) + 1;
-        file.tree.ingest(self.buffered.iter().map(|(key, value)| (key.clone(), value.clone())))?;
-        let last = self.buffered.keys().next_back().max(self.spilled.as_ref().map(|it| &it.last));
-        let last = last.cloned().unwrap_or_default();
-        self.spilled = Some(Spilled { version: file.tree.version(), file, runs, last });
-        self.spilled_bytes += std::mem::take(&mut self.buffered_bytes);
-        self.buffered = Arc::default();
+            self.push_run(id, run.finish()?, tree)?;
+        }
         Ok(())
     }
 
-    /// Returns the changes within a range.
-    pub(super) fn scan(
-        &self,
-        range: KeyRange,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + Send + use<> {
-        let (owner, buffered) = (self.clone(), Arc::clone(&self.buffered));
-        let spilled = self.spilled.as_ref().map(|it| it.version.scan(range.clone()));
-        let spilled = spilled.into_iter().flatten().filter(move |entry| {
-            !entry.as_ref().is_ok_and(|(key, _)| owner.buffered.contains_key(key))
-        });
+    fn push_run(&mut self, id: StorageId, run: Run, tree: &Tree) -> Result<()> {
+        let runs = self.spilled.entry(id).or_default();
+        match runs.last_mut().filter(|last| last.precedes(&run)) {
+            Some(last) => Arc::make_mut(last).append(run),
+            None => runs.push(Arc::new(run)),
+        }
+        while let [.., older, newer] = &runs[..]
+            && older.bytes <= 2 * newer.bytes
+        {
+            // A file of its own frees the space of this run once it is merged again.
+            let mut merged = RunWriter::new(&SpillFile::create(tree)?);
+            let sources = runs.drain(runs.len() - 2..).rev().map(|run| run.scan(id.range()));
+            for entry in run::overlay(sources.collect()) {
+                entry.and_then(|(key, value)| merged.push(&key, &value))?;
+            }
+            runs.push(Arc::new(merged.finish()?));
+        }
+        run::check_transaction_size(self.bytes())
+    }
+
+    /// Returns the changes within a range, in the order of their keys.
+    pub(super) fn scan(&self, range: KeyRange) -> Entries {
+        let ids = StorageId::of(&range.start).unwrap_or_default()
+            ..=StorageId::of(&range.end).unwrap_or(StorageId(u32::MAX));
+        let runs = self.spilled.iter().filter(|(id, _)| ids.contains(id));
+        let runs = runs.flat_map(|(_, runs)| runs.iter().rev());
+        let spilled: Vec<_> = runs.map(|run| Arc::clone(run).scan(range.clone())).collect();
         // The iterator owns the map, so it cannot borrow from it. It copies a page of entries at a time instead.
-        let mut from = Bound::Included(Bytes::from(range.start));
+        let (buffered, mut from) =
+            (Arc::clone(&self.buffered), Bound::Included(Bytes::from(range.start)));
         let page = move || {
             let rest = buffered.range((from.clone(), Bound::Unbounded));
             let page = rest.take_while(|(key, _)| key[..] < range.end[..]).take(256);
@@ -124,10 +142,22 @@ impl WriteSet {
             from = Bound::Excluded(page.last()?.0.clone());
             Some(page)
         };
-        spilled.chain(std::iter::from_fn(page).flatten().map(Ok))
+        let buffered: Entries = Box::new(std::iter::from_fn(page).flatten().map(Ok));
+        run::overlay([buffered].into_iter().chain(spilled).collect())
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + Send + use<> {
+    pub(super) fn all(&self) -> Entries {
         self.scan(vec![0]..vec![cell::AFTER])
+    }
+
+    /// Returns all changes in the order of their keys. Each block belongs to one table or index.
+    pub(super) fn blocks(&self) -> impl Iterator<Item = Result<Vec<u8>>> + Send + use<> {
+        let this = self.clone();
+        self.ids.clone().into_iter().flat_map(move |id| -> Box<dyn Iterator<Item = _> + Send> {
+            match this.runs(id) {
+                [run] if this.last_buffered(id).is_none() => Box::new(Arc::clone(run).blocks()),
+                _ => Box::new(run::blocks(this.scan(id.range()))),
+            }
+        })
     }
 }
