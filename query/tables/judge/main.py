@@ -40,6 +40,7 @@ def main() -> int:
         ("rows", 10_000_000, "speed: the rows to load and scan"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=text)
+    parser.add_argument("--steps", nargs="+", choices=speed.STEPS, default=speed.STEPS, help="speed: what to measure")
     options = parser.parse_args()
     judges = JUDGES | {"speed": speed.judge}
     if unknown := set(options.judges) - set(judges):
