@@ -118,11 +118,15 @@ pub(crate) fn is_value(cell: &[u8]) -> bool {
     cell[0] < ID
 }
 
+#[inline]
 pub(crate) fn push_integer(out: &mut Vec<u8>, value: i128) {
     let magnitude = if value < 0 { !value | 1 } else { value };
     let len = u8::try_from(16 - magnitude.leading_zeros() / 8).expect("it is at most 16");
     out.push(if value < 0 { ZERO - len } else { ZERO + len });
-    out.extend_from_slice(&value.to_be_bytes()[usize::from(16 - len)..]);
+    // Copying a fixed length is several times as fast.
+    let end = out.len() + usize::from(len);
+    out.extend_from_slice(&value.wrapping_shl(8 * u32::from(16 - len)).to_be_bytes());
+    out.truncate(end);
 }
 
 /// Decodes an integer. Returns `None` for null.

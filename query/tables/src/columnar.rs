@@ -1,9 +1,9 @@
 //! Parquet files that speed up scans of large tables.
 //!
 //! A file holds a table as of one offset, with the key of each row. A scan masks the rows that have changed since then, and
-//! reads their current versions from the LSM tree. The file is written again once a tenth of the table has changed.
+//! reads their current versions from the LSM tree. The file is written again once 2 % of the table has changed.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use datafusion::arrow::array::{AsArray as _, BooleanArray};
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::catalog::streaming::StreamingTable;
-use datafusion::common::Statistics;
 use datafusion::common::stats::Precision;
+use datafusion::common::{HashSet, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
@@ -21,7 +21,7 @@ use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::logical_expr::{ColumnarValue, Volatility, col, create_udf};
 use datafusion::parquet::arrow::ArrowWriter;
 use datafusion::parquet::basic::Compression;
-use datafusion::parquet::file::properties::WriterProperties;
+use datafusion::parquet::file::properties::{EnabledStatistics, WriterProperties};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
@@ -37,7 +37,8 @@ use crate::catalog::Model;
 use crate::cell::{Bytes, StorageId};
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
-    COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_GROUP_ROWS, COLUMNAR_ROWS_MIN,
+    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_GROUP_ROWS,
+    COLUMNAR_ROWS_MIN,
 };
 use crate::provider::{ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
@@ -64,7 +65,7 @@ struct ColumnarFile {
 /// A file, and the keys of the rows in which a transaction's view differs from it.
 pub(crate) struct MaskedFile {
     file: Arc<ColumnarFile>,
-    changed: Arc<HashSet<Bytes>>,
+    changed: Arc<HashSet<Box<[u8]>>>,
 }
 
 impl Drop for ColumnarFile {
@@ -128,7 +129,11 @@ impl Columnar {
         });
     }
 
-    /// Returns the file that a scan can use.
+    pub(crate) fn has_file(&self, id: StorageId) -> bool {
+        self.files.read(|files| files.contains_key(&id))
+    }
+
+    /// Returns the file that a scan can use. The cost grows with the changes since it was written.
     pub(crate) fn find(&self, scan: &TableScan) -> Result<Option<MaskedFile>> {
         let (transaction, id) = (&scan.transaction, scan.table.primary().id);
         let file = self.files.read(|files| files.get(&id).cloned());
@@ -139,11 +144,14 @@ impl Columnar {
         let committed = transaction.snapshot.changes(id, file.offset);
         let keys = committed.chain(transaction.changes(id).map(|change| change.map(|it| it.0)));
         let keys: Vec<Bytes> = keys.take(COLUMNAR_CHANGES_MAX + 1).collect::<Result<_>>()?;
-        if keys.len() as u64 > file.rows / 10 && !transaction.has_changed(id) {
+        if keys.len() as u64 > file.rows / COLUMNAR_CHANGES_DIVISOR && !transaction.has_changed(id)
+        {
             self.build_later(scan);
         }
-        Ok((keys.len() <= COLUMNAR_CHANGES_MAX)
-            .then(|| MaskedFile { file, changed: Arc::new(keys.into_iter().collect()) }))
+        Ok((keys.len() <= COLUMNAR_CHANGES_MAX).then(|| MaskedFile {
+            file,
+            changed: Arc::new(keys.iter().map(|key| key[..].into()).collect()),
+        }))
     }
 
     /// Starts writing the file of a table, unless another file is being written.
@@ -189,9 +197,7 @@ impl Columnar {
         let (part, mut rows) = (folder.join("part"), 0);
         let file =
             fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
-        let properties = WriterProperties::builder().set_compression(Compression::LZ4_RAW);
-        let properties = properties.set_max_row_group_row_count(Some(COLUMNAR_GROUP_ROWS)).build();
-        let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties))
+        let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties()))
             .map_err(storage)?;
         while let Some(batch) = batches.try_next().await? {
             rows += batch.num_rows() as u64;
@@ -231,6 +237,18 @@ impl Columnar {
     }
 }
 
+fn properties() -> WriterProperties {
+    // Every scan of a changed table reads the keys, which are unique and never used to skip rows.
+    let key = || column_name(None).into();
+    WriterProperties::builder()
+        .set_compression(Compression::LZ4_RAW)
+        .set_max_row_group_row_count(Some(COLUMNAR_GROUP_ROWS))
+        .set_column_compression(key(), Compression::UNCOMPRESSED)
+        .set_column_dictionary_enabled(key(), false)
+        .set_column_statistics_enabled(key(), EnabledStatistics::None)
+        .build()
+}
+
 fn column_name(slot: Option<usize>) -> String {
     slot.map_or("key".to_owned(), |slot| format!("slot{slot}"))
 }
@@ -248,7 +266,7 @@ fn by_slot(output: &ScanOutput) -> ScanOutput {
 impl MaskedFile {
     /// Returns the keys of the masked rows, in order.
     pub(crate) fn changed_keys(&self) -> Vec<Bytes> {
-        let mut keys: Vec<_> = self.changed.iter().cloned().collect();
+        let mut keys: Vec<_> = self.changed.iter().map(|key| Bytes::from(&key[..])).collect();
         keys.sort_unstable();
         keys
     }

@@ -147,7 +147,10 @@ impl CopyFormat {
     /// Returns the length of the first field of `text` and its value, which is in `buffer` if it had to be decoded.
     fn field<'a>(&self, text: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<(usize, &'a [u8])> {
         let special = self.quoting.map_or(b'\\', |(quote, _)| quote);
-        let mut at = memchr::memchr2(self.delimiter, special, text).unwrap_or(text.len());
+        // Most fields are so short that a call of `memchr2` costs more than a loop.
+        let short = text.iter().take(16).position(|it| *it == self.delimiter || *it == special);
+        let long = || Some(16 + memchr::memchr2(self.delimiter, special, text.get(16..)?)?);
+        let mut at = short.or_else(long).unwrap_or(text.len());
         if text.get(at) != Some(&special) {
             return Some((at, &text[..at]));
         }

@@ -20,9 +20,9 @@ use crate::catalog::{Privilege, Table};
 use crate::columnar::Columnar;
 use crate::error::{Result, fail};
 use crate::expression::Planner;
-use crate::limits::{HISTORY_DEFAULT, PLANNERS_MAX};
+use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
 use crate::point::PlanCache;
-use crate::storage::Database;
+use crate::storage::{Database, StoreOptions};
 
 /// The database that a query server uses unless a client names another. The first `CREATE TABLE` creates it.
 pub const DEFAULT_DATABASE: &str = "pyralog";
@@ -162,7 +162,9 @@ impl Databases {
         if let Some(database) = self.opened(&name) {
             return Ok(Some(database));
         }
-        let storage = Database::open(client, log, &self.folder(), &self.runtime).await?;
+        let cache_bytes = self.settings.memory as u64 / BLOCK_CACHE_DIVISOR;
+        let options = StoreOptions { folder: self.folder(), cache_bytes };
+        let storage = Database::open(client, log, &options, &self.runtime).await?;
         let folder = &storage.follower.folder;
         let columnar = Columnar::open((!folder.is_encrypted).then(|| folder.path.join("columns")));
         let (plans, gate, relayed) = Default::default();

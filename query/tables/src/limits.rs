@@ -110,6 +110,10 @@ pub const SEQUENCE_BLOCK_MAX: i64 = 1 << 16;
 /// Rows from which a table gets a Parquet file. A smaller table is scanned in a few milliseconds without one.
 pub const COLUMNAR_ROWS_MIN: u64 = 65_536;
 
+/// The rows of a Parquet file, divided by the changes after which it is written again. A changed row costs a scan as much as
+/// several hundred unchanged ones.
+pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
+
 /// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 
@@ -119,10 +123,22 @@ pub const COLUMNAR_GROUP_ROWS: usize = 262_144;
 /// Bytes after which a row group ends. The writer holds it in memory.
 pub const COLUMNAR_GROUP_BYTES: usize = 64 << 20;
 
-/// Bytes of the LSM tree's block cache.
-pub const BLOCK_CACHE_BYTES: u64 = 128 << 20;
+/// The memory limit of a query, divided by the size of a database's block cache. The default limit gives 128 MiB.
+pub const BLOCK_CACHE_DIVISOR: u64 = 8;
 
-/// Bytes of a memtable of the LSM tree. A process that starts replays up to this much of the journal.
+/// Bytes of the LSM tree's journals that a process leaves to the next one, which replays them in a few milliseconds.
+pub const JOURNAL_BYTES_MAX: u64 = 1 << 20;
+
+/// Records by which a local copy may be behind another before it is replaced with a clone. Applying them takes about 0.1 s.
+pub const CLONE_LAG_RECORDS: u64 = 30_000;
+
+/// Seconds by which a local copy may be older than another. After [`HISTORY_DEFAULT`], it could need a rebuild.
+pub const CLONE_AGE_SECONDS: i64 = 600;
+
+/// Attempts to clone a local copy. One fails only if it coincides with the end of a flush or compaction.
+pub const CLONE_ATTEMPTS: usize = 3;
+
+/// Bytes of a memtable of the LSM tree.
 pub const MEMTABLE_BYTES: u64 = 16 << 20;
 
 /// Threads that flush and compact an LSM tree. With only two, one spins while the other compacts.

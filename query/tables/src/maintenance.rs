@@ -1,5 +1,6 @@
 //! Background work: relays change feeds, and removes dropped tables, expired keys and old history.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pyralog_engine::failure::Failure;
@@ -12,8 +13,16 @@ use crate::databases::{Databases, LOG_PREFIX, OpenDatabase};
 use crate::error::{Result, is_conflict};
 use crate::feed;
 use crate::limits::{RELAY_PAUSE, SWEEP_KEYS, SWEEP_PAUSE, TRANSACTION_TIME_MAX};
-use crate::storage::{Isolation, Transaction};
+use crate::storage::{Isolation, Snapshot, Transaction};
 use crate::writer::Writer;
+
+/// The dropped tables and indexes whose keys a sweep deletes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DroppedTables {
+    All,
+    /// Those that were dropped before the history began. Deleting a key earlier frees no space, because it moves to the history.
+    Expired,
+}
 
 impl Databases {
     /// Maintains all databases of the cluster until the future is dropped. Several processes may do so at once. `warn`
@@ -38,7 +47,7 @@ impl Databases {
             loop {
                 self.open_all().await.ok(); // Statements report why a database cannot be opened.
                 for database in self.open.read(Clone::clone).values() {
-                    Box::pin(self.sweep(database))
+                    Box::pin(self.clean(database, DroppedTables::Expired))
                         .await
                         .unwrap_or_else(|failure| report(database, failure));
                 }
@@ -57,7 +66,7 @@ impl Databases {
         self.open.change(|all| open = std::mem::take(all));
         for database in open.values() {
             database.relay().await?;
-            database.storage.follower.flush().await?;
+            database.storage.follower.close().await?;
         }
         Ok(())
     }
@@ -104,6 +113,10 @@ impl Databases {
 
     /// Removes what a database no longer needs.
     pub(crate) async fn sweep(&self, database: &OpenDatabase) -> Result<()> {
+        self.clean(database, DroppedTables::All).await
+    }
+
+    async fn clean(&self, database: &OpenDatabase, dropped: DroppedTables) -> Result<()> {
         let (storage, planner) = (&database.storage, self.planner(&"UTC".into())?);
         let (latest, kept) = (
             storage.follower.snapshot().await?,
@@ -115,29 +128,12 @@ impl Databases {
         let horizon = latest.offset_at(oldest_us.try_into().unwrap_or(0))?.unwrap_or(0);
         database.columnar.keep_current(&latest, horizon);
         storage.follower.forget(horizon).await?;
-        for id in latest.scan(StorageId::GARBAGE.range()).collect::<Result<Vec<_>>>()? {
-            let (marker, mut rest) = (
-                id.0,
-                StorageId::of(&id.1)
-                    .map(|id| latest.scan(id.range()))
-                    .into_iter()
-                    .flatten()
-                    .peekable(),
-            );
-            let mut is_done = false;
-            while !is_done {
-                let mut transaction = storage.begin(Isolation::Snapshot).await?;
-                if transaction.peek(&marker)?.is_none() {
-                    break;
-                }
-                rest.by_ref()
-                    .take(SWEEP_KEYS)
-                    .try_for_each(|entry| transaction.delete(&entry?.0))?;
-                is_done = rest.peek().is_none();
-                if is_done {
-                    transaction.delete(&marker)?;
-                }
-                storage.commit(transaction).await?;
+        storage.follower.flush().await?;
+        let recent =
+            latest.changes(StorageId::GARBAGE, horizon).collect::<Result<BTreeSet<_>>>()?;
+        for (marker, id) in latest.scan(StorageId::GARBAGE.range()).collect::<Result<Vec<_>>>()? {
+            if dropped == DroppedTables::All || !recent.contains(&marker) {
+                database.delete_keys(&latest, &marker, StorageId::of(&id)).await?;
             }
         }
         for table in latest.catalog.tables.values().filter(|table| table.model == Model::Keyspace) {
@@ -164,6 +160,27 @@ impl Databases {
 }
 
 impl OpenDatabase {
+    /// Deletes the keys of a dropped table or index, and then its marker.
+    async fn delete_keys(
+        &self,
+        latest: &Snapshot,
+        marker: &[u8],
+        id: Option<StorageId>,
+    ) -> Result<()> {
+        let mut rest = id.map(|id| latest.scan(id.range())).into_iter().flatten().peekable();
+        loop {
+            let mut transaction = self.storage.begin(Isolation::Snapshot).await?;
+            if transaction.peek(marker)?.is_none() {
+                return Ok(());
+            }
+            rest.by_ref().take(SWEEP_KEYS).try_for_each(|entry| transaction.delete(&entry?.0))?;
+            if rest.peek().is_none() {
+                transaction.delete(marker)?;
+            }
+            self.storage.commit(transaction).await?;
+        }
+    }
+
     async fn relay(&self) -> Result<()> {
         let mut position = self.relayed.lock().await;
         let latest = self.storage.follower.latest();

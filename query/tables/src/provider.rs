@@ -125,10 +125,13 @@ impl TableScan {
         {
             bounds.narrow(slot, bound);
         }
-        let (access, file) = (bounds.access(table), database.columnar.find(self)?);
+        let access = bounds.access(table);
         let rows_min = usize::try_from(COLUMNAR_ROWS_MIN).unwrap_or(usize::MAX);
         let is_wide = |access: &Access| access.peek(transaction, table).nth(rows_min).is_some();
-        if let Some(file) = file.filter(|_| access.as_ref().is_none_or(is_wide)) {
+        if database.columnar.has_file(table.primary().id)
+            && access.as_ref().is_none_or(is_wide)
+            && let Some(file) = database.columnar.find(self)?
+        {
             if transaction.isolation == Isolation::Serializable {
                 Access::all(table).guard(transaction);
             }

@@ -123,17 +123,21 @@ impl Cells {
         values: impl Iterator<Item = Option<T>>,
         push: impl Fn(&mut Vec<u8>, T),
     ) -> Self {
-        let mut cells = Self { bytes: Vec::new(), bounds: vec![0] };
+        let count = values.size_hint().0;
+        let mut cells =
+            Self { bytes: Vec::with_capacity(8 * count), bounds: Vec::with_capacity(count + 1) };
+        cells.bounds.push(0);
         for value in values {
             match value {
                 Some(value) => push(&mut cells.bytes, value),
-                None => cells.bytes.extend(NULL),
+                None => cells.bytes.extend_from_slice(NULL),
             }
             cells.bounds.push(cells.bytes.len());
         }
         cells
     }
 
+    #[inline]
     pub(crate) fn get(&self, row: usize) -> &[u8] {
         &self.bytes[self.bounds[row]..self.bounds[row + 1]]
     }

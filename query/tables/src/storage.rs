@@ -2,6 +2,7 @@
 
 mod commit;
 mod database;
+mod folder;
 mod ingest;
 mod loader;
 mod read_set;
@@ -12,6 +13,7 @@ mod tree;
 mod write_set;
 
 pub(crate) use database::Database;
+pub(crate) use folder::StoreOptions;
 pub(crate) use loader::Loader;
 pub(crate) use store::Snapshot;
 pub use transaction::Isolation;

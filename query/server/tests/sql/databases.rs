@@ -9,7 +9,7 @@ use crate::server::Served;
 
 pub(crate) struct Shop {
     served: Served,
-    cache: TempDir,
+    pub(crate) cache: TempDir,
     _data: TempDir,
 }
 
@@ -22,18 +22,23 @@ impl Shop {
         shop
     }
 
-    /// Returns the output as CSV, or the error message.
-    pub(crate) fn run(&self, sql: &str) -> Result<String, String> {
+    pub(crate) fn command(&self, sql: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.env_clear().env("XDG_CACHE_HOME", self.cache.path());
         let options = ["--server", &self.served.address(), "--database", "shop", "--format", "csv"];
-        let output = command.arg(sql).args(options).output().unwrap();
+        command.arg(sql).args(options);
+        command
+    }
+
+    /// Returns the output as CSV, or the error message.
+    pub(crate) fn run(&self, sql: &str) -> Result<String, String> {
+        let output = self.command(sql).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
     #[track_caller]
-    fn check(&self, sql: &str, ending: &str) {
+    pub(crate) fn check(&self, sql: &str, ending: &str) {
         let output = self.run(sql).unwrap();
         assert!(output.ends_with(ending), "{output}");
     }

@@ -10,6 +10,7 @@ mod export;
 mod files;
 mod http;
 mod inference;
+mod loads;
 mod manual;
 mod materialized;
 mod parsers;

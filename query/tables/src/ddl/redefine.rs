@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Ddl;
 use crate::access::Access;
-use crate::catalog::{Column, Fill, Index, Table};
+use crate::catalog::{Column, Fill, Index, Table, push_cells};
 use crate::cell::StorageId;
 use crate::column_type::ColumnType;
 use crate::error::{Result, fail};
@@ -25,9 +25,13 @@ impl Ddl<'_> {
     ) -> Result<Arc<Table>> {
         self.add_internals(&mut table)?;
         let added = old.map_or(&[][..], |old| &table.columns[old.columns.len()..]);
-        let rewrites = !converted.is_empty()
-            || table.primary().id == StorageId::CATALOG
-            || added.iter().any(|it| it.fill != Fill::Null);
+        let changes_rows = !converted.is_empty() || added.iter().any(|it| it.fill != Fill::Null);
+        if let Some(old) = old.filter(|_| !changes_rows && table.primary().id == StorageId::CATALOG)
+            && self.has_keys_of(old, &table.primary().slots)?
+        {
+            table.indexes[0].id = old.primary().id;
+        }
+        let rewrites = changes_rows || table.primary().id == StorageId::CATALOG;
         for index in
             table.indexes.iter_mut().filter(|index| rewrites || index.id == StorageId::CATALOG)
         {
@@ -58,6 +62,20 @@ impl Ddl<'_> {
             self.validate(&Table { foreign_keys: Vec::new(), ..(**child).clone() }, child)?;
         }
         Ok(table)
+    }
+
+    /// Returns whether every row is stored under the values of these columns. That is so if a table without a primary key was
+    /// loaded with the values 1, 2, 3 and so on, which equal its row ids.
+    fn has_keys_of(&self, table: &Arc<Table>, slots: &[usize]) -> Result<bool> {
+        let mut cells = Vec::new();
+        for entry in Access::all(table).read(self.transaction, table, Isolation::Serializable) {
+            let (key, row) = entry?;
+            cells.clear();
+            if !push_cells(&mut cells, &row, slots) || key[StorageId::BYTES..] != cells {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Adds the row ids of a table without a primary key, and an index for each foreign key. Removes the internal columns and
@@ -139,7 +157,9 @@ impl Ddl<'_> {
             .filter(|index| old.indexes.iter().all(|it| it.id != index.id))
             .collect();
         let is_new_required = |(slot, column): (usize, &Column)| {
-            column.is_required && old.columns.get(slot).is_none_or(|it| !it.is_required)
+            column.is_required
+                && !table.primary().slots.contains(&slot)
+                && old.columns.get(slot).is_none_or(|it| !it.is_required)
         };
         let has_checks = table.checks.len() > old.checks.len()
             || table.columns.iter().enumerate().any(is_new_required);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +13,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::commit::{CommitRequest, Committer};
-use super::store::{COMMIT_KEY, Continuity, Snapshot, Store, StoreFolder};
+use super::folder::{StoreFolder, StoreOptions};
+use super::store::{COMMIT_KEY, Continuity, Snapshot, Store};
 use super::transaction::{Isolation, Transaction};
 use super::tree::Cipher;
 use crate::cell::{self, Bytes, StorageId};
@@ -117,6 +117,11 @@ impl Follower {
         self.store.lock().await.0.persist()
     }
 
+    /// Prepares the store for the end of the process.
+    pub(crate) async fn close(&self) -> Result<()> {
+        self.store.lock().await.0.close()
+    }
+
     /// Removes the history before `horizon`.
     pub(crate) async fn forget(&self, horizon: u64) -> Result<()> {
         loop {
@@ -129,18 +134,18 @@ impl Follower {
 }
 
 impl Database {
-    /// Opens the database in `log`, with its files below `folder`, and catches up. Its commits run on `runtime`.
+    /// Opens the database in `log`, and catches up. Its commits run on `runtime`.
     pub(crate) async fn open(
         client: Client,
         log: String,
-        folder: &Path,
+        options: &StoreOptions,
         runtime: &Handle,
     ) -> Result<Self> {
         let transport = StateLog::open(&client, &log).await?;
         let id = pyralog_state::Transport::log(&transport);
         let cipher = client.wrapped_key(&log, id).await?.map(|_| Cipher::random()).transpose()?;
-        let folder = folder.join(format!("{:x}-{id}", client.server().cluster));
-        let store = run_blocking(|| Store::open(&folder, cipher))?;
+        let folder = options.folder.join(format!("{:x}-{id}", client.server().cluster));
+        let store = run_blocking(|| Store::open(&folder, options.cache_bytes, cipher))?;
         let follower = Arc::new(Follower {
             client,
             log,

@@ -172,9 +172,10 @@ pub(super) fn check_transaction_size(bytes: u64) -> Result<()> {
 }
 
 pub(super) fn push_entry(block: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-    let [a, b] = u16::try_from(key.len()).expect("`KEY_BYTES_MAX` limits keys").to_le_bytes();
-    let [c, d, e, f] = u32::try_from(value.len()).expect("a batch limits values").to_le_bytes();
-    block.extend_from_slice(&[a, b, c, d, e, f]);
+    let key_len = u16::try_from(key.len()).expect("`KEY_BYTES_MAX` limits keys");
+    let value_len = u32::try_from(value.len()).expect("a batch limits values");
+    block.extend_from_slice(&key_len.to_le_bytes());
+    block.extend_from_slice(&value_len.to_le_bytes());
     block.extend_from_slice(key);
     block.extend_from_slice(value);
 }

@@ -9,22 +9,21 @@
 //! keys from its value on, none of which existed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use pyralog_engine::bridge::run_blocking;
 
+use super::folder::StoreFolder;
 use super::ingest::{StagedChanges, ingest};
 use super::run::{self, RunWriter, SpillFile};
 use super::transaction::Entries;
 use super::tree::{Cipher, Tree, TreeBatch, TreeVersion};
 use crate::catalog::Catalog;
 use crate::cell::{self, Bytes, KeyRange, StorageId};
-use crate::error::{Result, fail, storage, too_large};
+use crate::error::{Result, fail, storage};
 use crate::limits::{
-    BATCH_BYTES, BLOCK_CACHE_BYTES, INGEST_BYTES_MIN, KEY_BYTES_MAX, STORES_MAX, SWEEP_KEYS,
+    BATCH_BYTES, CLONE_ATTEMPTS, CLONE_LAG_RECORDS, INGEST_BYTES_MIN, KEY_BYTES_MAX, SWEEP_KEYS,
     TREE_THREADS,
 };
 
@@ -84,6 +83,8 @@ pub(super) struct Store {
     /// The catalog, unless it has changed since it was loaded.
     catalog: Option<Arc<Catalog>>,
     pub(super) folder: Arc<StoreFolder>,
+    /// The offset that other processes know this store to have reached.
+    advertised: u64,
 }
 
 enum Pending {
@@ -107,13 +108,6 @@ pub(crate) enum Undo {
     Restore(Bytes, Bytes),
     /// Deletes all keys within a range.
     Clear(KeyRange),
-}
-
-/// The locked directory of a store.
-pub(crate) struct StoreFolder {
-    pub(crate) path: PathBuf,
-    pub(crate) is_encrypted: bool,
-    _lock: File,
 }
 
 /// Whether a record continues what the store has applied.
@@ -170,44 +164,28 @@ impl Progress {
     }
 }
 
-impl StoreFolder {
-    /// Locks the first subdirectory of `parent` that no other process uses.
-    fn lock(parent: &Path, is_encrypted: bool) -> Result<Self> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(storage)?;
-        for number in 0..STORES_MAX {
-            let lock = File::create(parent.join(format!("{number}.lock"))).map_err(storage)?;
-            if lock.try_lock().is_ok() {
-                return Ok(Self {
-                    path: parent.join(number.to_string()),
-                    is_encrypted,
-                    _lock: lock,
-                });
+impl Store {
+    /// Opens a store below `parent`. Files that cannot be read are replaced with a clone of another store, or an empty one.
+    pub(super) fn open(parent: &Path, cache_bytes: u64, cipher: Option<Cipher>) -> Result<Self> {
+        let folder = Arc::new(StoreFolder::lock(parent, cipher.is_some())?);
+        for _ in (0..CLONE_ATTEMPTS).filter(|_| cipher.is_none()) {
+            let cloned = folder.better_copy().map_or(Ok(()), |other| folder.replace_with(&other));
+            match cloned.and_then(|()| Self::open_in(&folder, cache_bytes, None)) {
+                Ok(store) => return Ok(store),
+                Err(_) => folder.clear(),
             }
         }
-        Err(too_large(format!("{STORES_MAX} processes on this host have the database open")))
-    }
-
-    fn clear(&self) {
-        fs::remove_dir_all(&self.path).ok(); // If files remain, opening them fails.
-    }
-}
-
-impl Store {
-    /// Opens a store below `parent`. Files that cannot be read are replaced with an empty store.
-    pub(super) fn open(parent: &Path, cipher: Option<Cipher>) -> Result<Self> {
-        let folder = Arc::new(StoreFolder::lock(parent, cipher.is_some())?);
-        if cipher.is_none()
-            && let Ok(store) = Self::open_in(&folder, None)
-        {
-            return Ok(store);
-        }
         folder.clear();
-        Self::open_in(&folder, cipher.map(Arc::new))
+        Self::open_in(&folder, cache_bytes, cipher.map(Arc::new))
     }
 
-    fn open_in(folder: &Arc<StoreFolder>, cipher: Option<Arc<Cipher>>) -> Result<Self> {
-        let builder = fjall::Database::builder(folder.path.join("lsm"))
-            .cache_size(BLOCK_CACHE_BYTES)
+    fn open_in(
+        folder: &Arc<StoreFolder>,
+        cache_bytes: u64,
+        cipher: Option<Arc<Cipher>>,
+    ) -> Result<Self> {
+        let builder = fjall::Database::builder(folder.tree_path())
+            .cache_size(cache_bytes)
             .worker_threads(TREE_THREADS)
             .manual_journal_persist(true)
             .journal_compression(fjall::CompressionType::None)
@@ -223,8 +201,16 @@ impl Store {
         let tree =
             Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), &folder.path, cipher)?;
         let progress = Progress::read(&tree)?;
-        let (pending, ascending, catalog) = Default::default();
-        Ok(Self { tree, progress, pending, ascending, catalog, folder: Arc::clone(folder) })
+        let (pending, ascending, catalog, advertised) = Default::default();
+        Ok(Self {
+            tree,
+            progress,
+            pending,
+            ascending,
+            catalog,
+            folder: Arc::clone(folder),
+            advertised,
+        })
     }
 
     /// Discards all content. Existing snapshots stay readable, but their transactions cannot commit.
@@ -369,6 +355,9 @@ impl Store {
         if !std::mem::replace(&mut self.progress.has_caught_up, true) {
             self.flush()?;
         }
+        if end.abs_diff(self.advertised) > CLONE_LAG_RECORDS / 2 {
+            self.persist()?;
+        }
         let version = self.tree.version();
         let catalog = match &self.catalog {
             Some(catalog) => catalog,
@@ -380,8 +369,28 @@ impl Store {
         Ok(Snapshot { version, offset: end, horizon, commit, catalog: Arc::clone(catalog) })
     }
 
-    pub(super) fn persist(&self) -> Result<()> {
-        self.tree.persist()
+    /// Writes the buffers to the files, so that other processes need not read those records again.
+    pub(super) fn persist(&mut self) -> Result<()> {
+        self.tree.persist()?;
+        if !self.folder.is_encrypted {
+            self.advertised = self.progress.next;
+            self.folder.advertise(self.advertised);
+        }
+        Ok(())
+    }
+
+    /// Prepares for the end of the process, so that the next one starts quickly.
+    pub(super) fn close(&mut self) -> Result<()> {
+        if self.folder.is_encrypted {
+            return Ok(());
+        }
+        // Dropping the tree would wait for a running compaction, which can take minutes. The lock must last as long.
+        std::mem::forget((self.tree.clone(), Arc::clone(&self.folder)));
+        self.persist()?;
+        if self.folder.has_long_journal() && run_blocking(|| self.tree.flush())? {
+            self.folder.truncate_journals()?;
+        }
+        Ok(())
     }
 
     /// Removes some of the undo entries before `horizon`. Returns whether more remain.

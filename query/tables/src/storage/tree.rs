@@ -154,6 +154,12 @@ impl Tree {
         self.files.persist(fjall::PersistMode::Buffer).map_err(storage)
     }
 
+    /// Writes the memtable to a file. Returns whether all changes are in such files.
+    pub(super) fn flush(&self) -> Result<bool> {
+        self.keyspace.rotate_memtable_and_wait().map_err(storage)?;
+        Ok(self.keyspace.sealed_memtable_count() == 0)
+    }
+
     pub(super) fn name(&self) -> &str {
         self.keyspace.name()
     }

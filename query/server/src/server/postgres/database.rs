@@ -24,6 +24,18 @@ struct ClientData<'a> {
 }
 
 impl ClientData<'_> {
+    /// Appends the complete `CopyData` messages that are already buffered. Many clients send one for each row.
+    fn with_buffered(&mut self, mut data: Vec<u8>) -> Vec<u8> {
+        while let Some(([b'd', length @ ..], _)) = self.stream.buffer().split_first_chunk::<5>()
+            && let end = 1 + u32::from_be_bytes(*length) as usize
+            && let Some(body) = self.stream.buffer().get(5..end)
+        {
+            data.extend_from_slice(body);
+            self.stream.consume(end);
+        }
+        data
+    }
+
     fn checked<T>(&mut self, result: std::io::Result<T>) -> Result<T, Failure> {
         result.map_err(|error| Failure::new(Status::Failure, self.broken.insert(error).to_string()))
     }
@@ -47,7 +59,7 @@ impl CopyInput for ClientData<'_> {
             }
             .await;
             match self.checked(read)? {
-                (b'd', data) => return Ok(Some(data.into())),
+                (b'd', data) => return Ok(Some(self.with_buffered(data.into()))),
                 (b'c', _) => return Ok(None),
                 (b'H' | b'S', _) => {}
                 _ => {
