@@ -40,10 +40,11 @@ fn a_shuffled_load_is_the_same_in_the_writer_in_a_clone_and_after_a_rebuild() {
     let before = end_offset(&shop);
     copy(&shop, &rows(20_000)).unwrap();
     let loaded = end_offset(&shop);
-    shop.run("UPDATE t SET code = -code WHERE id >= 10000; DELETE FROM t WHERE id = 7").unwrap();
+    shop.run("UPDATE t SET code = -1 - code WHERE id >= 10000; DELETE FROM t WHERE id = 7")
+        .unwrap();
     let check = |shop: &Shop| {
-        shop.check(TOTALS, "20000,199989992,99980006\n");
-        shop.check("SELECT id FROM t WHERE code IN (-1234567, 1, -2, 19993)", "id\n19998\n");
+        shop.check(TOTALS, "20000,199989992,99970006\n");
+        shop.check("SELECT id FROM t WHERE code IN (1, -2, 19993)", "id\n19999\n");
         shop.check(&format!("{TOTALS} AS OF {before}"), "\n1,-1,-1\n");
         shop.check(&format!("{TOTALS} AS OF {loaded}"), "20001,199989999,200009999\n");
     };
