@@ -153,6 +153,9 @@ fn decimal(text: &str) -> Option<ScalarValue> {
 
 /// Translates a `PostgreSQL` expression that the engine lacks. It does not descend into operands.
 pub(crate) fn adapt_expression(expr: &mut Expr) {
+    if let Some(expanded) = crate::row_comparison::expand(expr) {
+        *expr = expanded;
+    }
     match expr {
         Expr::Cast { expr: operand, data_type: SqlType::Uuid, .. } => {
             *expr = call(uuid::CAST, vec![(**operand).clone()]);

@@ -32,6 +32,7 @@ mod maintenance;
 mod point;
 mod provider;
 mod rewrite;
+mod row_comparison;
 mod rows;
 mod rules;
 mod shared_read;

@@ -26,6 +26,18 @@ pub const CHANGE_OVERHEAD_BYTES: u64 = 48;
 /// Bytes of changes that a transaction keeps in memory. Further changes spill to disk.
 pub const BUFFERED_BYTES_MAX: u64 = 32 << 20;
 
+/// Bytes after which a block of spilled changes ends. A lookup reads and searches one in a few microseconds.
+pub const RUN_BLOCK_BYTES: usize = 16 << 10;
+
+/// Rows from which a statement sorts its new rows instead of inserting each. Sorting needs a temporary file.
+pub const LOAD_ROWS_MIN: usize = 1024;
+
+/// Bytes of ascending changes after which the store writes the following ones directly to a file. That needs several syncs.
+pub const INGEST_BYTES_MIN: usize = 1 << 20;
+
+/// Bytes by which the local ingestion of a large commit may lag behind its appends, which have 1 MiB each.
+pub const STAGED_BYTES_MAX: u32 = 8 << 20;
+
 /// Bytes of changes in a transaction. The log must receive them within [`LARGE_COMMIT_TIME_MAX`], which needs 75 MB/s.
 pub const TRANSACTION_BYTES_MAX: u64 = 64 << 30;
 
@@ -98,6 +110,10 @@ pub const SEQUENCE_BLOCK_MAX: i64 = 1 << 16;
 /// Rows from which a table gets a Parquet file. A smaller table is scanned in a few milliseconds without one.
 pub const COLUMNAR_ROWS_MIN: u64 = 65_536;
 
+/// The rows of a Parquet file, divided by the changes after which it is written again. A changed row costs a scan as much as
+/// several hundred unchanged ones.
+pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
+
 /// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 
@@ -107,11 +123,26 @@ pub const COLUMNAR_GROUP_ROWS: usize = 262_144;
 /// Bytes after which a row group ends. The writer holds it in memory.
 pub const COLUMNAR_GROUP_BYTES: usize = 64 << 20;
 
-/// Bytes of the LSM tree's block cache.
-pub const BLOCK_CACHE_BYTES: u64 = 128 << 20;
+/// The memory limit of a query, divided by the size of a database's block cache. The default limit gives 128 MiB.
+pub const BLOCK_CACHE_DIVISOR: u64 = 8;
 
-/// Bytes of a memtable of the LSM tree. A process that starts replays up to this much of the journal.
+/// Bytes of the LSM tree's journals that a process leaves to the next one, which replays them in a few milliseconds.
+pub const JOURNAL_BYTES_MAX: u64 = 1 << 20;
+
+/// Records by which a local copy may be behind another before it is replaced with a clone. Applying them takes about 0.1 s.
+pub const CLONE_LAG_RECORDS: u64 = 30_000;
+
+/// Seconds by which a local copy may be older than another. After [`HISTORY_DEFAULT`], it could need a rebuild.
+pub const CLONE_AGE_SECONDS: i64 = 600;
+
+/// Attempts to clone a local copy. One fails only if it coincides with the end of a flush or compaction.
+pub const CLONE_ATTEMPTS: usize = 3;
+
+/// Bytes of a memtable of the LSM tree.
 pub const MEMTABLE_BYTES: u64 = 16 << 20;
+
+/// Threads that flush and compact an LSM tree. With only two, one spins while the other compacts.
+pub const TREE_THREADS: usize = 4;
 
 /// Processes on one host that can have a database open. Each has its own copy of the LSM tree.
 pub const STORES_MAX: usize = 64;

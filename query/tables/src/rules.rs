@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::logical_expr::Expr as Logical;
 
 use crate::catalog::{Fill, Table};
 use crate::cell::{self, Bytes, NULL};
+use crate::column_type::ColumnType;
 use crate::dialect::parse_expression;
 use crate::error::{Result, fail};
 use crate::expression::{Expression, Inputs, Planner, Scope};
@@ -51,6 +55,10 @@ impl Table {
                             format!("{sql} must depend only on columns that are not generated"),
                         ));
                     }
+                    if self.uses_time_zone(&fill) {
+                        let text = format!("{sql} may depend on the time zone of the session");
+                        return Err(fail("42P17", text));
+                    }
                     fill
                 }
                 _ => return Ok(None),
@@ -62,6 +70,24 @@ impl Table {
         let rules = Arc::new(RowRules { time_zone: Arc::clone(&planner.time_zone), fills, checks });
         self.rules.change(|known| *known = Some(Arc::clone(&rules)));
         Ok(rules)
+    }
+
+    /// Returns whether an expression computes a `timestamptz`, or uses one for more than a test for null.
+    fn uses_time_zone(&self, expression: &Expression) -> bool {
+        let is_zoned = |slot: usize| self.columns[slot].column_type == ColumnType::TimestampTz;
+        let mut is_used = matches!(expression.field.data_type(), DataType::Timestamp(_, Some(_)));
+        let visit = |node: &Logical| {
+            match node {
+                Logical::IsNull(it) | Logical::IsNotNull(it) if it.try_as_col().is_some() => {
+                    return Ok(TreeNodeRecursion::Jump);
+                }
+                Logical::Column(it) => is_used |= self.find_slot(&it.name).is_some_and(is_zoned),
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        };
+        let visited = expression.logical.as_ref().map(|it| it.apply(visit));
+        is_used || matches!(visited, Some(Err(_)))
     }
 
     /// Describes some columns of a row for an error message, as in `(id, name)=(1, Ada)`.

@@ -2,7 +2,11 @@
 
 mod commit;
 mod database;
+mod folder;
+mod ingest;
+mod loader;
 mod read_set;
+mod run;
 mod screen;
 mod store;
 mod transaction;
@@ -10,6 +14,8 @@ mod tree;
 mod write_set;
 
 pub(crate) use database::Database;
+pub(crate) use folder::StoreOptions;
+pub(crate) use loader::Loader;
 pub(crate) use store::Snapshot;
 pub use transaction::Isolation;
 pub(crate) use transaction::{Entries, Transaction};

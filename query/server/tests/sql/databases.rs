@@ -38,12 +38,17 @@ impl Shop {
         Program::start_with(&self.served, &["--postgres", "127.0.0.1:0"], &variables)
     }
 
-    /// Returns the output as CSV, or the error message.
-    pub(crate) fn run(&self, sql: &str) -> Result<String, String> {
+    pub(crate) fn command(&self, sql: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.env_clear().env("XDG_CACHE_HOME", self.cache.path());
         let options = ["--server", &self.served.address(), "--database", "shop", "--format", "csv"];
-        let output = command.arg(sql).args(options).output().unwrap();
+        command.arg(sql).args(options);
+        command
+    }
+
+    /// Returns the output as CSV, or the error message.
+    pub(crate) fn run(&self, sql: &str) -> Result<String, String> {
+        let output = self.command(sql).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
@@ -253,4 +258,36 @@ fn json_rpc_has_transactions() {
     }
     drop(clients);
     shop.check("SELECT * FROM t", "id,n\n1,12\n");
+}
+
+#[test]
+fn a_null_makes_a_comparison_of_rows_null_unless_another_element_decides_it() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, s TEXT);
+         INSERT INTO t VALUES (1, NULL, 'x'), (2, 2, NULL), (3, 1, 'x'), (4, 3, NULL)",
+    );
+    for (condition, ids) in [
+        ("(a, s) < (2, 'b')", "3\n"),
+        ("(a, s, id) >= (1, 'x', 3)", "2\n3\n4\n"),
+        ("(a, s) <> (2, 'x')", "3\n4\n"),
+        ("(a, s) NOT IN ((1, 'x'), (2, 'y'))", "4\n"),
+    ] {
+        shop.check(
+            &format!("SELECT id FROM t WHERE {condition} ORDER BY id"),
+            &format!("id\n{ids}"),
+        );
+    }
+    shop.check("SELECT x.id FROM t x JOIN t y ON (x.a, x.s) = (y.a, y.s)", "id\n3\n");
+    shop.run("DELETE FROM t WHERE (a, s) < (2, 'b')").unwrap();
+    shop.check("SELECT id FROM t ORDER BY id", "id\n1\n2\n4\n");
+}
+
+#[test]
+fn an_index_cannot_depend_on_the_time_zone() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, z TIMESTAMPTZ, s TEXT)");
+    for key in ["z::date", "s::timestamptz"] {
+        let error = shop.run(&format!("CREATE INDEX ON t (({key}))")).unwrap_err();
+        assert!(error.contains("time zone"), "{error}");
+    }
+    shop.run("CREATE INDEX ON t (z); CREATE UNIQUE INDEX ON t (s) WHERE z IS NULL").unwrap();
 }

@@ -12,6 +12,7 @@ mod files;
 mod grants;
 mod http;
 mod inference;
+mod loads;
 mod manual;
 mod materialized;
 mod parsers;
