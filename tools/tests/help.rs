@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 104] = [
+const COMMANDS: [&str; 105] = [
     "",
     "serve",
     "log",
@@ -21,6 +21,7 @@ const COMMANDS: [&str; 104] = [
     "produce",
     "consume",
     "sql",
+    "example",
     "kv",
     "kv create",
     "kv alter",

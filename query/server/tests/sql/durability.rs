@@ -89,7 +89,12 @@ fn an_encrypted_database_leaves_no_plain_text_in_files() {
         rpc.sql("BEGIN");
         let load = "INSERT INTO big SELECT 'tangerine' || value, repeat('tangerine', 4000) FROM range(1000)";
         assert_eq!(rpc.sql(load), json!([[1000]]));
-        assert_eq!(contains(shop.cache.path(), "tangerine"), is_plain);
+        // A spill file has no name, so only the server's descriptor leads to it.
+        let open = std::fs::read_dir(format!("/proc/{}/fd", program.child.id())).unwrap();
+        let mut cached = open.map(|entry| entry.unwrap().path()).filter(|descriptor| {
+            descriptor.read_link().is_ok_and(|file| file.starts_with(shop.cache.path()))
+        });
+        assert_eq!(cached.any(|file| contains(&file, "tangerine")), is_plain);
         assert_eq!(rpc.sql("COMMIT"), json!([]));
         rpc.sql("ANALYZE t");
         drop(program);

@@ -15,7 +15,7 @@ pub(crate) const ENDLESS: &str =
 
 /// `pyralog sql --serve`, which ends with the test.
 pub(crate) struct Program {
-    child: Child,
+    pub(crate) child: Child,
     output: BufReader<ChildStdout>,
     address: String,
 }

@@ -88,7 +88,7 @@ impl Connection {
                 self.show_modes(modes, false)?;
             }
             Sql::Set(Set::SetTransaction { modes, session, .. }) => {
-                self.show_modes(modes, *session)?
+                self.show_modes(modes, *session)?;
             }
             Sql::Commit { chain, .. } | Sql::Rollback { chain, savepoint: None } => {
                 let Some(ended) = self.transaction.take() else { return Ok(tag.to_owned()) };
