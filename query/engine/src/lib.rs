@@ -51,8 +51,10 @@ pub mod statement;
 mod stores;
 mod syntax;
 mod table;
+mod to_char;
 mod usage;
 mod views;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
+pub use rules::{ExpandRowComparisons, canonical_interval, interval_length, interval_of_length};

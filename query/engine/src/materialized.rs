@@ -152,7 +152,7 @@ impl Session {
         View { definition, goal, folder }: &View,
         may_write: bool,
     ) -> Result<Arc<dyn TableProvider>, Stopped> {
-        let query = Box::pin(self.plan(definition.query.clone())).await?;
+        let query = Box::pin(self.plan(definition.query.clone(), None)).await?;
         if definition.fields.is_some() {
             return Ok(Arc::new(ViewTable::new(query, None)));
         }

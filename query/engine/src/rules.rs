@@ -5,11 +5,13 @@ mod classes;
 mod comparison;
 mod equivalence;
 mod instants;
+mod intervals;
 mod lists;
 mod nullable;
 mod overflow;
 mod parameters;
 mod regex;
+mod rows;
 mod sets;
 mod subquery;
 mod sum;
@@ -31,9 +33,11 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
+pub use intervals::{canonical_interval, interval_length, interval_of_length};
 pub(crate) use lists::RewriteListComparisons;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
+pub use rows::ExpandRowComparisons;
 pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};
 pub(crate) use sum::sum_placeholders;
 
@@ -49,6 +53,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("protect_backslash", regex::rewrite)),
         Arc::new(TypeCoercion::new()),
+        Arc::new(Rule("compare_intervals", intervals::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),

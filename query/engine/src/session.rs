@@ -50,7 +50,7 @@ use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::Views;
-pub use embedding::SchemaProbe;
+pub use embedding::{SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
@@ -173,7 +173,7 @@ impl Session {
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
         let functions = json_functions::all()
-            .chain([rules::lossless(), rules::asof_marker()])
+            .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
@@ -402,7 +402,8 @@ impl Session {
             )
         });
         let format = ExportFormat::prepare(&mut statement)?;
-        let plan = Box::pin(self.plan(statement)).await?;
+        let rewrite = self.context.state_ref().read().config().get_extension();
+        let plan = Box::pin(self.plan(statement, rewrite.as_deref())).await?;
         if !inspect(&plan)? {
             return Ok(0);
         }
@@ -494,10 +495,18 @@ impl Session {
     }
 
     /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
-    pub(crate) async fn plan(&self, mut statement: Statement) -> Result<LogicalPlan> {
+    pub(crate) async fn plan(
+        &self,
+        mut statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
         let state = self.context.state();
         visit(&mut statement, &mut rules::RewriteListComparisons);
+        visit(&mut statement, &mut rules::ExpandRowComparisons);
         visit(&mut statement, &mut rules::SeparateImplicitCasts);
+        if let Some(StatementRewrite(Some(rewrite))) = rewrite {
+            rewrite(self, &mut statement);
+        }
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {
                 Ok(plan) => return rules::correct_set_operations(plan),

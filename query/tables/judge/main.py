@@ -9,13 +9,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import dml
+import expressions
 import faults
 import hermitage
 import orm
 import speed
 from servers import start_postgres, start_pyralog
 
-JUDGES = {"dml": dml.judge, "hermitage": hermitage.judge, "faults": faults.judge, "orm": orm.judge}
+JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, orm)}
 
 
 def interrupt(*_: object) -> None:
@@ -24,14 +25,15 @@ def interrupt(*_: object) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("judges", nargs="*", default=list(JUDGES), help="dml, hermitage, faults, orm or speed")
+    parser.add_argument("judges", nargs="*", default=list(JUDGES), help=f"{', '.join(JUDGES)} or speed")
     parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
     for name, default, text in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "dml, faults: the first seed"),
+        ("seed", 1, "dml, expressions, faults: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
+        ("expressions", 400, "expressions: the number of random statements"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults: the number of kills; six include every process"),
         ("scale", 16, "speed: pgbench's scale"),

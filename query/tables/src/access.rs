@@ -49,27 +49,22 @@ pub(crate) fn equal_cell(
         ColumnType::Uuid => column_type.assign(value, time_zone)?,
         _ if source == target || source == DataType::Int64 && target.is_integer() => value,
         _ if source.is_string() && target.is_string() => cast(&value, &target).map_err(arrow)?,
-        ColumnType::Numeric(..) if source.is_string() => {
-            return equal_cell(
-                column_type,
-                ColumnType::Numeric(38, 18).assign(value, time_zone)?,
-                time_zone,
-            );
+        ColumnType::Numeric(..) | ColumnType::PlainNumeric if source.is_string() => {
+            let number = ColumnType::WIDE_NUMERIC.assign(value, time_zone)?;
+            return equal_cell(column_type, number, time_zone);
         }
         _ if source.is_string() || target == DataType::Float64 => {
             column_type.assign(value, time_zone)?
         }
         _ => {
-            let converted = column_type.assign(Arc::clone(&value), time_zone).ok();
-            let restored = |it: &ArrayRef| match ColumnType::from_arrow(&source) {
-                Ok(original @ (ColumnType::Double | ColumnType::Timestamp)) => {
-                    original.assign(Arc::clone(it), time_zone).ok()
-                }
-                _ => Some(Arc::clone(it)),
-            };
-            let is_exact = |it: &ArrayRef| {
-                restored(it).and_then(|it| cast(&it, &source).ok()).is_some_and(|it| *it == *value)
-            };
+            // A `real` is compared as a double.
+            let is_real = column_type == ColumnType::Real;
+            let original =
+                if is_real { ColumnType::Double } else { ColumnType::of_values(&source)? };
+            let value = original.convert(&value, time_zone)?;
+            let is_exact =
+                |it: &ArrayRef| original.convert(it, time_zone).is_ok_and(|it| *it == *value);
+            let converted = column_type.convert(&value, time_zone).ok();
             let Some(converted) = converted.filter(is_exact) else { return Ok(None) };
             converted
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::category::Category;
 use crate::cell::{self, Bytes, StorageId};
-use crate::column_type::{ColumnType, TYPE_KEY};
+use crate::column_type::ColumnType;
 use crate::error::{Result, fail};
 use crate::rules::RowRules;
 use crate::storage::Transaction;
@@ -299,15 +299,7 @@ impl Table {
     }
 
     pub(crate) fn field(&self, slot: usize, time_zone: &Arc<str>) -> Field {
-        let column_type = self.columns[slot].column_type;
-        let field = Field::new(self.label(slot), column_type.arrow(time_zone), true);
-        field.with_metadata(
-            column_type
-                .tag()
-                .map(|tag| (TYPE_KEY.to_owned(), tag.to_owned()))
-                .into_iter()
-                .collect(),
-        )
+        self.columns[slot].column_type.field(self.label(slot), time_zone)
     }
 
     /// Returns the columns that users see.
@@ -332,7 +324,7 @@ impl Table {
 pub(crate) fn push_cells(out: &mut Vec<u8>, row: &[u8], slots: &[usize]) -> bool {
     slots.iter().fold(true, |is_complete, slot| {
         let cell = cell::cell(row, *slot);
-        out.extend_from_slice(cell);
+        cell::push_key(out, cell);
         is_complete && cell != cell::NULL
     })
 }

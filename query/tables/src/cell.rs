@@ -1,18 +1,22 @@
 //! The encoding of values. A *cell* is one encoded value, and rows and keys are sequences of cells.
 //!
 //! Cells delimit themselves, and their byte order is the order of their values. An index key is therefore a concatenation of
-//! a row's cells, and equal values have equal bytes.
+//! a row's cells, and equal values have equal bytes. Intervals are the exception: see [`push_key`].
 //!
 //! | first byte | rest | value |
 //! |---|---|---|
 //! | `01` | | null |
 //! | `20` + n, or `20` - n if negative | the n low bytes, big-endian | an integer, which also represents all other fixed-size types |
+//! | `38` | 16 bytes of length, 4 of months, 4 of days | an interval |
 //! | `40` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` | text or binary data |
 //! | `F8` | 4 bytes | the id of a table or index; every key begins with one |
 //! | `F9` | 8 bytes | a position, such as an offset |
 
 use std::borrow::Cow;
 use std::ops::Range;
+
+use datafusion::arrow::datatypes::IntervalMonthDayNano;
+use pyralog_engine::{canonical_interval, interval_length, interval_of_length};
 
 /// Reference-counted bytes.
 pub(crate) type Bytes = fjall::Slice;
@@ -22,6 +26,7 @@ pub(crate) type KeyRange = Range<Vec<u8>>;
 
 pub(crate) const NULL: &[u8] = &[0x01];
 const ZERO: u8 = 0x20;
+const INTERVAL: u8 = 0x38;
 const TEXT: u8 = 0x40;
 const ID: u8 = 0xF8;
 const POSITION: u8 = 0xF9;
@@ -135,6 +140,29 @@ pub(crate) fn integer(cell: &[u8]) -> Option<i128> {
     Some(bytes.iter().fold(-i128::from(tag < ZERO), |value, byte| value << 8 | i128::from(*byte)))
 }
 
+pub(crate) fn push_interval(out: &mut Vec<u8>, interval: IntervalMonthDayNano) {
+    out.push(INTERVAL);
+    out.extend((interval_length(interval) ^ i128::MIN).to_be_bytes());
+    out.extend([interval.months, interval.days].into_iter().flat_map(i32::to_be_bytes));
+}
+
+/// Decodes an interval. Returns `None` for null.
+pub(crate) fn interval(cell: &[u8]) -> Option<IntervalMonthDayNano> {
+    let (length, parts) = cell.strip_prefix(&[INTERVAL])?.split_first_chunk()?;
+    let [months, days] =
+        [parts.first_chunk()?, parts.last_chunk()?].map(|it| i32::from_be_bytes(*it));
+    Some(interval_of_length(i128::from_be_bytes(*length) ^ i128::MIN, months, days))
+}
+
+/// Appends a cell to a key. Equal intervals, such as `1 day` and `24 hours`, differ in a row, but not in a key.
+#[inline]
+pub(crate) fn push_key(out: &mut Vec<u8>, cell: &[u8]) {
+    match interval(cell) {
+        Some(it) => push_interval(out, canonical_interval(interval_length(it))),
+        None => out.extend_from_slice(cell),
+    }
+}
+
 pub(crate) fn push_bytes(out: &mut Vec<u8>, mut bytes: &[u8]) {
     out.push(TEXT);
     while let Some(at) = memchr::memchr2(0, 1, bytes) {
@@ -166,6 +194,7 @@ pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
         let len = match *rest.first()? {
             0x01 => 1,
             tag @ 0x10..=0x30 => 1 + usize::from(tag.abs_diff(ZERO)),
+            INTERVAL => 25,
             TEXT => memchr::memchr(0, rest)? + 1,
             ID => 5,
             POSITION => 9,

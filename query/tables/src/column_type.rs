@@ -3,24 +3,21 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray as _, BinaryArray, StringArray, new_null_array,
-};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Float64Type, IntervalUnit, TimeUnit};
-use datafusion::arrow::util::display::array_value_to_string;
+use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
 use pyralog_formats::hex::from_hex;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, arrow, fail, unsupported};
+use crate::error::{Result, fail, unsupported};
+use crate::limits::{
+    NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE,
+};
 use crate::uuid;
 
 /// The key of the field metadata that names a column's type, where its Arrow type does not identify it.
 pub const TYPE_KEY: &str = "pyralog.type";
-
-const PRECISION_MAX: u8 = 38;
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +31,8 @@ pub enum ColumnType {
     Double,
     /// A decimal with this precision and scale.
     Numeric(u8, i8),
+    /// A decimal without a declared scale. It rejects a value that it would have to round.
+    PlainNumeric,
     Text,
     /// Text of at most this many characters.
     Varchar(u32),
@@ -49,13 +48,14 @@ pub enum ColumnType {
 }
 
 /// The types without modifiers. The first name is the one that is shown.
-const NAMES: [(ColumnType, &[&str]); 16] = [
+const NAMES: [(ColumnType, &[&str]); 17] = [
     (ColumnType::Boolean, &["boolean", "bool"]),
     (ColumnType::SmallInt, &["smallint", "int2", "smallserial", "tinyint"]),
     (ColumnType::Integer, &["integer", "int", "int4", "serial"]),
     (ColumnType::BigInt, &["bigint", "int8", "bigserial"]),
     (ColumnType::Real, &["real", "float4"]),
     (ColumnType::Double, &["double precision", "double", "float", "float8"]),
+    (ColumnType::PlainNumeric, &["numeric", "decimal"]),
     (ColumnType::Text, &["text", "varchar", "character varying", "string"]),
     (ColumnType::Bytea, &["bytea", "blob"]),
     (ColumnType::Date, &["date"]),
@@ -71,6 +71,7 @@ const NAMES: [(ColumnType, &[&str]); 16] = [
 impl fmt::Display for ColumnType {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            &Self::WIDE_NUMERIC => formatter.write_str("numeric"),
             Self::Numeric(precision, scale) => write!(formatter, "numeric({precision},{scale})"),
             Self::Varchar(length) => write!(formatter, "character varying({length})"),
             _ => formatter
@@ -80,6 +81,11 @@ impl fmt::Display for ColumnType {
 }
 
 impl ColumnType {
+    /// The type of a computed `numeric` whose scale depends on its value. No column has it.
+    pub(crate) const WIDE_NUMERIC: Self = Self::Numeric(WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE);
+    /// The `numeric` that holds every `bigint`.
+    pub(crate) const BIGINT_NUMERIC: Self = Self::Numeric(19, 0);
+
     pub(crate) fn from_sql(sql: &SqlType) -> Result<Self> {
         let text = sql.to_string().to_lowercase();
         let (before, rest) = text.split_once('(').unwrap_or((&text, ")"));
@@ -88,16 +94,15 @@ impl ColumnType {
             modifiers.split(',').map_while(|it| it.trim().parse().ok()).collect();
         let numeric =
             |precision: u32, scale: u32| match (u8::try_from(precision), i8::try_from(scale)) {
-                (Ok(digits @ 1..=PRECISION_MAX), Ok(places)) if scale <= precision => {
+                (Ok(digits @ 1..=NUMERIC_DIGITS_MAX), Ok(places)) if scale <= precision => {
                     Ok(Self::Numeric(digits, places))
                 }
                 _ => Err(fail(
                     "22023",
-                    format!("{text} is invalid: a numeric has 1 to {PRECISION_MAX} digits"),
+                    format!("{text} is invalid: a numeric has 1 to {NUMERIC_DIGITS_MAX} digits"),
                 )),
             };
         match (&*format!("{before}{after}"), &modifiers[..]) {
-            ("numeric" | "decimal", []) => numeric(PRECISION_MAX.into(), 10),
             ("numeric" | "decimal", [precision]) => numeric(*precision, 0),
             ("numeric" | "decimal", [precision, scale]) => numeric(*precision, *scale),
             ("char" | "character", []) => Ok(Self::Varchar(1)),
@@ -113,19 +118,37 @@ impl ColumnType {
 
     /// Returns the type for a column of a query result.
     pub(crate) fn from_arrow(data_type: &DataType) -> Result<Self> {
+        Ok(match Self::of_values(data_type)? {
+            Self::WIDE_NUMERIC => Self::PlainNumeric,
+            Self::Numeric(precision, scale) if precision > NUMERIC_DIGITS_MAX => {
+                if scale < PLAIN_NUMERIC_SCALE {
+                    Self::Numeric(NUMERIC_DIGITS_MAX, scale)
+                } else {
+                    Self::PlainNumeric
+                }
+            }
+            other => other,
+        })
+    }
+
+    /// Returns the type of an expression. A numeric can have more digits than a column.
+    pub(crate) fn of_values(data_type: &DataType) -> Result<Self> {
         Ok(match data_type {
             DataType::Boolean => Self::Boolean,
             DataType::Int8 | DataType::Int16 => Self::SmallInt,
             DataType::Int32 => Self::Integer,
             DataType::Float32 => Self::Real,
             DataType::Float64 => Self::Double,
-            DataType::Decimal128(precision, scale) => Self::Numeric(*precision, *scale),
+            DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE) => Self::PlainNumeric,
+            DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => {
+                Self::Numeric(*precision, *scale)
+            }
             DataType::Date32 | DataType::Date64 => Self::Date,
             DataType::Time32(_) | DataType::Time64(_) => Self::Time,
             DataType::Timestamp(_, None) => Self::Timestamp,
             DataType::Timestamp(_, Some(_)) => Self::TimestampTz,
             DataType::Interval(_) | DataType::Duration(_) => Self::Interval,
-            DataType::Dictionary(_, values) => Self::from_arrow(values)?,
+            DataType::Dictionary(_, values) => Self::of_values(values)?,
             other if other.is_integer() => Self::BigInt,
             other if other.is_binary() => Self::Bytea,
             other if other.is_string() || other.is_null() => Self::Text,
@@ -141,7 +164,11 @@ impl ColumnType {
             Self::BigInt => DataType::Int64,
             Self::Real => DataType::Float32,
             Self::Double => DataType::Float64,
-            Self::Numeric(precision, scale) => DataType::Decimal128(precision, scale),
+            Self::Numeric(precision @ ..=NUMERIC_DIGITS_MAX, scale) => {
+                DataType::Decimal128(precision, scale)
+            }
+            Self::Numeric(precision, scale) => DataType::Decimal256(precision, scale),
+            Self::PlainNumeric => DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE),
             Self::Text | Self::Varchar(_) | Self::Uuid | Self::Json | Self::Xml => DataType::Utf8,
             Self::Bytea => DataType::Binary,
             Self::Date => DataType::Date32,
@@ -154,10 +181,57 @@ impl ColumnType {
         }
     }
 
+    pub(crate) fn field(self, name: &str, time_zone: &Arc<str>) -> Field {
+        let tag = self.tag().map(|tag| (TYPE_KEY.to_owned(), tag.to_owned()));
+        Field::new(name, self.arrow(time_zone), true).with_metadata(tag.into_iter().collect())
+    }
+
+    /// Returns the numeric with these digits before and after the point, or else [`Self::WIDE_NUMERIC`].
+    pub(crate) fn numeric(whole: i32, scale: i32) -> Self {
+        match (u8::try_from(whole + scale), i8::try_from(scale)) {
+            (Ok(NUMERIC_DIGITS_MAX), Ok(PLAIN_NUMERIC_SCALE)) => Self::PlainNumeric,
+            (Ok(precision @ ..=WIDE_NUMERIC_DIGITS), Ok(scale)) => Self::Numeric(precision, scale),
+            _ => Self::WIDE_NUMERIC,
+        }
+    }
+
+    /// Returns the precision and scale of an integer or numeric type.
+    pub(crate) fn digits(self) -> Option<(u8, i8)> {
+        match self {
+            Self::SmallInt => Some((5, 0)),
+            Self::Integer => Some((10, 0)),
+            Self::BigInt => Self::BIGINT_NUMERIC.digits(),
+            Self::Numeric(precision, scale) => Some((precision, scale)),
+            Self::PlainNumeric => Some((NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE)),
+            _ => None,
+        }
+    }
+
+    /// Returns the numeric that holds all values of an integer or numeric type.
+    pub(crate) fn as_numeric(self) -> Option<Self> {
+        let (precision, scale) = self.digits()?;
+        Some(Self::numeric(i32::from(precision) - i32::from(scale), scale.into()))
+    }
+
+    pub(crate) fn is_plain_numeric(self) -> bool {
+        matches!(self, Self::PlainNumeric | Self::WIDE_NUMERIC)
+    }
+
+    pub(crate) fn is_number(self) -> bool {
+        matches!(self, Self::Real | Self::Double) || self.digits().is_some()
+    }
+
+    pub(crate) fn is_moment(self) -> bool {
+        matches!(self, Self::Date | Self::Timestamp | Self::TimestampTz)
+    }
+
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Self::Text | Self::Varchar(_))
+    }
+
     /// Returns the value of [`TYPE_KEY`].
     pub(crate) fn tag(self) -> Option<&'static str> {
         match self {
-            Self::Numeric(..) => Some("numeric"),
             Self::Uuid => Some("uuid"),
             Self::Json => Some("json"),
             Self::Varchar(_) => Some("varchar"),
@@ -168,9 +242,8 @@ impl ColumnType {
 
     /// Returns whether equal values of the two types have the same cells.
     pub(crate) fn has_cells_of(self, other: Self) -> bool {
-        let family = |column_type| match column_type {
-            Self::SmallInt | Self::Integer | Self::BigInt => Self::Numeric(0, 0),
-            Self::Numeric(_, scale) => Self::Numeric(0, scale),
+        let family = |column_type: Self| match column_type {
+            _ if let Some((_, scale)) = column_type.digits() => Self::Numeric(0, scale),
             Self::Varchar(_) => Self::Text,
             other => other,
         };
@@ -179,17 +252,10 @@ impl ColumnType {
 
     /// Checks that values of a type can be assigned to a column of this type.
     pub(crate) fn accept(self, source: &DataType) -> Result<()> {
-        let is_moment = |it| matches!(it, Self::Date | Self::Timestamp | Self::TimestampTz);
-        let is_number = self.arrow(&Arc::default()).is_numeric();
-        let accepts = match Self::from_arrow(source) {
-            _ if is_number && source.is_numeric() => true,
-            Ok(Self::Text) => true,
-            Ok(source) if matches!(self, Self::Text | Self::Varchar(_)) => source != Self::Bytea,
-            Ok(source) => {
-                source == self || is_moment(source) && (is_moment(self) || self == Self::Time)
-            }
-            Err(_) => false,
-        };
+        let accepts = Self::of_values(source).is_ok_and(|source| {
+            let is_explicit = (source == Self::Boolean) != (self == Self::Boolean);
+            source == Self::Text || self.is_text() || self.has_cast_from(source) && !is_explicit
+        });
         if accepts {
             return Ok(());
         }
@@ -203,77 +269,15 @@ impl ColumnType {
 
     /// Converts values for storing them in a column of this type. Numbers are rounded, and nothing else is lost.
     pub(crate) fn assign(self, values: ArrayRef, time_zone: &Arc<str>) -> Result<ArrayRef> {
-        let target = self.arrow(time_zone);
-        if values.data_type() == &DataType::Null {
-            return Ok(new_null_array(&target, values.len()));
-        }
-        if values.data_type() == &target && target != DataType::Utf8 {
+        if values.data_type().is_primitive() && values.data_type() == &self.arrow(time_zone) {
             return Ok(values);
         }
         self.accept(values.data_type())?;
-        // Most integers need no cleaning, which would copy their text.
-        if target.is_integer()
-            && values.data_type() == &DataType::Utf8
-            && let Ok(parsed) = cast(&values, &target)
-            && parsed.null_count() == values.null_count()
-        {
-            return Ok(parsed);
-        }
-        let values = self.prepare(values, &target)?;
-        let converted = cast(&values, &target).map_err(arrow)?;
-        let lost = |row: &usize| converted.is_null(*row) && values.is_valid(*row);
-        match (converted.null_count() > values.null_count())
-            .then(|| (0..values.len()).find(lost))
-            .flatten()
-        {
-            Some(row) => Err(self.invalid(&array_value_to_string(&values, row).map_err(arrow)?)),
-            None => Ok(converted),
-        }
-    }
-
-    /// Does the part of a conversion in which Arrow's cast differs from `PostgreSQL`.
-    fn prepare(self, values: ArrayRef, target: &DataType) -> Result<ArrayRef> {
-        let (source, to) =
-            (values.data_type(), |data_type: DataType| cast(&values, &data_type).map_err(arrow));
-        let is_text = Self::from_arrow(source).is_ok_and(|it| it == Self::Text);
-        let has_offset = matches!(source, DataType::Timestamp(_, Some(_)));
-        if source.is_floating() && (target.is_integer() || target.is_decimal()) {
-            let floats = to(DataType::Float64)?;
-            let floats = floats.as_primitive::<Float64Type>();
-            // The shortest decimal form has no noise digits. Arrow's own would use an exponent, which it cannot parse.
-            return Ok(match target {
-                DataType::Decimal128(..) => {
-                    Arc::new(floats.iter().map(|it| Some(it?.to_string())).collect::<StringArray>())
-                }
-                _ => Arc::new(floats.unary::<_, Float64Type>(f64::round_ties_even)),
-            });
-        }
-        if source.is_decimal() && target.is_integer() {
-            return to(DataType::Decimal256(76, 0));
-        }
-        let needs_text =
-            source.is_decimal() && target.is_floating() || has_offset && self == Self::Timestamp;
-        if !is_text && !needs_text && *target != DataType::Utf8 {
-            return Ok(values);
-        }
-        let texts = to(DataType::Utf8)?;
-        let strings = texts.as_string::<i32>().iter();
-        Ok(match self {
-            Self::Text => texts,
-            Self::Bytea => {
-                let bytes = strings.map(|it| it.map(bytea).transpose());
-                Arc::new(bytes.collect::<Result<BinaryArray>>()?)
-            }
-            _ => Arc::new(
-                strings
-                    .map(|it| it.map(|text| self.clean(text)).transpose())
-                    .collect::<Result<StringArray>>()?,
-            ),
-        })
+        self.convert(&values, time_zone)
     }
 
     /// Validates the text of a value, and removes what this type ignores.
-    fn clean(self, text: &str) -> Result<std::borrow::Cow<'_, str>> {
+    pub(crate) fn clean(self, text: &str) -> Result<std::borrow::Cow<'_, str>> {
         let malformed = |error: pyralog_documents::DocumentError| {
             fail("22P02", format!("invalid input for type {self}: {error}"))
         };
@@ -293,51 +297,23 @@ impl ColumnType {
             }
             Self::Json => pyralog_documents::check_json(text).map(|()| text).map_err(malformed)?,
             Self::Xml => pyralog_documents::check_xml(text).map(|()| text).map_err(malformed)?,
-            Self::Timestamp => {
-                let text = text.trim();
-                text.get(10..)
-                    .and_then(|time| time.find(['+', '-', 'Z']))
-                    .map_or(text, |at| text[..10 + at].trim_end())
-            }
-            // Arrow cannot parse an exponent, and reads an empty text as zero.
-            Self::Numeric(..)
-                if text.contains(['e', 'E']) || !text.contains(|it: char| it.is_ascii_digit()) =>
-            {
-                return Ok(text
-                    .trim()
-                    .parse::<f64>()
-                    .map_err(|_| self.invalid(text))?
-                    .to_string()
-                    .into());
-            }
-            _ => text.trim(),
+            _ => text,
         }
         .into())
     }
 
-    fn invalid(self, text: &str) -> Failure {
-        let target = self.arrow(&Arc::default());
-        let is_number = if target.is_integer() {
-            text.parse::<i128>().is_ok()
-        } else {
-            text.parse::<f64>().is_ok()
-        };
-        let fields = || text.split(['-', ':', ' ', '.']);
-        let has_time_fields = fields().count() >= 3 && fields().all(|it| it.parse::<u32>().is_ok());
+    pub(crate) fn invalid(self, text: &str) -> Failure {
+        let code = if self.arrow(&Arc::default()).is_temporal() { "22007" } else { "22P02" };
         let shown: String = text.chars().take(100).collect();
-        match self {
-            _ if target.is_numeric() && is_number => {
-                fail("22003", format!("{shown} is out of range for type {self}"))
-            }
-            _ if target.is_temporal() && has_time_fields => {
-                fail("22008", format!("{shown} is out of range for type {self}"))
-            }
-            _ => fail(
-                if target.is_temporal() { "22007" } else { "22P02" },
-                format!("invalid input for type {self}: {shown:?}"),
-            ),
-        }
+        fail(code, format!("invalid input for type {self}: {shown:?}"))
     }
+}
+
+/// Returns whether an Arrow type is that of a `numeric` without a declared scale. Its trailing zeros are not significant.
+#[must_use]
+pub fn is_plain_numeric(data_type: &DataType) -> bool {
+    data_type.is_decimal()
+        && ColumnType::of_values(data_type).is_ok_and(ColumnType::is_plain_numeric)
 }
 
 /// Decodes a value of type `bytea` like [`parse_bytea`], or fails as `PostgreSQL` does.
@@ -347,8 +323,24 @@ pub(crate) fn bytea(text: &str) -> Result<Vec<u8>> {
     parse_bytea(text).ok_or_else(|| failure().with_sqlstate(code))
 }
 
-/// Decodes `\x` and hexadecimal digits. Other text stands for itself, unless it has a backslash.
+/// Decodes `\x` and hexadecimal digits, or text in which a backslash precedes three octal digits or another backslash.
 #[must_use]
 pub fn parse_bytea(text: &str) -> Option<Vec<u8>> {
-    text.strip_prefix("\\x").map_or_else(|| (!text.contains('\\')).then(|| text.into()), from_hex)
+    if let Some(digits) = text.strip_prefix("\\x") {
+        return from_hex(digits).or_else(|| from_hex(&digits.replace([' ', '\t', '\n'], "")));
+    }
+    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+    loop {
+        let (byte, after) = match rest {
+            [] => return Some(bytes),
+            [b'\\', b'\\', after @ ..] => (b'\\', after),
+            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', after @ ..] => {
+                ((a & 7) << 6 | (b & 7) << 3 | c & 7, after)
+            }
+            [b'\\', ..] => return None,
+            [byte, after @ ..] => (*byte, after),
+        };
+        bytes.push(byte);
+        rest = after;
+    }
 }

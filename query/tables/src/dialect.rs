@@ -4,27 +4,22 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::{DFSchema, ExprSchema as _, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::execution::FunctionRegistry as _;
-use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr as Logical, ExprSchemable as _, cast, lit};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DataType as SqlType, ExactNumberInfo, Expr, Ident, ObjectName, Query,
-    SelectItem, Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
+    DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, Statement as Sql, TableFactor,
+    UnaryOperator, Value, VisitorMut, visit_expressions,
 };
 use pyralog_engine::session::{Session, parse};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 
 use crate::catalog::{Catalog, Model, Table};
-use crate::column_type::{TYPE_KEY, bytea};
 use crate::error::{Result, fail, too_large};
 use crate::limits::NAME_BYTES_MAX;
+use crate::scalar::decimal::Decimal;
+use crate::typing::TypingPlanner;
 use crate::{space, uuid};
-
-/// The number of decimal digits that a double always preserves.
-const DOUBLE_DIGITS: u8 = 15;
 
 /// Returns the name that an identifier stands for.
 pub(crate) fn name(ident: &Ident) -> String {
@@ -134,32 +129,24 @@ pub(crate) fn literal(expr: &Expr) -> Option<ScalarValue> {
     }
 }
 
-fn number(text: &str) -> Option<ScalarValue> {
-    text.parse::<i64>()
-        .ok()
-        .map(Into::into)
-        .or_else(|| decimal(text))
-        .or_else(|| text.parse::<f64>().ok().map(Into::into))
-}
-
-fn decimal(text: &str) -> Option<ScalarValue> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = u8::try_from(whole.trim_start_matches(['-', '0']).len() + fraction.len())
-        .ok()
-        .filter(|it| *it <= 38)?;
-    let unscaled = format!("{whole}{fraction}").parse().ok()?;
-    Some(ScalarValue::Decimal128(Some(unscaled), digits.max(1), fraction.len().try_into().ok()?))
+/// Returns the value of a number. Only one with an exponent beyond the range of decimals is a double.
+pub(crate) fn number(text: &str) -> Option<ScalarValue> {
+    if let Ok(integer) = text.parse::<i64>() {
+        return Some(integer.into());
+    }
+    let number = Decimal::parse(&text.replace('_', "")).ok()?;
+    let Some(column_type) = number.column_type() else {
+        let double =
+            text.parse::<f64>().ok().filter(|it| it.is_normal() && text.contains(['e', 'E']));
+        return double.map(Into::into);
+    };
+    let array = Decimal::write([Ok(Some(number))].into_iter(), column_type).ok()?;
+    ScalarValue::try_from_array(&array, 0).ok()
 }
 
 /// Translates a `PostgreSQL` expression that the engine lacks. It does not descend into operands.
 pub(crate) fn adapt_expression(expr: &mut Expr) {
-    if let Some(expanded) = crate::row_comparison::expand(expr) {
-        *expr = expanded;
-    }
     match expr {
-        Expr::Cast { expr: operand, data_type: SqlType::Uuid, .. } => {
-            *expr = call(uuid::CAST, vec![(**operand).clone()]);
-        }
         Expr::Cast { data_type, .. }
             if ["json", "jsonb", "xml"].contains(&&*data_type.to_string().to_lowercase()) =>
         {
@@ -167,24 +154,6 @@ pub(crate) fn adapt_expression(expr: &mut Expr) {
         }
         Expr::Function(function) if last_name(&function.name) == "gen_random_uuid" => {
             *expr = call("uuid", Vec::new());
-        }
-        Expr::Value(value) if let Value::Number(digits, _) = &value.value => {
-            if let Some(ScalarValue::Decimal128(_, precision, scale @ 1..)) = decimal(digits)
-                && precision > DOUBLE_DIGITS
-            {
-                let data_type = SqlType::Decimal(ExactNumberInfo::PrecisionAndScale(
-                    precision.into(),
-                    scale.into(),
-                ));
-                let operand = Box::new(Expr::value(Value::SingleQuotedString(digits.clone())));
-                *expr = Expr::Cast {
-                    kind: CastKind::Cast,
-                    expr: operand,
-                    data_type,
-                    array: false,
-                    format: None,
-                };
-            }
         }
         _ => {}
     }
@@ -238,7 +207,7 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
     visit(statement, &mut adapter);
 }
 
-/// Adds the functions for documents and UUIDs, and the rules for literals, to a new session.
+/// Adds the functions for documents and UUIDs, and the planner for the types of tables, to a new session.
 ///
 /// # Errors
 /// Fails if the engine rejects them.
@@ -247,63 +216,6 @@ pub fn install(session: &Session) -> Result<()> {
     for function in pyralog_documents::functions().into_iter().chain([uuid::cast_function()]) {
         context.register_udf(function);
     }
-    Ok(context.register_expr_planner(Arc::new(TypedLiterals))?)
-}
-
-/// Gives a literal the type of the table column that it is combined with. The engine reads `0.1` as a double, which would
-/// make arithmetic on a `NUMERIC` column inexact, and it does not compare a boolean with a string.
-#[derive(Debug)]
-struct TypedLiterals;
-
-impl ExprPlanner for TypedLiterals {
-    fn plan_binary_op(
-        &self,
-        expr: RawBinaryExpr,
-        schema: &DFSchema,
-    ) -> datafusion::common::Result<PlannerResult<RawBinaryExpr>> {
-        use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-        let is_comparison = matches!(expr.op, Eq | NotEq | Lt | LtEq | Gt | GtEq);
-        let typed = |value: &Logical, other: &Logical| {
-            let tag = |field: &Field| field.metadata().get(TYPE_KEY).cloned();
-            let has = |wanted: &str| {
-                let fields = other
-                    .column_refs()
-                    .into_iter()
-                    .filter_map(|it| schema.field_from_column(it).ok());
-                fields.into_iter().any(|field| tag(field).as_deref() == Some(wanted))
-            };
-            match value.as_literal()? {
-                ScalarValue::Float64(Some(float)) if has("numeric") => decimal(&float.to_string())
-                    .filter(|_| other.get_type(schema).is_ok_and(|it| DataType::is_decimal(&it)))
-                    .map(lit),
-                ScalarValue::Utf8(Some(_))
-                    if is_comparison
-                        && other.get_type(schema).is_ok_and(|it| it == DataType::Boolean) =>
-                {
-                    Some(cast(value.clone(), DataType::Boolean))
-                }
-                ScalarValue::Utf8(Some(text))
-                    if matches!(other, Logical::Column(_)) && has("uuid") =>
-                {
-                    uuid::normalize(text).map(lit)
-                }
-                _ => None,
-            }
-        };
-        let convert = |value: &Logical, other: &Logical| match value.as_literal() {
-            Some(ScalarValue::Utf8(Some(text))) if is_comparison && is_bytea(other, schema) => {
-                bytea(text).map(|it| Some(lit(it))).map_err(pyralog_engine::error::external)
-            }
-            _ => Ok(typed(value, other)),
-        };
-        let (left, right) = (convert(&expr.left, &expr.right)?, convert(&expr.right, &expr.left)?);
-        let (left, right) = (left.unwrap_or(expr.left), right.unwrap_or(expr.right));
-        Ok(PlannerResult::Original(RawBinaryExpr { op: expr.op, left, right }))
-    }
-}
-
-/// Returns whether an expression is a `bytea` column of a table. A binary column of a log is compared with the bytes of a string.
-fn is_bytea(expr: &Logical, schema: &DFSchema) -> bool {
-    let field = expr.try_as_col().and_then(|it| schema.field_from_column(it).ok());
-    field.and_then(|it| it.metadata().get(TYPE_KEY)).is_some_and(|tag| tag == "bytea")
+    let sum = context.udaf("sum")?;
+    Ok(context.register_expr_planner(Arc::new(TypingPlanner { sum }))?)
 }

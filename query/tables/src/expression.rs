@@ -19,8 +19,10 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType as SqlType, Expr, ExprWithAlias, TimezoneInfo, visit_expressions_mut,
+    CastKind, DataType as SqlType, Expr, ExprWithAlias, TimezoneInfo, VisitMut as _,
+    visit_expressions_mut,
 };
+use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
 
@@ -29,7 +31,7 @@ use crate::cell::Bytes;
 use crate::column_type::ColumnType;
 use crate::dialect::{self, adapt_expression, has_subquery, last_name, literal, parameter, quoted};
 use crate::error::{Result, arrow, fail, unsupported};
-use crate::rows;
+use crate::{rows, typing};
 
 /// The name of the input that holds the time of the transaction.
 const NOW: &str = "$now";
@@ -138,7 +140,7 @@ impl Scope<'_> {
         }
         let (state, (schema, inputs)) = (&self.planner.state, self.schema()?);
         let logical = state.create_logical_expr_from_sql_expr(
-            ExprWithAlias { expr: resolve(expr), alias: None },
+            ExprWithAlias { expr: resolve(expr, &self.planner.time_zone), alias: None },
             &schema,
         )?;
         let logical =
@@ -225,7 +227,7 @@ impl Scope<'_> {
 }
 
 /// Normalizes the names of an expression, and replaces its parameters and the current time with inputs.
-fn resolve(expr: &Expr) -> Expr {
+fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
     let mut expr = expr.clone();
     let now = || Expr::Identifier(quoted(NOW));
     let now_as = |data_type| Expr::Cast {
@@ -243,6 +245,7 @@ fn resolve(expr: &Expr) -> Expr {
             Expr::Function(call) => match &*last_name(&call.name) {
                 "now" | "current_timestamp" | "transaction_timestamp" => *expr = now(),
                 "current_date" => *expr = now_as(SqlType::Date),
+                "localtimestamp" => *expr = now_as(SqlType::Timestamp(None, TimezoneInfo::None)),
                 "current_time" | "localtime" => {
                     *expr = now_as(SqlType::Time(None, TimezoneInfo::None));
                 }
@@ -253,7 +256,12 @@ fn resolve(expr: &Expr) -> Expr {
         }
         ControlFlow::<()>::Continue(())
     });
-    debug_assert!(flow.is_continue());
+    let flows = [
+        flow,
+        expr.visit(&mut ExpandRowComparisons),
+        expr.visit(&mut typing::mark(time_zone, &[])),
+    ];
+    debug_assert!(flows.iter().all(ControlFlow::is_continue));
     expr
 }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::datatypes::Field;
 use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
 use pyralog_client::{
@@ -26,6 +27,17 @@ use crate::storage::{Database, Isolation};
 
 /// The header whose value is `CLUSTER-LOG:POSITION`: the ids of the cluster and the database's log, and the event's position.
 const POSITION_HEADER: &str = "pyralog.position";
+
+/// Splits an update of the primary key into a delete and an insert, so that compaction of the feed keeps no row under the old key.
+pub(crate) fn changes<'a>(
+    table: &Table,
+    [old, new]: [Option<&'a Bytes>; 2],
+) -> impl Iterator<Item = [Option<&'a Bytes>; 2]> + use<'a> {
+    let is_moved = old.zip(new).is_some_and(|(old, new)| {
+        table.primary().slots.iter().any(|slot| cell::cell(old, *slot) != cell::cell(new, *slot))
+    });
+    is_moved.then_some([old, None]).into_iter().chain([[old.filter(|_| !is_moved), new]])
+}
 
 /// Encodes the change from one row to another as three cells: the feed, the key and the value of its record. A change
 /// without rows is a truncation.
@@ -56,16 +68,20 @@ fn object(table: &Table, slots: &[usize], row: Option<&Bytes>) -> Result<String>
     let members = slots.iter().map(|slot| {
         let (column, cell, mut json) = (&table.columns[*slot], cell::cell(row, *slot), Vec::new());
         let field = Arc::new(Field::new("", column.column_type.arrow(&zone), true));
+        let values = || decode_cells([cell].into_iter(), field.data_type());
         match column.column_type {
             _ if cell == cell::NULL => json.extend(b"null"),
             ColumnType::Json => json.extend(&*cell::bytes(cell).unwrap_or_default()),
-            _ => make_encoder(
-                &field,
-                &decode_cells([cell].into_iter(), field.data_type())?,
-                &options,
-            )
-            .map_err(arrow)?
-            .encode(0, &mut json),
+            // JSON has no NaN or infinity, so these are strings.
+            ColumnType::Real | ColumnType::Double | ColumnType::PlainNumeric
+                if let text = ColumnType::Text.convert(&values()?, &zone)?
+                    && let text = text.as_string::<i32>().value(0)
+                    && (text.ends_with(['N', 'y']) || column.column_type.is_plain_numeric()) =>
+            {
+                let quote = if column.column_type.is_plain_numeric() { "" } else { "\"" };
+                json.extend([quote, text, quote].concat().bytes());
+            }
+            _ => make_encoder(&field, &values()?, &options).map_err(arrow)?.encode(0, &mut json),
         }
         Ok(format!(
             "{}:{}",

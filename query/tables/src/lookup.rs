@@ -64,11 +64,16 @@ impl Lookup {
             })?;
             let (source, target) =
                 (value.field.data_type(), table.field(slot, &scope.planner.time_zone));
+            let target = target.data_type();
+            // Several exact numbers can equal one float, and equal intervals can have different cells.
             let is_comparable = source.is_string()
                 || source.is_null()
-                || source == target.data_type()
-                || source.is_numeric() && target.data_type().is_numeric();
-            is_comparable.then_some((slot, value))
+                || source == target
+                || source.is_numeric()
+                    && target.is_numeric()
+                    && (target.is_floating() || !source.is_floating());
+            (is_comparable && table.columns[slot].column_type != crate::ColumnType::Interval)
+                .then_some((slot, value))
         };
         for conjunct in conjuncts(condition) {
             if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct

@@ -7,7 +7,7 @@ use datafusion::arrow::array::{
 };
 use datafusion::arrow::datatypes::{
     ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
-    Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType,
+    Int32Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType,
     TimestampMicrosecondType,
 };
 
@@ -61,25 +61,6 @@ macro_rules! ordered_floats {
 }
 ordered_floats!(f32: u32, f64: u64);
 
-impl Ordered for IntervalMonthDayNano {
-    fn to_integer(self) -> i128 {
-        let days = i128::from(self.days) - i128::from(i32::MIN);
-        i128::from(self.months) << 96
-            | days << 64
-            | (i128::from(self.nanoseconds) - i128::from(i64::MIN))
-    }
-
-    fn from_integer(integer: i128) -> Self {
-        let days = (integer >> 64 & i128::from(u32::MAX)) + i128::from(i32::MIN);
-        let nanoseconds = (integer & i128::from(u64::MAX)) + i128::from(i64::MIN);
-        Self::new(
-            i32::from_integer(integer >> 96),
-            i32::from_integer(days),
-            i64::from_integer(nanoseconds),
-        )
-    }
-}
-
 /// Calls a generic function with the Arrow type of a fixed-size column type.
 macro_rules! with_primitive {
     ($data_type:expr, $function:ident $arguments:tt) => {
@@ -93,7 +74,6 @@ macro_rules! with_primitive {
             DataType::Date32 => $function::<Date32Type> $arguments,
             DataType::Time64(_) => $function::<Time64MicrosecondType> $arguments,
             DataType::Timestamp(..) => $function::<TimestampMicrosecondType> $arguments,
-            DataType::Interval(_) => $function::<IntervalMonthDayNanoType> $arguments,
             other => unreachable!("no column has the type {other}"),
         }
     };
@@ -115,6 +95,10 @@ impl Cells {
                 cell::push_bytes(out, it.as_bytes());
             }),
             DataType::Binary => Self::collect(array.as_binary::<i32>().iter(), cell::push_bytes),
+            DataType::Interval(_) => Self::collect(
+                array.as_primitive::<IntervalMonthDayNanoType>().iter(),
+                cell::push_interval,
+            ),
             other => with_primitive!(other, primitive(array)),
         }
     }
@@ -160,6 +144,9 @@ pub(crate) fn decode_cells<'a>(
             Arc::new(cells.map(|it| Some(cell::integer(it)? != 0)).collect::<BooleanArray>())
         }
         DataType::Binary => Arc::new(cells.map(cell::bytes).collect::<BinaryArray>()),
+        DataType::Interval(_) => Arc::new(
+            cells.map(cell::interval).collect::<PrimitiveArray<IntervalMonthDayNanoType>>(),
+        ),
         DataType::Utf8 => {
             Arc::new(StringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?)
         }

@@ -214,10 +214,9 @@ impl<'a> Writer<'a> {
         if let Some(old) = old {
             self.find_orphans(table, old, new)?;
         }
-        match &table.feed {
-            Some(log) => self.transaction.publish(feed::event(log, table, [old, new])?),
-            None => Ok(()),
-        }
+        let Some(log) = &table.feed else { return Ok(()) };
+        feed::changes(table, [old, new])
+            .try_for_each(|rows| self.transaction.publish(feed::event(log, table, rows)?))
     }
 
     /// Changes a row and its index entries, without effects on other tables or the feed.

@@ -6,11 +6,23 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
 use datafusion::common::{ScalarValue, TableReference};
+use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use pyralog_client::{Permission, Space};
 
 use super::{CATALOG, Session, Sink};
 use crate::failure::{Failure, Status, refused};
+
+/// The last change to a statement before it is planned, when its views have been expanded. It does not apply to the queries
+/// of materialized views.
+pub struct StatementRewrite(pub Option<fn(&Session, &mut Statement)>);
+
+impl StatementRewrite {
+    /// Applies this rewrite to the following statements of the session that has this context.
+    pub fn enable(self, context: &SessionContext) {
+        context.state_ref().write().config_mut().set_extension(Arc::new(self));
+    }
+}
 
 /// A sink that records the columns of a result, and stops the query before its first row.
 #[derive(Default)]

@@ -10,6 +10,8 @@ use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 /// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
+    /// Decimals without a declared scale, which are shown without trailing zeros.
+    Trimmed(ArrayFormatter<'a>),
     /// Objects and lists, as JSON.
     Nested(NullableEncoder<'a>),
 }
@@ -35,13 +37,23 @@ impl<'a> Texts<'a> {
         if column.data_type().is_nested() {
             return Ok(Self::Nested(make_encoder(field, column, options)?));
         }
-        Ok(Self::Plain(ArrayFormatter::try_new(column, times)?))
+        let is_trimmed = pyralog_tables::is_plain_numeric(column.data_type());
+        ArrayFormatter::try_new(column, times).map(if is_trimmed {
+            Self::Trimmed
+        } else {
+            Self::Plain
+        })
     }
 
     /// Appends the value of a row, which must not be null.
     pub(super) fn write(&mut self, row: usize, text: &mut String) -> Result<(), ArrowError> {
         match self {
             Self::Plain(values) => values.value(row).write(text),
+            Self::Trimmed(values) => {
+                values.value(row).write(text)?;
+                text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+                Ok(())
+            }
             Self::Nested(values) => {
                 let mut json = Vec::new();
                 values.encode(row, &mut json);

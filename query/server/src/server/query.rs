@@ -168,6 +168,11 @@ impl Query {
             self.session.apply_to(&mut session, statement).await?;
         }
         pyralog_tables::install(&session)?;
+        if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
+            && session.referenced(statement)?.is_empty()
+        {
+            pyralog_tables::POSTGRES_TYPES.enable(session.context());
+        }
         session.bind(std::mem::take(&mut self.parameters));
         let tables = self.session.tables(&user.shared);
         let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());

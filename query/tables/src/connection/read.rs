@@ -8,7 +8,7 @@ use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
 use pyralog_client::Rights;
 use pyralog_engine::moment::{self, Moment};
-use pyralog_engine::session::{Description, Session, Sink};
+use pyralog_engine::session::{Description, Session, Sink, StatementRewrite};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables};
 
 use super::{Connection, View};
@@ -50,7 +50,7 @@ impl Attached {
         mut self,
         session: &mut Session,
         references: Vec<TableReference>,
-        catalog: &Catalog,
+        (catalog, is_for_table): (&Catalog, bool),
     ) -> Result<Self> {
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
             let (name, moment) = moment::split(reference.table());
@@ -65,8 +65,9 @@ impl Attached {
             }
             self.add(session, reference, SpaceScan::new(space, session.time_zone().into()))?;
         }
-        if !self.names.is_empty() {
+        if !self.names.is_empty() || is_for_table {
             adapt(&mut self.statement, catalog);
+            crate::POSTGRES_TYPES.enable(&self.context);
         }
         Ok(self)
     }
@@ -74,6 +75,7 @@ impl Attached {
 
 impl Drop for Attached {
     fn drop(&mut self) {
+        StatementRewrite(None).enable(&self.context);
         for name in self.names.drain(..) {
             self.context.deregister_table(name).ok(); // It fails only for a schema that does not exist.
         }
@@ -136,7 +138,10 @@ impl Connection {
         }
         let Some(mut view) = self.view(state).await? else {
             let attached = Attached::new(session, statement);
-            return attached.finish(session, references, &Catalog::default()).await.map(Some);
+            return attached
+                .finish(session, references, (&Catalog::default(), false))
+                .await
+                .map(Some);
         };
         view.transaction.isolation = state.read_isolation(is_locking(statement));
         self.attach(session, statement, &view, None).await.map(Some)
@@ -188,7 +193,8 @@ impl Connection {
             };
             attached.add(session, reference, scan)?;
         }
-        attached.finish(session, named, &view.transaction.catalog).await
+        let is_for_table = target.is_some() || named.is_empty();
+        attached.finish(session, named, (&view.transaction.catalog, is_for_table)).await
     }
 
     /// Returns the parameter types and result columns of a statement without running it.

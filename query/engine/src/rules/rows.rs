@@ -1,23 +1,51 @@
 //! Comparisons of row constructors, such as `(a, b) < (1, 2)`.
 //!
-//! The engine compares rows as structs, in which null is a value. SQL compares their elements, so a null can make the result null.
+//! `DataFusion` compares rows as structs, in which null is a value. SQL compares their elements, so a null can make the result null.
+
+use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, VisitorMut};
+
+/// Replaces comparisons of rows with comparisons of their elements.
+pub struct ExpandRowComparisons;
+
+impl VisitorMut for ExpandRowComparisons {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Some(expanded) = expand(expr) {
+            *expr = expanded;
+        }
+        ControlFlow::Continue(())
+    }
+}
 
 /// Returns the equivalent comparisons of elements, or `None` if the expression does not compare rows of one length.
-pub(crate) fn expand(expr: &Expr) -> Option<Expr> {
+fn expand(expr: &Expr) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right } => {
             compare_rows(left, op, right)
         }
         Expr::InList { expr: row, list, negated } => {
             let matches = list.iter().map(|other| compare_rows(row, &Eq, other));
-            let found = any(&matches.collect::<Option<Vec<_>>>()?)?;
+            let found = combine(&matches.collect::<Option<Vec<_>>>()?, &Or)?;
             Some(if *negated { not(found) } else { found })
         }
+        Expr::Between { expr: row, negated, low, high } => {
+            let within =
+                binary(compare_rows(row, &GtEq, low)?, And, compare_rows(row, &LtEq, high)?);
+            Some(if *negated { not(within) } else { within })
+        }
+        Expr::IsNull(row) => test_elements(row, Expr::IsNull),
+        Expr::IsNotNull(row) => test_elements(row, Expr::IsNotNull),
         _ => None,
     }
+}
+
+fn test_elements(row: &Expr, test: fn(Box<Expr>) -> Expr) -> Option<Expr> {
+    let Expr::Tuple(elements) = row else { return None };
+    combine(&elements.iter().map(|it| test(Box::new(operand(it)))).collect::<Vec<_>>(), &And)
 }
 
 fn compare_rows(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
@@ -28,10 +56,6 @@ fn compare_rows(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> 
 /// Compares the halves of two rows, which keeps the expression shallow.
 fn compare(left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
     if let ([left], [right]) = (left, right) {
-        let operand = |it: &Expr| match it {
-            Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => it.clone(),
-            _ => Expr::Nested(Box::new(it.clone())),
-        };
         return binary(operand(left), op.clone(), operand(right));
     }
     let half = left.len() / 2;
@@ -45,12 +69,19 @@ fn compare(left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
     }
 }
 
-fn any(conditions: &[Expr]) -> Option<Expr> {
+fn operand(element: &Expr) -> Expr {
+    match element {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => element.clone(),
+        _ => Expr::Nested(Box::new(element.clone())),
+    }
+}
+
+fn combine(conditions: &[Expr], op: &BinaryOperator) -> Option<Expr> {
     if conditions.len() < 2 {
         return conditions.first().cloned();
     }
     let (first, second) = conditions.split_at(conditions.len() / 2);
-    Some(binary(any(first)?, Or, any(second)?))
+    Some(binary(combine(first, op)?, op.clone(), combine(second, op)?))
 }
 
 fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {

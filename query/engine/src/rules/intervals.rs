@@ -1,0 +1,235 @@
+//! Compares, sorts and groups intervals by their length, in which a month has 30 days and a day 24 hours. Arrow compares the
+//! months first, then the days, then the time.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BinaryArray, IntervalMonthDayNanoArray};
+use datafusion::arrow::datatypes::{
+    DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+};
+use datafusion::common::{Column, JoinConstraint, Result, not_impl_err};
+use datafusion::functions_aggregate::expr_fn::min;
+use datafusion::logical_expr::Operator::{
+    Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq,
+};
+use datafusion::logical_expr::expr::{InSubquery, SetComparison};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, ExprSchemable as _, LogicalPlan,
+    LogicalPlanBuilder, Projection, Volatility, create_udf, when,
+};
+
+use super::{call_parts, convert_aggregates, rewrite_expressions};
+
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+const DAY_NS: i128 = 86_400_000_000_000;
+const KEY: &str = "interval_key";
+
+/// Returns the length of an interval in nanoseconds, by which SQL compares it.
+#[must_use]
+pub fn interval_length(interval: IntervalMonthDayNano) -> i128 {
+    (i128::from(interval.months) * 30 + i128::from(interval.days)) * DAY_NS
+        + i128::from(interval.nanoseconds)
+}
+
+/// Returns the interval that has this length, and these months and days. A time that is out of range saturates.
+#[must_use]
+pub fn interval_of_length(length: i128, months: i32, days: i32) -> IntervalMonthDayNano {
+    let time = length - interval_length(IntervalMonthDayNano::new(months, days, 0));
+    IntervalMonthDayNano::new(months, days, time.try_into().unwrap_or(i64::MAX))
+}
+
+/// Returns the interval of this length that has as many months, and then days, as possible. Arrow orders these correctly.
+#[must_use]
+pub fn canonical_interval(length: i128) -> IntervalMonthDayNano {
+    let fit = |it: i128| i32::try_from(it).unwrap_or(if it < 0 { i32::MIN } else { i32::MAX });
+    let days = length.div_euclid(DAY_NS);
+    let months = fit(days.div_euclid(30));
+    interval_of_length(length, months, fit(days - 30 * i128::from(months)))
+}
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    let needs_key = |it: &Expr| !is_key(it) && it.get_type(&schema).is_ok_and(|it| it == INTERVAL);
+    let use_keys = |operands: Vec<&mut Expr>| {
+        for operand in operands.into_iter().filter(|it| needs_key(it)) {
+            *operand = key(std::mem::take(operand));
+        }
+    };
+    let mut node = rewrite_expressions(node, |mut expr| {
+        match &mut expr {
+            Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr: value, subquery, .. })
+                if needs_key(value) =>
+            {
+                let column = Expr::Column(subquery.subquery.schema().qualified_field(0).into());
+                let keys = LogicalPlanBuilder::from(Arc::clone(&subquery.subquery))
+                    .project([key(column).alias("__value")])?;
+                subquery.subquery = Arc::new(keys.alias("__compared")?.build()?);
+                use_keys(vec![value]);
+            }
+            Expr::ScalarFunction(call) if call.args.first().is_some_and(needs_key) => {
+                match (call.name(), &call.args[..]) {
+                    ("nullif", [value, other]) => {
+                        let differs = key(value.clone()).eq(key(other.clone())).is_not_true();
+                        return when(differs, value.clone()).end();
+                    }
+                    ("greatest" | "least", values) => {
+                        call.args = values.iter().cloned().map(pack).collect();
+                        return Ok(unpack(expr));
+                    }
+                    _ => {}
+                }
+            }
+            other => use_keys(compared(other)),
+        }
+        Ok(expr)
+    })?;
+    match &mut node {
+        LogicalPlan::Sort(sort) => use_keys(sort.expr.iter_mut().map(|it| &mut it.expr).collect()),
+        LogicalPlan::Distinct(Distinct::On(it)) => {
+            let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);
+            use_keys(sorts.chain(&mut it.on_expr).collect());
+        }
+        LogicalPlan::Distinct(Distinct::All(input))
+            if input.schema().fields().iter().any(|it| *it.data_type() == INTERVAL) =>
+        {
+            let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let groups = Aggregate::try_new(Arc::clone(input), columns, Vec::new())?;
+            node = LogicalPlan::Aggregate(groups);
+        }
+        LogicalPlan::Join(join) => {
+            for (left, right) in &mut join.on {
+                if !is_key(left) && left.get_type(join.left.schema()).is_ok_and(|it| it == INTERVAL)
+                {
+                    (*left, *right) = (key(left.clone()), key(right.clone()));
+                    join.join_constraint = JoinConstraint::On;
+                }
+            }
+        }
+        _ => {}
+    }
+    rewrite_groups(node, needs_key)
+}
+
+fn rewrite_groups(
+    node: LogicalPlan,
+    needs_key: impl Fn(&Expr) -> bool + Copy,
+) -> Result<LogicalPlan> {
+    let convert_extremes = |node| {
+        convert_aggregates(node, |call, result| match call_parts(call) {
+            Some(("min" | "max", [value], _)) if *result == INTERVAL => {
+                *value = pack(value.clone());
+                Ok(Some(Box::new(unpack)))
+            }
+            _ => Ok(None),
+        })
+    };
+    let LogicalPlan::Aggregate(groups) = &node else { return convert_extremes(node) };
+    if let [Expr::GroupingSet(sets)] = &groups.group_expr[..]
+        && sets.distinct_expr().into_iter().any(needs_key)
+    {
+        return not_impl_err!("grouping sets with an interval");
+    }
+    if !groups.group_expr.iter().any(needs_key) {
+        return convert_extremes(node);
+    }
+    let (groups, columns) = group_by_keys(groups.clone(), needs_key)?;
+    Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(convert_extremes(groups)?))?))
+}
+
+/// Returns the operands that an expression compares or orders.
+fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
+    match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
+            right,
+        }) => vec![left, right],
+        Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
+        Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
+        Expr::Case(it) => {
+            let conditions = it.when_then_expr.iter_mut().map(|it| &mut it.0);
+            conditions.chain(&mut it.expr).map(Box::as_mut).collect()
+        }
+        Expr::AggregateFunction(it) => match (it.params.distinct, it.func.name()) {
+            (true, "count") => it.params.args.iter_mut().collect(),
+            (true, _) => Vec::new(),
+            (false, _) => it.params.order_by.iter_mut().map(|it| &mut it.expr).collect(),
+        },
+        Expr::WindowFunction(it) => {
+            let sorts = it.params.order_by.iter_mut().map(|it| &mut it.expr);
+            sorts.chain(&mut it.params.partition_by).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Groups by keys, and selects one of the equal intervals of each group. Also returns the expressions for the original columns.
+fn group_by_keys(
+    Aggregate { input, mut group_expr, mut aggr_expr, schema, .. }: Aggregate,
+    needs_key: impl Fn(&Expr) -> bool,
+) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let mut columns: Vec<_> = schema.columns().into_iter().map(Expr::Column).collect();
+    for (index, group) in group_expr.iter_mut().enumerate().filter(|it| needs_key(it.1)) {
+        let (name, (table, field)) = (format!("__group{index}"), schema.qualified_field(index));
+        aggr_expr.push(min(group.clone().unalias()).alias(&name));
+        columns[index] =
+            Expr::Column(Column::from_name(name)).alias_qualified(table.cloned(), field.name());
+        *group = key(group.clone());
+    }
+    Ok((LogicalPlan::Aggregate(Aggregate::try_new(input, group_expr, aggr_expr)?), columns))
+}
+
+fn is_key(expr: &Expr) -> bool {
+    match expr {
+        Expr::Alias(it) => is_key(&it.expr),
+        _ => matches!(expr, Expr::ScalarFunction(it) if it.name() == KEY),
+    }
+}
+
+fn key(interval: Expr) -> Expr {
+    call(KEY, [INTERVAL, INTERVAL], interval.unalias(), |intervals| {
+        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+        let keys: IntervalMonthDayNanoArray =
+            intervals.unary(|it| canonical_interval(interval_length(it)));
+        Arc::new(keys)
+    })
+}
+
+/// Converts an interval to bytes that sort like its length, and from which [`unpack`] restores it.
+fn pack(interval: Expr) -> Expr {
+    call("pack_interval", [INTERVAL, DataType::Binary], interval, |intervals| {
+        let pack = |it: IntervalMonthDayNano| {
+            let length = (interval_length(it) ^ i128::MIN).to_be_bytes();
+            [&length[..], &it.months.to_be_bytes(), &it.days.to_be_bytes()].concat()
+        };
+        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+        Arc::new(intervals.iter().map(|it| it.map(pack)).collect::<BinaryArray>())
+    })
+}
+
+fn unpack(bytes: Expr) -> Expr {
+    call("unpack_interval", [DataType::Binary, INTERVAL], bytes, |bytes| {
+        let unpack = |bytes: &[u8]| {
+            let (length, rest) = bytes.split_first_chunk()?;
+            let [months, days] = [rest.first_chunk()?, rest.last_chunk()?];
+            let length = i128::from_be_bytes(*length) ^ i128::MIN;
+            Some(interval_of_length(length, i32::from_be_bytes(*months), i32::from_be_bytes(*days)))
+        };
+        let intervals = bytes.as_binary::<i32>().iter().map(|it| unpack(it?));
+        Arc::new(intervals.collect::<IntervalMonthDayNanoArray>())
+    })
+}
+
+fn call(
+    name: &str,
+    [from, to]: [DataType; 2],
+    value: Expr,
+    body: fn(&ArrayRef) -> ArrayRef,
+) -> Expr {
+    let body = Arc::new(move |arguments: &[ColumnarValue]| {
+        Ok(ColumnarValue::Array(body(&ColumnarValue::values_to_arrays(arguments)?[0])))
+    });
+    create_udf(name, vec![from], to, Volatility::Immutable, body).call(vec![value])
+}

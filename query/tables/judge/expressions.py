@@ -1,0 +1,79 @@
+"""Evaluates expressions on both systems: those of expressions.sql, and random ones over a column of each type.
+
+Equal values or equal SQLSTATE codes pass. Numbers are compared by value, so trailing zeros and the width of an integer
+type do not matter. A statement that Pyralog rejects as unsupported (0A000) is counted, unless it is in the file.
+"""
+
+import re
+from argparse import Namespace
+from collections import Counter
+from collections.abc import Iterator
+from decimal import Decimal
+from pathlib import Path
+
+import psycopg
+from dml import Result, for_psql
+from operands import ExpressionGenerator
+from scripts import Statement
+from servers import Connection, System
+
+INTEGERS, FLOATS, NUMERIC, TIMES = (20, 21, 23), (700, 701), 1700, (1083, 1114, 1184)
+
+
+def comparable(text: bytes | None, type_id: int) -> object:
+    if text is None:
+        return None
+    if type_id in INTEGERS or type_id == NUMERIC:
+        return re.sub(r"\.0*$|(\.\d*[1-9])0+$", r"\1", f"{Decimal(text.decode()):f}")
+    if type_id in FLOATS:
+        return repr(float(text) + 0)
+    if type_id in TIMES:
+        return re.sub(r"(\.\d*[1-9])0+", r"\1", text.decode())
+    return text.decode()
+
+
+def execute(connection: Connection, statement: Statement) -> Result:
+    try:
+        cursor = psycopg.RawCursor(connection).execute(statement.sql, statement.parameters)
+    except psycopg.Error as error:
+        return Result(error.sqlstate or "client error", str(error), is_error=True)
+    result = cursor.pgresult
+    assert result
+    columns = range(result.nfields)
+    rows = [[comparable(result.get_value(row, it), result.ftype(it)) for it in columns] for row in range(result.ntuples)]
+    return Result(cursor.statusmessage or "", rows if "ORDER BY" in statement.sql else sorted(rows, key=repr))
+
+
+def cases() -> Iterator[Statement]:
+    text = Path(__file__).with_suffix(".sql").read_text()
+    for sql in re.sub(r"(?m)^--.*\n", "", text).split(";\n")[:-1]:
+        yield Statement(sql.strip())
+
+
+def judge(ours: System, theirs: System, options: Namespace) -> int:
+    counts: Counter[str] = Counter()
+    with ours.connect() as left, theirs.connect() as right:
+
+        def compare(statement: Statement, *, is_random: bool) -> None:
+            found, expected = execute(left, statement), execute(right, statement)
+            if found == expected or (found.is_error and found.status == expected.status):
+                outcome = "equal errors" if found.is_error else "equal"
+            elif is_random and found.status == "0A000":
+                outcome = "unsupported"
+            elif is_random and found.status == "22003" and "digits before the point" in str(found.details):
+                outcome = "beyond the digits of numeric"
+            elif is_random and found.status[:2] == expected.status[:2] == "22":
+                # A statement may have several errors in its data. Which one is reported depends on the order of evaluation.
+                outcome = "equal errors"
+            else:
+                outcome = "different"
+                zone = right.info.parameter_status("TimeZone")
+                print(f"{for_psql(statement)} -- in {zone}\n-- found:    {found[:2]}\n-- expected: {expected[:2]}")
+            counts[outcome] += 1
+
+        for statement in cases():
+            compare(statement, is_random=False)
+        for statement in ExpressionGenerator(options.seed).script(options.expressions):
+            compare(statement, is_random=True)
+    print(f"compared {counts.total()} statements: {dict(counts.most_common())}")
+    return counts["different"]

@@ -1,0 +1,134 @@
+-- Statements whose results must equal those of PostgreSQL. Each ends with a semicolon at the end of a line.
+
+-- Decimals
+CREATE TABLE n (id int PRIMARY KEY, m numeric(20,2), w numeric(30,18), p numeric, r real, f float8, big bigint);
+INSERT INTO n (id, m) SELECT 3, 123456789012345678.91;
+INSERT INTO n (id, w, p) VALUES (1, '1.123456789012345678'::numeric, 1.123456789012345678);
+INSERT INTO n VALUES (2, 0.10, 1e-18, 1.5, 0.1, 0.1, 9223372036854775807), (4, -2.50, 0, 12, -0.0, '-0', 9223372036854775807);
+SELECT * FROM n;
+SELECT p * p * p * p AS a, p::text AS b, m / 3 AS c, p / 7 AS d, m * m AS e, w % 0.7 AS f FROM n WHERE id <> 1;
+SELECT sum(big) AS a, avg(big) AS b, avg(id) AS c, avg(m) AS d, sum(p) AS e, avg(DISTINCT p) AS f FROM n;
+SELECT id, avg(m) OVER (ORDER BY id ROWS 1 PRECEDING) AS a, sum(id) OVER (ORDER BY m RANGE 2.6 PRECEDING) AS b FROM n;
+SELECT id, round(m) AS a, round(m, 1) AS b, round(m, -1) AS c, ceil(m) AS d, floor(m) AS e, round(p, id) AS f FROM n;
+SELECT id FROM n WHERE r = 0.1;
+SELECT id FROM n WHERE f = 0.1 OR -f = 0;
+SELECT count(DISTINCT f * (id - 3) * 0) AS a FROM n;
+SELECT f FROM n UNION SELECT 1e-20 UNION SELECT 0.1;
+SELECT m FROM n UNION ALL SELECT 0.12345;
+SELECT x FROM (VALUES (1), (2.5), (123456789012345678.91)) v (x), n WHERE id = 1;
+SELECT 0.1 + 0.2 AS a, 1 / 3.0 AS b, 1e3 AS c, -9223372036854775808 AS d, 2 ^ 10 AS e, 7 / 2 AS f, -7 % 2 AS g;
+SELECT round(2.5::float8) AS a, round(2.5) AS b, 2.5::int AS c, 2.5::float8::int AS d, 0.1::real::numeric AS e;
+SELECT 1e15::float8::text AS a, 1e14::float8::text AS b, 0.00001::float8::text AS c, 1e6::real::text AS d;
+SELECT mod(m, 0.3) AS a, sign(m)::int AS b, abs(p) AS c, -p AS d, sqrt(f) AS e, power(f, 2) AS g FROM n WHERE id = 2;
+UPDATE n SET p = p / 7 WHERE id = 2 RETURNING p;
+UPDATE n SET m = m * 10;
+SELECT f / 0 FROM n;
+SELECT m / 0 FROM n;
+SELECT f * 1e308 * 1e308 FROM n;
+SELECT id + 2147483647 FROM n;
+SELECT 1e39::float8::real;
+SELECT '1e400'::float8;
+SELECT sqrt(-1::float8);
+SELECT ln(0::float8);
+SELECT '1.5'::int;
+SELECT 'x'::numeric;
+
+-- A string takes the type of the other operand.
+CREATE TABLE s (id int PRIMARY KEY, u uuid UNIQUE, b boolean, y bytea CHECK (y <> '\x00'), v varchar(3));
+INSERT INTO s VALUES (1, 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', 't', '\x00ff', 'abc  '), (2, NULL, 'no', 'a\\b\001', '');
+INSERT INTO s (id, y) VALUES (3, '\x00');
+INSERT INTO s (id, v) VALUES (3, 'abcd');
+SELECT id FROM s WHERE u IN ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11');
+SELECT id FROM s WHERE u = ANY (ARRAY['A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11'::uuid]);
+SELECT id FROM (SELECT id, coalesce(u, u) AS x FROM s) q WHERE x = 'A0EEBC999C0B4EF8BB6D6BB9BD380A11';
+SELECT id FROM s WHERE u::text = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11';
+SELECT id FROM s WHERE u = 'x';
+CREATE VIEW upper_case AS SELECT id FROM s WHERE u IN ('A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11', NULL) AND b = 'yes';
+SELECT * FROM upper_case;
+SELECT id FROM s WHERE b = 't';
+SELECT id FROM s WHERE id = '1.5';
+SELECT id FROM s WHERE b = 1;
+SELECT length(y) AS a, octet_length(y) AS b, y::text AS c, encode(y, 'hex') AS d, y || '\x01' AS e, md5(y) AS f FROM s;
+SELECT 'abcdef'::varchar(3) AS a, 12345::varchar(2) AS b, true::text AS c, ' 7 '::int AS d, 'é€x'::varchar(2) AS e;
+SELECT concat(b, id, 1.50, NULL) AS a, v || id AS b, b || v AS c FROM s;
+SELECT substring('abcdef' FROM 0 FOR 3) AS a, left('abc', -1) AS b, lpad('a', 3, 'xy') AS c, position('c' IN 'abc') AS d;
+DELETE FROM s WHERE y <> '\x00ff' RETURNING id;
+
+-- Dates and times
+SET TIME ZONE 'America/New_York';
+CREATE TABLE m (id int PRIMARY KEY, d date, ts timestamp, z timestamptz);
+INSERT INTO m VALUES (1, '2020-01-02', '2024-06-01 12:00', '2024-06-01 02:00:00+00'),
+    (2, '9999-12-31', '9999-12-31 23:59:59.999999', '9999-12-31 23:59:59.999999+00'),
+    (3, '2024-03-10', '2024-03-10 02:30', '2024-03-10 02:30'), (4, '2024-11-03', '2024-11-03 01:30', '2024-11-03 01:30'),
+    (5, '0001-01-01', '1883-01-01 1:02 pm', '2024-07-01 12:00 Europe/Berlin');
+SELECT * FROM m;
+SELECT z::timestamp AS a, z::date AS b, ts::timestamptz AS c, z::text AS d, ts::text AS e, z::time AS f FROM m WHERE id <> 2;
+SELECT z AT TIME ZONE 'UTC' AS a, ts AT TIME ZONE 'Asia/Tokyo' AS b, z AT TIME ZONE '+02' AS c FROM m;
+SELECT id FROM m WHERE d > now();
+SELECT id FROM m WHERE z > now() + interval '1000 years' AND ts > current_date AND ts > localtimestamp;
+SELECT id FROM m WHERE z = '9999-12-31 23:59:59.999999+00';
+SELECT id FROM m WHERE d = '2020-01-02 10:00';
+SELECT z + interval '1 day' AS a, z - '24 hours'::interval AS b, d + 1 AS c, d - '2020-01-01' AS d FROM m WHERE id <> 2;
+SELECT extract(second FROM timestamp '2024-01-01 01:02:03.5') AS a, extract(year FROM d) / 8 AS b, date_part('dow', z) AS c,
+    extract(epoch FROM ts) AS d, extract(week FROM d) AS e, extract(timezone FROM z) AS f FROM m;
+SELECT date_trunc('month', z) AS a, date_trunc('hour', z) AS b, date_trunc('year', ts) AS c, date_trunc('day', d) AS d FROM m WHERE id < 5;
+SELECT '2024-01-01 10:00:00.5678'::timestamp(2) AS a, '20240229'::date AS b, 'epoch'::timestamptz AS c;
+SELECT to_char(d, 'YYYY-MM-DD') AS a, to_char(z, 'Dy, DD Mon YYYY HH12:MI:SS.MS am OF') AS b,
+    to_char(ts, 'FMDay FMDDth "of" Month IYYY-IW Q D DDD') AS c, to_char(ts, 'yyyy-mm-dd"T"hh24') AS d FROM m;
+SELECT count(*) AS a FROM generate_series('2024-01-01'::timestamp, '2024-01-03'::timestamp, interval '1 day'), m;
+SELECT id, count(*) OVER (ORDER BY ts RANGE interval '100 days' PRECEDING) AS a FROM m;
+SELECT z FROM m WHERE id = 3 UNION SELECT ts FROM m WHERE id IN (3, 4);
+SELECT '2023-02-29'::date;
+SELECT '2023-01-01 25:00'::timestamp;
+SELECT 'x'::timestamptz;
+SELECT id FROM m WHERE d = 1;
+SET TIME ZONE 'UTC';
+
+-- Intervals
+CREATE TABLE i (id int PRIMARY KEY, x interval);
+INSERT INTO i VALUES (1, '1 day'), (2, '24 hours'), (3, '1 month'), (4, '40 days'), (5, '-1 mon 35 days'), (6, NULL),
+    (7, '1.5 years 2.5 weeks 1:02:03.5 ago'), (8, 'P1Y2M3DT4H5M6S'), (9, '1-2'), (10, '3 04:05');
+SELECT id, x, x::text AS text, extract(epoch FROM x) AS seconds FROM i ORDER BY x, id;
+SELECT id FROM i WHERE x = '1 day' OR x BETWEEN '31 days' AND '1000 hours';
+SELECT min(x) AS a, max(x) AS b, count(DISTINCT x) AS c, sum(x) AS d, avg(x) AS e FROM i WHERE id BETWEEN 2 AND 5;
+SELECT x, count(*) AS rows FROM i WHERE id > 2 GROUP BY x ORDER BY x DESC LIMIT 4;
+SELECT count(*) AS rows FROM (SELECT x FROM i UNION SELECT interval '720 hours') q;
+SELECT count(*) AS rows FROM (SELECT x FROM i INTERSECT SELECT interval '720 hours') q;
+SELECT id, rank() OVER (ORDER BY x) AS a, count(*) OVER (PARTITION BY x) AS b, max(x) OVER () AS c FROM i;
+SELECT DISTINCT ON (x) id FROM i ORDER BY x, id;
+SELECT count(*) AS rows FROM i a JOIN i b USING (x);
+CREATE UNIQUE INDEX ON i (x);
+CREATE TABLE keyed (x interval PRIMARY KEY, n int);
+CREATE TABLE child (x interval REFERENCES keyed);
+INSERT INTO keyed VALUES ('24 hours', 1);
+INSERT INTO keyed VALUES ('1 day', 2);
+INSERT INTO keyed VALUES ('1 day', 3) ON CONFLICT (x) DO UPDATE SET n = excluded.n RETURNING *;
+INSERT INTO child VALUES ('1440 minutes');
+DELETE FROM keyed WHERE x = '1 day';
+SELECT 'x'::interval;
+
+-- Rows
+CREATE TABLE r (id int PRIMARY KEY, a int, s text);
+INSERT INTO r VALUES (1, NULL, 'x'), (2, 2, NULL), (3, 1, 'x'), (4, 3, NULL), (5, NULL, NULL);
+SELECT id, (a, s) < (2, 'b') AS a, (a, s) IN ((1, 'x'), (2, 'y')) AS b, (a, s) IS NULL AS c, (a, s) IS NOT NULL AS d FROM r;
+SELECT id FROM r WHERE (a, s) BETWEEN (-1, 'a') AND (2, 'z');
+SELECT count(*) AS rows FROM r x JOIN r y ON (x.a, x.s) = (y.a, y.s);
+DELETE FROM r WHERE (a, s) < (2, 'b') RETURNING id;
+
+-- The defaults of transactions
+SET default_transaction_read_only = on;
+INSERT INTO r VALUES (6);
+BEGIN;
+DELETE FROM r;
+ROLLBACK;
+BEGIN READ WRITE;
+INSERT INTO r VALUES (6);
+COMMIT;
+SET default_transaction_read_only = off;
+INSERT INTO r VALUES (7);
+SET default_transaction_isolation = 'repeatable read';
+BEGIN;
+SHOW transaction_isolation;
+COMMIT;
+SET default_transaction_isolation = 'sometimes';
+SET default_transaction_isolation = serializable;

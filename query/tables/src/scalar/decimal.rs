@@ -1,0 +1,230 @@
+//! Exact decimal numbers of up to 76 digits. An operation whose result would lose a digit returns `None`.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, Decimal128Array, Decimal256Array};
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, Decimal256Type, DecimalType as _, i256,
+};
+use pyralog_engine::failure::Failure;
+
+use crate::column_type::ColumnType;
+use crate::error::{Result, fail, unsupported};
+
+/// The number `digits` × 10^-`scale`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decimal {
+    digits: i256,
+    pub(crate) scale: i32,
+}
+
+/// The treatment of the digits that a smaller scale drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rounding {
+    /// They must be zeros.
+    Exact,
+    /// A tie goes away from zero.
+    Nearest,
+    TowardZero,
+    Floor,
+    Ceiling,
+}
+
+/// Returns 10^`exponent`.
+fn power(exponent: i32) -> Option<i256> {
+    let largest = Decimal256Type::MAX_FOR_EACH_PRECISION.get(usize::try_from(exponent).ok()?)?;
+    Some(*largest + i256::ONE)
+}
+
+pub(crate) fn overflow() -> Failure {
+    fail("22003", "a numeric value has too many digits").hint("use round() to drop decimal places")
+}
+
+impl Decimal {
+    pub(crate) fn new(digits: impl Into<i128>, scale: i32) -> Self {
+        Self { digits: i256::from_i128(digits.into()), scale }
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let (number, invalid) = (text.trim(), || ColumnType::PlainNumeric.invalid(text));
+        let unsigned = number.strip_prefix(['+', '-']).unwrap_or(number);
+        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let all = || whole.bytes().chain(fraction.bytes());
+        if all().next().is_none() || !all().all(|it| it.is_ascii_digit()) {
+            let is_special = unsigned.parse::<f64>().is_ok_and(|it| !it.is_finite());
+            return Err(if is_special {
+                unsupported(format!("the numeric {number}"))
+            } else {
+                invalid()
+            });
+        }
+        let exponent = i32::from(exponent.parse::<i16>().map_err(|_| invalid())?);
+        let scale = i32::try_from(fraction.len()).map_err(|_| overflow())? - exponent;
+        let digits = if whole.len() + fraction.len() <= 38 {
+            i256::from_i128(all().fold(0, |sum, it| sum * 10 + i128::from(it - b'0')))
+        } else {
+            i256::from_string(&[whole, fraction].concat()).ok_or_else(overflow)?
+        };
+        Ok(Self { digits: if number.starts_with('-') { -digits } else { digits }, scale })
+    }
+
+    /// Returns the smallest type that holds the number with its scale.
+    pub(crate) fn column_type(self) -> Option<ColumnType> {
+        let scale = self.scale.max(0);
+        let precision = (self.length() - self.scale + scale).max(scale).max(1);
+        let precision =
+            u8::try_from(precision).ok().filter(|it| *it <= Decimal256Type::MAX_PRECISION);
+        Some(ColumnType::Numeric(precision?, scale.try_into().ok()?))
+    }
+
+    /// Returns the number of digits.
+    fn length(self) -> i32 {
+        let magnitude = self.digits.wrapping_abs();
+        let length = Decimal256Type::MAX_FOR_EACH_PRECISION.partition_point(|it| *it < magnitude);
+        i32::try_from(length).expect("it is at most 77")
+    }
+
+    /// Removes the zeros at the end of the fraction.
+    pub(crate) fn trimmed(mut self) -> Self {
+        for step in [32, 16, 8, 4, 2, 1] {
+            while self.scale >= step
+                && let Some(shorter) = self.rescale(self.scale - step, Rounding::Exact)
+            {
+                self = shorter;
+            }
+        }
+        self
+    }
+
+    pub(crate) fn rescale(self, scale: i32, rounding: Rounding) -> Option<Self> {
+        let digits = match scale - self.scale {
+            0 => self.digits,
+            _ if self.is_zero() => i256::ZERO,
+            more @ 1.. => self.digits.checked_mul(power(more)?)?,
+            fewer => divide(self.digits, power(-fewer).unwrap_or(i256::MAX), rounding)?,
+        };
+        Some(Self { digits, scale })
+    }
+
+    pub(crate) fn is_zero(self) -> bool {
+        self.digits == i256::ZERO
+    }
+
+    pub(crate) fn negated(self) -> Self {
+        Self { digits: self.digits.wrapping_neg(), ..self }
+    }
+
+    pub(crate) fn to_integer(self) -> Option<i64> {
+        self.rescale(0, Rounding::Nearest)?.digits.to_i128()?.try_into().ok()
+    }
+
+    /// Applies an operation to the digits of two numbers, at the larger of their scales.
+    fn aligned(self, other: Self, operation: fn(i256, i256) -> Option<i256>) -> Option<Self> {
+        let scale = self.scale.max(other.scale);
+        let [a, b] = [self, other].map(|it| it.rescale(scale, Rounding::Exact));
+        Some(Self { digits: operation(a?.digits, b?.digits)?, scale })
+    }
+
+    pub(crate) fn add(self, other: Self) -> Option<Self> {
+        self.aligned(other, i256::checked_add)
+    }
+
+    pub(crate) fn remainder(self, other: Self) -> Option<Self> {
+        self.aligned(other, i256::checked_rem)
+    }
+
+    pub(crate) fn multiply(self, other: Self) -> Option<Self> {
+        Some(Self {
+            digits: self.digits.checked_mul(other.digits)?,
+            scale: self.scale + other.scale,
+        })
+    }
+
+    /// Divides with the scale that `PostgreSQL` chooses: at least 16 significant digits, counted in groups of four.
+    pub(crate) fn divide(self, other: Self) -> Option<Self> {
+        let leading_group = |it: Self| {
+            let weight = if it.is_zero() { 0 } else { (it.length() - it.scale - 1).div_euclid(4) };
+            Some((weight, it.rescale(-4 * weight, Rounding::TowardZero)?.digits.wrapping_abs()))
+        };
+        let (a, b) = (leading_group(self)?, leading_group(other)?);
+        let weight = a.0 - b.0 - i32::from(a.1 <= b.1);
+        let scale = (16 - 4 * weight).max(self.scale).max(other.scale).max(0);
+        let dividend = self.rescale(scale + other.scale, Rounding::Exact)?;
+        Some(Self { digits: divide(dividend.digits, other.digits, Rounding::Nearest)?, scale })
+    }
+
+    /// Returns the values of an array of decimals. Those of a type without a declared scale have no trailing zeros.
+    pub(crate) fn read(values: &dyn Array) -> Box<dyn Iterator<Item = Option<Self>> + '_> {
+        let (digits, scale): (Box<dyn Iterator<Item = _>>, _) =
+            if let Some(narrow) = values.as_primitive_opt::<Decimal128Type>() {
+                (Box::new(narrow.iter().map(|it| it.map(i256::from_i128))), narrow.scale())
+            } else {
+                let wide = values.as_primitive::<Decimal256Type>();
+                (Box::new(wide.iter()), wide.scale())
+            };
+        let is_plain = crate::column_type::is_plain_numeric(values.data_type());
+        Box::new(digits.map(move |digits| {
+            let number = Self { digits: digits?, scale: scale.into() };
+            Some(if is_plain { number.trimmed() } else { number })
+        }))
+    }
+
+    /// Returns an array of a numeric type. Only a declared scale rounds.
+    pub(crate) fn write(
+        numbers: impl Iterator<Item = Result<Option<Self>>>,
+        to: ColumnType,
+    ) -> Result<ArrayRef> {
+        let (data_type, (precision, scale)) =
+            (to.arrow(&Arc::default()), to.digits().unwrap_or_default());
+        let rounding = if to.is_plain_numeric() { Rounding::Exact } else { Rounding::Nearest };
+        let largest = Decimal256Type::MAX_FOR_EACH_PRECISION[usize::from(precision)];
+        let fit = |number: Self| {
+            let digits = number.rescale(scale.into(), rounding).map(|it| it.digits);
+            digits.filter(|it| it.wrapping_abs() <= largest).ok_or_else(|| {
+                let whole = i32::from(precision) - i32::from(scale);
+                let shown: String = number.to_string().chars().take(100).collect();
+                fail("22003", format!("{shown} is out of range for type {to}"))
+                    .hint(format!("it holds {whole} digits before the point and {scale} after it"))
+            })
+        };
+        let digits = numbers.map(|number| number?.map(fit).transpose());
+        Ok(if let DataType::Decimal256(..) = data_type {
+            Arc::new(digits.collect::<Result<Decimal256Array>>()?.with_data_type(data_type))
+        } else {
+            let digits = digits.map(|it| Ok(it?.map(i256::as_i128)));
+            Arc::new(digits.collect::<Result<Decimal128Array>>()?.with_data_type(data_type))
+        })
+    }
+}
+
+impl fmt::Display for Decimal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sign = if self.digits.is_negative() { "-" } else { "" };
+        let (digits, places) =
+            (self.digits.wrapping_abs().to_string(), self.scale.unsigned_abs() as usize);
+        if self.scale <= 0 {
+            return write!(formatter, "{sign}{digits}{:0<places$}", "");
+        }
+        let digits = format!("{digits:0>width$}", width = places + 1);
+        let (whole, fraction) = digits.split_at(digits.len() - places);
+        write!(formatter, "{sign}{whole}.{fraction}")
+    }
+}
+
+fn divide(dividend: i256, divisor: i256, rounding: Rounding) -> Option<i256> {
+    let quotient = dividend.checked_div(divisor)?;
+    let rest = (dividend - quotient * divisor).wrapping_abs();
+    let is_negative = dividend.is_negative() != divisor.is_negative();
+    let grows = match rounding {
+        _ if rest == i256::ZERO => false,
+        Rounding::Exact => return None,
+        Rounding::Nearest => rest >= divisor.wrapping_abs() - rest,
+        Rounding::TowardZero => false,
+        Rounding::Floor => is_negative,
+        Rounding::Ceiling => !is_negative,
+    };
+    let step = if is_negative { i256::MINUS_ONE } else { i256::ONE };
+    Some(if grows { quotient + step } else { quotient })
+}

@@ -1,0 +1,334 @@
+//! Gives the expressions of statements on tables the types, conversions and operators of `PostgreSQL`.
+//!
+//! The engine rejects or mistypes many expressions while it plans them, so an analyzer rule would come too late. Its planner
+//! has one hook that sees the types of operands: that for binary operators. [`mark`] therefore wraps each expression of
+//! interest in a custom operator, and [`TypingPlanner`] replaces that operator with the correctly typed expression. Expressions
+//! without the operator, such as those of queries on logs, keep their meaning.
+
+mod coercion;
+mod functions;
+mod operation;
+mod operators;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::Field;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{AggregateUDF, Expr as Logical, Operator, binary_expr, lit};
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CastKind, DataType as SqlType, Expr, Function, TableFactor, UnaryOperator,
+    Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
+};
+use pyralog_engine::error::external;
+use pyralog_engine::session::StatementRewrite;
+use pyralog_engine::statement::{call, visit};
+use serde::{Deserialize, Serialize};
+
+use crate::column_type::ColumnType;
+use crate::dialect::{last_name, number, parameter};
+use crate::error::{Result, unsupported};
+use crate::scalar::decimal;
+use coercion::Typer;
+
+/// Makes a session plan its statements with the types of `PostgreSQL`.
+pub const POSTGRES_TYPES: StatementRewrite = StatementRewrite(Some(|session, statement| {
+    visit(statement, &mut mark(&session.time_zone().into(), session.parameters()));
+}));
+
+/// The work that a custom operator requests. Its right operand is the time zone.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// Types the operands of the expression.
+    Operands,
+    /// Replaces the digits of a number with its value.
+    Number,
+    Parameter(ColumnType),
+    Cast(ColumnType),
+    /// Rounds a time to this many decimal places.
+    RoundTime(u32),
+    Extract,
+    /// Applies `AT TIME ZONE` to the operands of an equality.
+    AtTimeZone,
+    Power,
+    Unsupported(String),
+}
+
+/// The visitor that [`mark`] returns.
+pub(crate) struct Marker<'a> {
+    time_zone: &'a Arc<str>,
+    parameters: &'a [ScalarValue],
+    /// The number of enclosing calls of table functions, which need the engine's types.
+    table_functions: usize,
+}
+
+/// Returns a visitor that wraps expressions in the operators of [`TypingPlanner`].
+pub(crate) fn mark<'a>(time_zone: &'a Arc<str>, parameters: &'a [ScalarValue]) -> Marker<'a> {
+    Marker { time_zone, parameters, table_functions: 0 }
+}
+
+impl VisitorMut for Marker<'_> {
+    type Break = ();
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        self.table_functions += usize::from(is_call(table));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        self.table_functions -= usize::from(is_call(table));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand } = expr
+            && let Expr::Value(value) = &**operand
+            && let Value::Number(digits, _) = &value.value
+            && digits.parse::<i64>().is_err()
+        {
+            *expr = Expr::value(Value::Number(format!("-{digits}"), false));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if self.table_functions == 0
+            && let Some(request) = self.request(expr)
+        {
+            self.wrap(expr, &request);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl Marker<'_> {
+    fn wrap(&self, expr: &mut Expr, request: &Request) {
+        let op = BinaryOperator::Custom(serde_json::to_string(request).expect("it has no maps"));
+        *expr = Expr::BinaryOp {
+            left: Box::new(take(expr)),
+            op,
+            right: Box::new(string(self.time_zone)),
+        };
+    }
+
+    /// Returns the request for an expression, and replaces the expression with the operand of that request.
+    fn request(&self, expr: &mut Expr) -> Option<Request> {
+        use BinaryOperator::{And, BitwiseXor, Or};
+        if let Some(index) = parameter(expr) {
+            let data_type = self.parameters.get(index)?.data_type();
+            let column_type = ColumnType::of_values(&data_type).ok()?;
+            return (column_type.arrow(self.time_zone) == data_type)
+                .then_some(Request::Parameter(column_type));
+        }
+        let (request, operand) = match expr {
+            Expr::Value(value) => match &value.value {
+                Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
+                    (Request::Number, string(digits))
+                }
+                _ => return None,
+            },
+            Expr::Cast {
+                kind: CastKind::Cast | CastKind::DoubleColon,
+                expr: operand,
+                data_type,
+                array: false,
+                format: None,
+            } => self.cast(data_type, operand)?,
+            Expr::TypedString(it) => {
+                self.cast(&it.data_type, &mut Expr::Value(it.value.clone()))?
+            }
+            Expr::Interval(it)
+                if it.leading_field.is_none() && matches!(*it.value, Expr::Value(_)) =>
+            {
+                (Request::Cast(ColumnType::Interval), take(&mut it.value))
+            }
+            Expr::AtTimeZone { timestamp, time_zone } => {
+                (Request::AtTimeZone, pair(timestamp, time_zone))
+            }
+            // The parser gives `^` the precedence of an exclusive or.
+            Expr::BinaryOp { left, op: BitwiseXor, right }
+                if is_operation(left) || is_operation(right) =>
+            {
+                (
+                    Request::Unsupported(
+                        "`^` beside another operator without parentheses".to_owned(),
+                    ),
+                    string(""),
+                )
+            }
+            Expr::BinaryOp { left, op: BitwiseXor, right } => (Request::Power, pair(left, right)),
+            Expr::BinaryOp { op: And | Or, .. } => return None,
+            Expr::Extract { .. } => return Some(Request::Extract),
+            Expr::Function(it) if last_name(&it.name) == "localtimestamp" => {
+                (Request::Cast(ColumnType::Timestamp), call("now", Vec::new()))
+            }
+            Expr::Function(it) => {
+                unmark_frame(it);
+                return Some(Request::Operands);
+            }
+            Expr::BinaryOp { .. }
+            | Expr::UnaryOp { op: UnaryOperator::Minus, .. }
+            | Expr::IsDistinctFrom(..)
+            | Expr::IsNotDistinctFrom(..)
+            | Expr::InList { .. }
+            | Expr::InSubquery { .. }
+            | Expr::Between { .. }
+            | Expr::Case { .. }
+            | Expr::Floor { .. }
+            | Expr::Ceil { .. } => return Some(Request::Operands),
+            _ => return None,
+        };
+        *expr = operand;
+        Some(request)
+    }
+
+    /// Returns the request for a cast and its operand, or `None` if the type is not that of a column.
+    fn cast(&self, data_type: &SqlType, operand: &mut Expr) -> Option<(Request, Expr)> {
+        let to = ColumnType::from_sql(data_type).ok()?;
+        let mut operand = take(operand);
+        if let SqlType::Timestamp(Some(places @ ..6), _) | SqlType::Time(Some(places @ ..6), _) =
+            data_type
+        {
+            self.wrap(&mut operand, &Request::Cast(to));
+            return Some((Request::RoundTime((*places).try_into().ok()?), operand));
+        }
+        Some((Request::Cast(to), operand))
+    }
+}
+
+fn is_call(table: &TableFactor) -> bool {
+    matches!(table, TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. })
+}
+
+/// Returns whether a marked expression is a binary operation without parentheses.
+fn is_operation(expr: &Expr) -> bool {
+    matches!(expr, Expr::BinaryOp { left, op: BinaryOperator::Custom(op), .. }
+        if matches!(**left, Expr::BinaryOp { .. }) && matches!(serde_json::from_str(op), Ok(Request::Operands)))
+}
+
+/// Restores the offsets of a window frame, which the engine reads from the syntax tree. It parses a string as the right type.
+fn unmark_frame(call: &mut Function) {
+    let Some(WindowType::WindowSpec(WindowSpec { window_frame: Some(frame), .. })) = &mut call.over
+    else {
+        return;
+    };
+    for bound in frame.end_bound.iter_mut().chain([&mut frame.start_bound]) {
+        if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) =
+            bound
+            && let Expr::BinaryOp { left, op: BinaryOperator::Custom(_), .. } = &mut **offset
+        {
+            **offset = take(left);
+        }
+    }
+}
+
+fn take(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+fn string(text: &str) -> Expr {
+    Expr::value(Value::SingleQuotedString(text.to_owned()))
+}
+
+/// Passes two operands as one expression.
+fn pair(left: &mut Expr, right: &mut Expr) -> Expr {
+    Expr::BinaryOp {
+        left: Box::new(take(left)),
+        op: BinaryOperator::Eq,
+        right: Box::new(take(right)),
+    }
+}
+
+/// Plans the operators that [`mark`] inserts.
+#[derive(Debug)]
+pub(crate) struct TypingPlanner {
+    /// The session's function `sum`.
+    pub(crate) sum: Arc<AggregateUDF>,
+}
+
+impl ExprPlanner for TypingPlanner {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> datafusion::common::Result<PlannerResult<RawBinaryExpr>> {
+        if let BinaryOperator::Custom(op) = &expr.op
+            && let Ok(request) = serde_json::from_str(op)
+            && let Some(zone) = coercion::text(&expr.right)
+        {
+            let typer = Typer { schema, time_zone: zone.into(), sum: &self.sum };
+            return typer.plan(request, expr.left).map(PlannerResult::Planned).map_err(external);
+        }
+        Ok(PlannerResult::Original(expr))
+    }
+}
+
+impl Typer<'_> {
+    fn plan(&self, request: Request, operand: Logical) -> Result<Logical> {
+        match (request, operand) {
+            (Request::Unsupported(feature), _) => Err(unsupported(feature)),
+            (Request::Number, digits) => {
+                coercion::text(&digits).and_then(number).map(lit).ok_or_else(decimal::overflow)
+            }
+            (Request::Parameter(to), Logical::Placeholder(it)) => {
+                let field = Field::new("", to.arrow(&self.time_zone), true);
+                Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
+            }
+            (Request::Cast(to), value) => self.cast(value, to),
+            (Request::RoundTime(places), value) => self.round_time(value, places),
+            (Request::Extract, Logical::ScalarFunction(call)) => {
+                Ok(self.extract(&call.args)?.unwrap_or(Logical::ScalarFunction(call)))
+            }
+            (Request::AtTimeZone, Logical::BinaryExpr(it)) => {
+                self.at_time_zone(*it.left, *it.right)
+            }
+            (Request::Power, Logical::BinaryExpr(it)) => self.power(*it.left, *it.right),
+            (_, expr) => self.operands(expr),
+        }
+    }
+
+    fn operands(&self, mut expr: Logical) -> Result<Logical> {
+        match &mut expr {
+            Logical::BinaryExpr(it) => {
+                let (left, right) = (std::mem::take(&mut *it.left), std::mem::take(&mut *it.right));
+                return self.binary(left, it.op, right);
+            }
+            Logical::Between(it) => {
+                let compare =
+                    |op, bound: &Logical| self.binary((*it.expr).clone(), op, bound.clone());
+                let within = binary_expr(
+                    compare(Operator::GtEq, &it.low)?,
+                    Operator::And,
+                    compare(Operator::LtEq, &it.high)?,
+                );
+                return Ok(if it.negated { !within } else { within });
+            }
+            Logical::InList(it) if it.list.len() == 1 => {
+                self.compare(vec![&mut it.expr, &mut it.list[0]])?;
+            }
+            Logical::InList(it) => {
+                self.unify(it.list.iter_mut().chain([&mut *it.expr]).collect())?;
+            }
+            Logical::InSubquery(it) => self.compare_with_rows(it)?,
+            Logical::Case(it) => {
+                let (conditions, results): (Vec<_>, Vec<_>) =
+                    it.when_then_expr.iter_mut().map(|it| (&mut *it.0, &mut *it.1)).unzip();
+                if let Some(value) = &mut it.expr {
+                    self.compare(conditions.into_iter().chain([&mut **value]).collect())?;
+                }
+                return self
+                    .choose(results.into_iter().chain(it.else_expr.as_deref_mut()).collect())
+                    .and_then(|to| self.tagged(expr, to));
+            }
+            Logical::Negative(value) => return self.negate(std::mem::take(value)),
+            Logical::ScalarFunction(_) => return self.function(expr),
+            Logical::AggregateFunction(_) | Logical::WindowFunction(_) => {
+                return self.aggregate(expr);
+            }
+            _ => {}
+        }
+        Ok(expr)
+    }
+}

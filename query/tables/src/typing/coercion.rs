@@ -1,0 +1,289 @@
+//! Finds the types of operands, and converts them to a common type (chapter 10 of the `PostgreSQL` manual).
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::expr::InSubquery;
+use datafusion::logical_expr::{
+    AggregateUDF, Expr, ExprSchemable as _, LogicalPlanBuilder, cast, lit,
+};
+
+use super::operation::IMPLICIT;
+use crate::column_type::ColumnType::{
+    self, BigInt, Bytea, Date, Double, Integer, Numeric, PlainNumeric, Real, SmallInt, Text,
+    Timestamp, TimestampTz, Uuid, Varchar,
+};
+use crate::column_type::TYPE_KEY;
+use crate::error::{Result, fail};
+use crate::scalar::decimal::Decimal;
+
+/// The context in which one expression is typed.
+pub(super) struct Typer<'a> {
+    pub(super) schema: &'a DFSchema,
+    pub(super) time_zone: Arc<str>,
+    pub(super) sum: &'a Arc<AggregateUDF>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Operand {
+    Typed(ColumnType),
+    /// A string literal, a text parameter or `NULL`, which takes its type from the other operands.
+    Untyped,
+    /// A parameter whose type the engine has yet to infer.
+    Pending,
+    /// A value for which the engine has its own rules, such as a list or a mixed value of a log.
+    Foreign,
+}
+
+/// Returns the text of a string literal.
+pub(super) fn text(expr: &Expr) -> Option<&str> {
+    expr.as_literal()?.try_as_str()?
+}
+
+impl Typer<'_> {
+    pub(super) fn operand(&self, expr: &Expr) -> Operand {
+        let Ok((_, field)) = expr.to_field(self.schema) else { return Operand::Foreign };
+        let (data_type, tag) =
+            (field.data_type(), field.metadata().get(TYPE_KEY).map(String::as_str));
+        let is_constant = match expr {
+            Expr::Column(it) => it.relation.is_none() && it.name.starts_with('$'),
+            _ => matches!(expr, Expr::Literal(..) | Expr::Placeholder(_)),
+        };
+        match ColumnType::of_values(data_type) {
+            _ if data_type.is_null() && !matches!(expr, Expr::Literal(..)) => Operand::Pending,
+            Ok(Text) if is_constant => Operand::Untyped,
+            Ok(Text) if tag == Uuid.tag() => Operand::Typed(Uuid),
+            Ok(Text) if !field.metadata().is_empty() && tag != Varchar(0).tag() => Operand::Foreign,
+            // A binary column of a log is compared with the bytes of a string.
+            Ok(Bytea) if tag.is_none() && !is_constant && expr.try_as_col().is_some() => {
+                Operand::Foreign
+            }
+            Ok(column_type) => Operand::Typed(column_type),
+            Err(_) => Operand::Foreign,
+        }
+    }
+
+    pub(super) fn type_of(&self, expr: &Expr) -> Option<ColumnType> {
+        if let Operand::Typed(column_type) = self.operand(expr) { Some(column_type) } else { None }
+    }
+
+    /// Returns the type of a number. That of an integer literal has as few digits as possible.
+    pub(super) fn narrowest(&self, expr: &Expr) -> Option<ColumnType> {
+        match expr.as_literal() {
+            Some(ScalarValue::Int64(Some(value))) => Decimal::new(*value, 0).column_type(),
+            _ => self.type_of(expr),
+        }
+    }
+
+    /// Converts a value implicitly.
+    pub(super) fn coerce(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
+        let (source, target) = (expr.get_type(self.schema)?, to.arrow(&self.time_zone));
+        if let Some(value) = expr.as_literal() {
+            let converted = to.convert(&value.to_array()?, &self.time_zone)?;
+            return Ok(lit(ScalarValue::try_from_array(&converted, 0)?));
+        }
+        let from = ColumnType::of_values(&source)?;
+        if source == target && to != Uuid
+            || (from, to) == (Text, Text) && source.is_string()
+            || self.type_of(&expr) == Some(Uuid)
+        {
+            return Ok(expr);
+        }
+        // The optimizer moves its own casts from a column to a constant, which lets a scan use an index.
+        if from.digits().is_some()
+            && common(from, to) == Some(to)
+            && to.digits().is_some()
+            && to != ColumnType::BIGINT_NUMERIC
+        {
+            return Ok(cast(expr, target));
+        }
+        Ok(self.conversion(format!("{IMPLICIT}{to}"), expr, to))
+    }
+
+    fn conversion(&self, name: String, expr: Expr, to: ColumnType) -> Expr {
+        let zone = Arc::clone(&self.time_zone);
+        self.call((name, to), vec![expr], move |values| to.convert(&values[0], &zone))
+    }
+
+    /// Converts an untyped value to the type of another operand. A decimal keeps all its digits.
+    pub(super) fn resolve(&self, expr: Expr, other: ColumnType) -> Result<Expr> {
+        if !matches!(other, Numeric(..) | PlainNumeric) {
+            return self.coerce(expr, other);
+        }
+        let to = self.plain_numeric(&expr)?;
+        self.coerce(expr, to)
+    }
+
+    /// Returns a type that holds a value with all its digits.
+    fn plain_numeric(&self, expr: &Expr) -> Result<ColumnType> {
+        let exact = match text(expr) {
+            Some(text) => Decimal::parse(text)?.column_type(),
+            None if expr.get_type(self.schema)?.is_null() => Some(Numeric(1, 0)),
+            None => self.narrowest(expr).and_then(ColumnType::as_numeric),
+        };
+        Ok(exact.unwrap_or(ColumnType::WIDE_NUMERIC))
+    }
+
+    pub(super) fn cast(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
+        let Ok(source) = expr.get_type(self.schema) else { return Ok(expr) };
+        let (operand, target) = (self.operand(&expr), to.arrow(&self.time_zone));
+        match (operand, ColumnType::of_values(&source)) {
+            // The engine reads an integer as seconds since 1970.
+            (Operand::Typed(BigInt), _) if matches!(to, Timestamp | TimestampTz) => {
+                let zone = (to == TimestampTz).then(|| Arc::clone(&self.time_zone));
+                let seconds = DataType::Timestamp(TimeUnit::Second, zone);
+                return Ok(cast(cast(expr, seconds), target));
+            }
+            (Operand::Typed(from), _) if !to.has_cast_from(from) => {
+                return Err(fail(
+                    "42846",
+                    format!("a value of type {from} cannot be cast to {to}"),
+                ));
+            }
+            (_, Err(_)) => return Ok(cast(expr, target)),
+            (Operand::Foreign, _) if target.is_integer() => return Ok(cast(expr, target)),
+            _ => {}
+        }
+        let Varchar(length) = to else {
+            let to = if to == PlainNumeric { self.plain_numeric(&expr)? } else { to };
+            return Ok(self.conversion(to.to_string(), expr, to));
+        };
+        let zone = Arc::clone(&self.time_zone);
+        Ok(self.call((to, to), vec![expr], move |values| {
+            let texts = Text.convert(&values[0], &zone)?;
+            let end = |it: &str| it.char_indices().nth(length as usize).map_or(it.len(), |it| it.0);
+            let texts = texts.as_string::<i32>().iter().map(|it| it.map(|it| &it[..end(it)]));
+            Ok(Arc::new(texts.collect::<StringArray>()))
+        }))
+    }
+
+    /// Converts the operands of a comparison. A `real` is compared with any other number as a double.
+    pub(super) fn compare(&self, mut operands: Vec<&mut Expr>) -> Result<()> {
+        let types: Vec<_> = operands.iter().filter_map(|it| self.type_of(it)).collect();
+        if types.contains(&Real) && types.iter().any(|it| *it != Real && it.is_number()) {
+            for operand in operands.iter_mut().filter(|it| self.type_of(it) == Some(Real)) {
+                **operand = self.coerce(std::mem::take(operand), Double)?;
+            }
+        }
+        self.unify(operands)
+    }
+
+    /// Converts the operands of an `IN` list to their common type.
+    pub(super) fn unify(&self, operands: Vec<&mut Expr>) -> Result<()> {
+        self.convert_all(operands, "42883").map(drop)
+    }
+
+    /// Converts the possible results of an expression to their common type, and returns that.
+    pub(super) fn choose(&self, results: Vec<&mut Expr>) -> Result<Option<ColumnType>> {
+        self.convert_all(results, "42804")
+    }
+
+    fn convert_all(&self, mut operands: Vec<&mut Expr>, code: &str) -> Result<Option<ColumnType>> {
+        let kinds: Vec<_> = operands.iter().map(|it| self.operand(it)).collect();
+        // The engine converts between text and other types, which `PostgreSQL` rejects.
+        if kinds.iter().any(|it| matches!(it, Operand::Foreign | Operand::Typed(Text))) {
+            return Ok(None);
+        }
+        let Some(known) = self.common_type(&operands, code)? else { return Ok(None) };
+        for (operand, _) in operands.iter_mut().zip(&kinds).filter(|it| *it.1 == Operand::Untyped) {
+            **operand = self.resolve(std::mem::take(operand), known)?;
+        }
+        let to = if known.is_number() {
+            self.common_type(&operands, code)?.unwrap_or(known)
+        } else {
+            known
+        };
+        for (operand, kind) in operands.into_iter().zip(kinds) {
+            // A scan of a log needs its time column as it is.
+            let is_ready = kind == Operand::Typed(to) && operand.try_as_col().is_some();
+            if kind != Operand::Pending && !is_ready {
+                *operand = self.coerce(std::mem::take(operand), to)?;
+            }
+        }
+        Ok(Some(to))
+    }
+
+    fn common_type(&self, operands: &[&mut Expr], code: &str) -> Result<Option<ColumnType>> {
+        let has_decimal =
+            operands.iter().any(|it| matches!(self.type_of(it), Some(Numeric(..) | PlainNumeric)));
+        let has_variable =
+            operands.iter().any(|it| it.as_literal().is_none() && self.type_of(it).is_some());
+        let mut types = operands.iter().filter_map(|it| match it.as_literal() {
+            Some(ScalarValue::Int64(_)) if has_decimal => self.narrowest(it),
+            Some(ScalarValue::Int64(Some(value)))
+                if has_variable && i32::try_from(*value).is_ok() =>
+            {
+                Some(Integer)
+            }
+            _ => self.type_of(it),
+        });
+        let Some(first) = types.next() else { return Ok(None) };
+        let mismatch =
+            |a, b| fail(code, format!("the types {a} and {b} cannot be compared or combined"));
+        types.try_fold(first, |a, b| common(a, b).ok_or_else(|| mismatch(a, b))).map(Some)
+    }
+
+    /// Converts both sides of a comparison with the rows of a subquery.
+    pub(super) fn compare_with_rows(
+        &self,
+        InSubquery { expr, subquery, .. }: &mut InSubquery,
+    ) -> Result<()> {
+        let [column] = &subquery.subquery.schema().columns()[..] else { return Ok(()) };
+        let inner = Typer {
+            schema: subquery.subquery.schema(),
+            time_zone: Arc::clone(&self.time_zone),
+            sum: self.sum,
+        };
+        let column = Expr::Column(column.clone());
+        let Some(rows) = inner.type_of(&column).filter(|it| *it != Text) else { return Ok(()) };
+        if self.operand(expr) == Operand::Untyped {
+            **expr = self.resolve(std::mem::take(expr), rows)?;
+        }
+        let Some(value) = self.type_of(expr).filter(|it| *it != rows) else { return Ok(()) };
+        let Some(to) = common(value, rows).map(|it| if it == Real { Double } else { it }) else {
+            return Ok(());
+        };
+        **expr = self.coerce(std::mem::take(expr), to)?;
+        if rows != to {
+            // Without the aliases, the engine confuses a column of the subquery with an outer column of the same name.
+            let converted = [inner.coerce(column, to)?.alias("__value")];
+            let plan =
+                LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project(converted)?;
+            subquery.subquery = Arc::new(plan.alias("__converted")?.build()?);
+        }
+        Ok(())
+    }
+
+    /// Marks an expression as a UUID if that is its type. The engine drops this information in most expressions.
+    pub(super) fn tagged(&self, expr: Expr, column_type: Option<ColumnType>) -> Result<Expr> {
+        if column_type == Some(Uuid) { self.coerce(expr, Uuid) } else { Ok(expr) }
+    }
+}
+
+/// Returns the type to which values of both types convert implicitly.
+pub(super) fn common(a: ColumnType, b: ColumnType) -> Option<ColumnType> {
+    let later = |order: &[ColumnType]| {
+        let [a, b] = [a, b].map(|wanted| order.iter().position(|it| *it == wanted));
+        Some(order[a?.max(b?)])
+    };
+    if a == b {
+        return Some(a);
+    }
+    if !a.is_number() || !b.is_number() {
+        return later(&[Date, Timestamp, TimestampTz]);
+    }
+    let (Some(x), Some(y)) = (a.digits(), b.digits()) else {
+        return Some(if a == Double || b == Double { Double } else { Real });
+    };
+    let scale = x.1.max(y.1);
+    let whole = [x, y].map(|(precision, scale)| i32::from(precision) - i32::from(scale));
+    let exact = ColumnType::numeric(whole[0].max(whole[1]), scale.into());
+    let is_plain = a.is_plain_numeric() || b.is_plain_numeric();
+    later(&[SmallInt, Integer, BigInt]).or(Some(if is_plain && exact != PlainNumeric {
+        ColumnType::WIDE_NUMERIC
+    } else {
+        exact
+    }))
+}

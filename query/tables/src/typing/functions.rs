@@ -1,0 +1,317 @@
+//! The functions whose types or results in the engine differ from those in `PostgreSQL`.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array};
+use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
+use datafusion::common::ScalarValue;
+use datafusion::functions_aggregate::count::count_udaf;
+use datafusion::logical_expr::{AggregateUDF, Expr, Operator, lit, when};
+
+use super::coercion::{Operand, Typer, text};
+use super::operators::checked_double;
+use crate::column_type::ColumnType::{
+    self, BigInt, Boolean, Bytea, Date, Double, Integer, Interval, Numeric, PlainNumeric, Real,
+    Text, Time, Timestamp, TimestampTz, Uuid,
+};
+use crate::error::{Result, fail, unsupported};
+use crate::scalar::calendar::{self, Zone};
+use crate::scalar::decimal::{self, Decimal, Rounding};
+use crate::scalar::{interval, map, zip};
+use crate::uuid;
+
+impl Typer<'_> {
+    /// Types a call of a scalar function.
+    pub(super) fn function(&self, mut expr: Expr) -> Result<Expr> {
+        let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
+        let function = Arc::clone(&call.func);
+        let first = call.args.first().and_then(|it| self.type_of(it));
+        let replaced = match (function.name(), &mut call.args[..]) {
+            ("coalesce" | "nullif" | "greatest" | "least", values) => {
+                let to = self.choose(values.iter_mut().collect())?;
+                return self.tagged(expr, to);
+            }
+            ("concat" | "concat_ws", values) => {
+                for value in values {
+                    match self.type_of(value) {
+                        Some(Boolean) => {
+                            *value = when(value.clone(), lit("t"))
+                                .when(!value.clone(), lit("f"))
+                                .end()?;
+                        }
+                        Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
+                        None => {}
+                    }
+                }
+                None
+            }
+            // The query server gives a parameter its type in this way.
+            ("arrow_cast", [Expr::Placeholder(it), name])
+                if it
+                    .field
+                    .as_ref()
+                    .is_some_and(|it| text(name) == Some(&it.data_type().to_string())) =>
+            {
+                Some(Expr::Placeholder(it.clone()))
+            }
+            ("now", []) => return self.coerce(expr, TimestampTz),
+            ("uuid", []) => return self.coerce(expr, Uuid),
+            (uuid::CAST, [value]) => Some(self.cast(value.clone(), Uuid)?),
+            ("character_length" | "octet_length", [value]) if first == Some(Bytea) => {
+                Some(self.call(("length", Integer), vec![value.clone()], |values| {
+                    let lengths =
+                        values[0].as_binary::<i32>().iter().map(|it| it?.len().try_into().ok());
+                    Ok(Arc::new(lengths.collect::<Int32Array>()))
+                }))
+            }
+            ("date_part", arguments) => {
+                self.extract(arguments)?.map(|it| self.cast(it, Double)).transpose()?
+            }
+            ("date_trunc", [unit, value]) => self.truncate_time(unit, value)?,
+            ("to_char", [_, template])
+                if first.is_some_and(|it| it.is_number() || it == Interval)
+                    && text(template).is_none_or(|it| !it.contains('%')) =>
+            {
+                return Err(unsupported("to_char for a number or an interval"));
+            }
+            ("round" | "trunc" | "floor" | "ceil", [value, places @ ..]) if places.len() < 2 => {
+                self.round(function.name(), value, places.first())?
+            }
+            ("power", [base, exponent]) if first.is_some() => {
+                Some(self.power(base.clone(), exponent.clone())?)
+            }
+            ("sqrt" | "exp" | "ln" | "log" | "log10", [value])
+                if first.is_some_and(ColumnType::is_number) =>
+            {
+                Some(self.transcendental(function.name(), value.clone())?)
+            }
+            _ => None,
+        };
+        Ok(replaced.unwrap_or(expr))
+    }
+
+    /// Makes `sum` and `avg` of exact numbers exact, and keeps the type of a UUID.
+    pub(super) fn aggregate(&self, mut expr: Expr) -> Result<Expr> {
+        let (name, arguments) = match &mut expr {
+            Expr::AggregateFunction(it) => (it.func.name().to_owned(), &mut it.params.args),
+            Expr::WindowFunction(it) => (it.fun.name().to_owned(), &mut it.params.args),
+            _ => return Ok(expr),
+        };
+        let Some(value) = arguments.first_mut() else { return Ok(expr) };
+        let Some(column_type) = self.type_of(value) else { return Ok(expr) };
+        let is_sum = name == "sum" || name == "avg";
+        if is_sum
+            && column_type == BigInt
+            && value.as_literal().is_none()
+            && !matches!(value, Expr::Case(_))
+        {
+            *value = self.coerce(std::mem::take(value), ColumnType::BIGINT_NUMERIC)?;
+        }
+        if name == "avg" && (column_type.digits().is_some() || column_type == Interval) {
+            let with = |function: Arc<AggregateUDF>| {
+                let mut call = expr.clone();
+                match &mut call {
+                    Expr::AggregateFunction(it) => it.func = function,
+                    Expr::WindowFunction(it) => it.fun = function.into(),
+                    _ => {}
+                }
+                call
+            };
+            let count = self.coerce(with(count_udaf()), ColumnType::BIGINT_NUMERIC)?;
+            return self.binary(with(Arc::clone(self.sum)), Operator::Divide, count);
+        }
+        let selects = ["min", "max", "first_value", "last_value", "nth_value", "lag", "lead"];
+        self.tagged(expr, selects.contains(&&*name).then_some(column_type))
+    }
+
+    fn round(&self, name: &str, value: &Expr, places: Option<&Expr>) -> Result<Option<Expr>> {
+        let rounding = match name {
+            "round" => Rounding::Nearest,
+            "trunc" => Rounding::TowardZero,
+            "floor" => Rounding::Floor,
+            _ => Rounding::Ceiling,
+        };
+        let from = match (self.type_of(value), places) {
+            (Some(Real | Double), None) if rounding == Rounding::Nearest => {
+                let operands = vec![self.coerce(value.clone(), Double)?];
+                return Ok(Some(self.call((name, Double), operands, |values| {
+                    map::<Float64Type, Float64Type>(&values[0], |it| Ok(it.round_ties_even()))
+                })));
+            }
+            (Some(from @ (Numeric(..) | PlainNumeric)), _) => from,
+            (Some(from), Some(_)) if let Some(numeric) = from.as_numeric() => numeric,
+            _ => return Ok(None),
+        };
+        let (precision, scale) = from.digits().unwrap_or_default();
+        let places = self.coerce(places.cloned().unwrap_or(lit(0)), Integer)?;
+        let result = match places.as_literal() {
+            Some(ScalarValue::Int32(Some(places @ ..=38))) => {
+                ColumnType::numeric(i32::from(precision) - i32::from(scale) + 1, (*places).max(0))
+            }
+            _ => ColumnType::WIDE_NUMERIC,
+        };
+        Ok(Some(self.call(
+            (name, result),
+            vec![self.coerce(value.clone(), from)?, places],
+            move |values| {
+                let places: &Int32Array = values[1].as_primitive();
+                let round = |(it, places): (Decimal, i32)| {
+                    it.rescale(places.clamp(-100, it.scale), rounding).ok_or_else(decimal::overflow)
+                };
+                let rows = Decimal::read(&values[0]).zip(places);
+                Decimal::write(
+                    rows.map(|(it, places)| it.zip(places).map(round).transpose()),
+                    result,
+                )
+            },
+        )))
+    }
+
+    pub(super) fn power(&self, base: Expr, exponent: Expr) -> Result<Expr> {
+        let operands = vec![self.coerce(base, Double)?, self.coerce(exponent, Double)?];
+        Ok(self.call(("power", Double), operands, |operands| {
+            zip::<Float64Type, Float64Type, Float64Type>(operands, |base, exponent| {
+                if base == 0.0 && exponent < 0.0 || base < 0.0 && exponent.fract().abs() > 0.0 {
+                    return Err(fail(
+                        "2201F",
+                        format!("{base} to the power of {exponent} is undefined"),
+                    ));
+                }
+                checked_double(base.powf(exponent), &[base, exponent])
+            })
+        }))
+    }
+
+    fn transcendental(&self, name: &str, value: Expr) -> Result<Expr> {
+        let compute: fn(f64) -> Result<f64> = match name {
+            "exp" => |it| Ok(it.exp()),
+            "sqrt" => |it| {
+                if it < 0.0 {
+                    Err(fail("2201F", format!("{it} has no square root")))
+                } else {
+                    Ok(it.sqrt())
+                }
+            },
+            "ln" => |it| logarithm(it, f64::ln),
+            _ => |it| logarithm(it, f64::log10),
+        };
+        Ok(self.call((name, Double), vec![self.coerce(value, Double)?], move |values| {
+            map::<Float64Type, Float64Type>(&values[0], |it| checked_double(compute(it)?, &[it]))
+        }))
+    }
+
+    /// Returns the zone in which the fields of a value of this type are computed.
+    fn zone(&self, column_type: ColumnType) -> Result<Zone> {
+        if column_type == TimestampTz { Zone::parse(&self.time_zone) } else { Ok(Zone::Fixed(0)) }
+    }
+
+    /// Plans `extract` with a constant unit.
+    pub(super) fn extract(&self, arguments: &[Expr]) -> Result<Option<Expr>> {
+        let [unit, value] = arguments else { return Ok(None) };
+        let (Some(unit), Some(from @ (Date | Time | Timestamp | TimestampTz | Interval))) =
+            (text(unit).map(interval::unit_name), self.type_of(value))
+        else {
+            return Ok(None);
+        };
+        let scale = match &*unit {
+            "second" | "epoch" if from != Date => 6,
+            "millisecond" => 3,
+            _ => 0,
+        };
+        let (zone, result) = (self.zone(from)?, Numeric(24, scale));
+        Ok(Some(self.call(
+            (format!("extract_{unit}"), result),
+            vec![self.coerce(value.clone(), from)?],
+            move |values| {
+                if let Some(intervals) = values[0].as_primitive_opt::<IntervalMonthDayNanoType>() {
+                    return Decimal::write(
+                        intervals
+                            .iter()
+                            .map(|it| it.map(|it| interval::extract(it, &unit)).transpose()),
+                        result,
+                    );
+                }
+                let field = |it| {
+                    if from == Time {
+                        calendar::extract_from_time(it, &unit)
+                    } else {
+                        zone.extract(it, &unit)
+                    }
+                };
+                let micros = from.micros(&values[0])?;
+                Decimal::write(
+                    micros.as_primitive::<Int64Type>().iter().map(|it| it.map(field).transpose()),
+                    result,
+                )
+            },
+        )))
+    }
+
+    fn truncate_time(&self, unit: &Expr, value: &Expr) -> Result<Option<Expr>> {
+        let (Some(unit), Some(from @ (Date | Timestamp | TimestampTz))) =
+            (text(unit).map(interval::unit_name), self.type_of(value))
+        else {
+            return Ok(None);
+        };
+        let to = if from == Date { TimestampTz } else { from };
+        let (name, zone) = (format!("date_trunc_{unit}"), self.zone(to)?);
+        self.map_time(name, value.clone(), to, move |it| zone.truncate(it, &unit)).map(Some)
+    }
+
+    pub(super) fn round_time(&self, value: Expr, places: u32) -> Result<Expr> {
+        let (to, step) = (self.type_of(&value).unwrap_or(Timestamp), 10_i64.pow(6 - places));
+        self.map_time(format!("round_{places}"), value, to, move |it| {
+            Ok((it + step / 2).div_euclid(step) * step)
+        })
+    }
+
+    /// Converts a value to a type, and applies a function to its microseconds.
+    fn map_time(
+        &self,
+        name: String,
+        value: Expr,
+        to: ColumnType,
+        function: impl Fn(i64) -> Result<i64> + Send + Sync + 'static,
+    ) -> Result<Expr> {
+        let zone = Arc::clone(&self.time_zone);
+        Ok(self.call((name, to), vec![self.coerce(value, to)?], move |values| {
+            to.of_micros(&map::<Int64Type, Int64Type>(&to.micros(&values[0])?, &function)?, &zone)
+        }))
+    }
+
+    /// Returns the local time of an instant in a zone, or the instant of a local time.
+    pub(super) fn at_time_zone(&self, value: Expr, zone: Expr) -> Result<Expr> {
+        let (from, to) = match self.operand(&value) {
+            Operand::Typed(Timestamp) => (Timestamp, TimestampTz),
+            Operand::Typed(other) if !other.is_moment() && other != Text => {
+                return Err(unsupported(format!("AT TIME ZONE for type {other}")));
+            }
+            _ => (TimestampTz, Timestamp),
+        };
+        if self.type_of(&zone) == Some(Interval) {
+            return Err(unsupported("AT TIME ZONE with an interval"));
+        }
+        let (operands, session) = (
+            vec![self.coerce(value, from)?, self.coerce(zone, Text)?],
+            Arc::clone(&self.time_zone),
+        );
+        Ok(self.call(("at_time_zone", to), operands, move |values| {
+            let (micros, names) = (from.micros(&values[0])?, Text.convert(&values[1], &session)?);
+            let convert = |(time, name): (i64, &str)| {
+                let zone = Zone::parse_posix(name)?;
+                if to == Timestamp { zone.local(time) } else { zone.instant(time) }
+            };
+            let rows = micros.as_primitive::<Int64Type>().iter().zip(names.as_string::<i32>());
+            let times = rows.map(|(time, name)| time.zip(name).map(convert).transpose());
+            to.of_micros(&(Arc::new(times.collect::<Result<Int64Array>>()?) as _), &session)
+        }))
+    }
+}
+
+fn logarithm(number: f64, function: fn(f64) -> f64) -> Result<f64> {
+    if number <= 0.0 {
+        Err(fail("2201E", format!("{number} has no logarithm")))
+    } else {
+        Ok(function(number))
+    }
+}
