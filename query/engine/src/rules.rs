@@ -18,6 +18,7 @@ mod sum;
 #[cfg(test)]
 mod tests;
 mod unnest;
+mod zones;
 
 use std::sync::Arc;
 
@@ -52,6 +53,9 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("protect_backslash", regex::rewrite)),
+        Arc::new(Rule("apply_time_zone", zones::rewrite)),
+        // Coercion rejects a window that is ordered by an interval.
+        Arc::new(Rule("order_by_interval", intervals::order_windows)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("compare_intervals", intervals::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),

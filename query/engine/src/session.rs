@@ -502,11 +502,11 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let state = self.context.state();
         visit(&mut statement, &mut rules::RewriteListComparisons);
-        visit(&mut statement, &mut rules::ExpandRowComparisons);
         visit(&mut statement, &mut rules::SeparateImplicitCasts);
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         }
+        visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {
                 Ok(plan) => return rules::correct_set_operations(plan),

@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 use datafusion::common::TableReference;
 use datafusion::sql::parser::{CopyToSource, Statement};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgumentList,
-    FunctionArguments, Ident, ObjectName, Select, SelectItem, Statement as SqlStatement, Subscript,
-    TableFactor, Value, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    AccessExpr, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, ObjectName, Select, SelectItem,
+    Statement as SqlStatement, Subscript, TableFactor, Value, VisitMut, VisitorMut,
+    WildcardAdditionalOptions,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -176,6 +177,17 @@ pub fn lists_tables(statement: &Statement, references: &[TableReference]) -> boo
         SqlStatement::Query(_) => references.iter().any(listed),
         _ => false,
     }
+}
+
+/// Returns the arguments of a call, if all are plain expressions.
+#[must_use]
+pub fn arguments(call: &Function) -> Option<Vec<&Expr>> {
+    let FunctionArguments::List(list) = &call.args else { return None };
+    let arguments = list.args.iter().map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
+        _ => None,
+    });
+    arguments.collect()
 }
 
 /// Returns a call of a function.

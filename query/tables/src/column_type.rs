@@ -117,6 +117,12 @@ impl ColumnType {
     }
 
     /// Returns the type for a column of a query result.
+    pub(crate) fn of_field(field: &Field) -> Result<Self> {
+        let is_uuid = field.metadata().get(TYPE_KEY).map(String::as_str) == Self::Uuid.tag();
+        if is_uuid { Ok(Self::Uuid) } else { Self::from_arrow(field.data_type()) }
+    }
+
+    /// Returns the type of a column that stores values of an Arrow type.
     pub(crate) fn from_arrow(data_type: &DataType) -> Result<Self> {
         Ok(match Self::of_values(data_type)? {
             Self::WIDE_NUMERIC => Self::PlainNumeric,

@@ -158,7 +158,7 @@ impl<'a> Ddl<'a> {
             let name = Some(field.name().clone());
             table.add_column(Column {
                 name,
-                column_type: ColumnType::from_arrow(field.data_type())?,
+                column_type: ColumnType::of_field(field)?,
                 is_required: false,
                 fill: Fill::Null,
             })?;

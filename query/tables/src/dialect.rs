@@ -216,6 +216,7 @@ pub fn install(session: &Session) -> Result<()> {
     for function in pyralog_documents::functions().into_iter().chain([uuid::cast_function()]) {
         context.register_udf(function);
     }
-    let sum = context.udaf("sum")?;
-    Ok(context.register_expr_planner(Arc::new(TypingPlanner { sum }))?)
+    let planner = Arc::new(TypingPlanner { sum: context.udaf("sum")? });
+    context.register_relation_planner(Arc::clone(&planner) as _)?;
+    Ok(context.register_expr_planner(planner)?)
 }

@@ -258,7 +258,7 @@ fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
     });
     let flows = [
         flow,
-        expr.visit(&mut ExpandRowComparisons),
+        expr.visit(&mut ExpandRowComparisons::ByValue),
         expr.visit(&mut typing::mark(time_zone, &[])),
     ];
     debug_assert!(flows.iter().all(ControlFlow::is_continue));

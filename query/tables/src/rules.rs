@@ -82,6 +82,10 @@ impl Table {
                     return Ok(TreeNodeRecursion::Jump);
                 }
                 Logical::Column(it) => is_used |= self.find_slot(&it.name).is_some_and(is_zoned),
+                // A conversion has the name of its result type.
+                Logical::ScalarFunction(it) => {
+                    is_used |= it.name() == ColumnType::TimestampTz.to_string();
+                }
                 _ => {}
             }
             Ok(TreeNodeRecursion::Continue)

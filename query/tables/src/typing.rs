@@ -9,6 +9,7 @@ mod coercion;
 mod functions;
 mod operation;
 mod operators;
+mod relations;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,12 +20,14 @@ use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{AggregateUDF, Expr as Logical, Operator, binary_expr, lit};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DataType as SqlType, Expr, Function, TableFactor, UnaryOperator,
-    Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
+    BinaryOperator, CastKind, DataType as SqlType, Expr, Function, Interval, NamedWindowExpr,
+    Query, Select, TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec,
+    WindowType,
 };
+use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
 use pyralog_engine::session::StatementRewrite;
-use pyralog_engine::statement::{call, visit};
+use pyralog_engine::statement::{arguments, call, visit};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
@@ -35,6 +38,7 @@ use coercion::Typer;
 
 /// Makes a session plan its statements with the types of `PostgreSQL`.
 pub const POSTGRES_TYPES: StatementRewrite = StatementRewrite(Some(|session, statement| {
+    visit(statement, &mut ExpandRowComparisons::ByValue);
     visit(statement, &mut mark(&session.time_zone().into(), session.parameters()));
 }));
 
@@ -53,7 +57,7 @@ enum Request {
     /// Applies `AT TIME ZONE` to the operands of an equality.
     AtTimeZone,
     Power,
-    Unsupported(String),
+    AmbiguousPower,
 }
 
 /// The visitor that [`mark`] returns.
@@ -79,6 +83,20 @@ impl VisitorMut for Marker<'_> {
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
         self.table_functions -= usize::from(is_call(table));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        relations::mark(query, self.time_zone);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        for window in &mut select.named_window {
+            if let NamedWindowExpr::WindowSpec(window) = &mut window.1 {
+                unmark_frame(window);
+            }
+        }
         ControlFlow::Continue(())
     }
 
@@ -115,7 +133,7 @@ impl Marker<'_> {
 
     /// Returns the request for an expression, and replaces the expression with the operand of that request.
     fn request(&self, expr: &mut Expr) -> Option<Request> {
-        use BinaryOperator::{And, BitwiseXor, Or};
+        use BinaryOperator::{And, BitwiseXor, Custom, Or};
         if let Some(index) = parameter(expr) {
             let data_type = self.parameters.get(index)?.data_type();
             let column_type = ColumnType::of_values(&data_type).ok()?;
@@ -151,29 +169,23 @@ impl Marker<'_> {
             Expr::BinaryOp { left, op: BitwiseXor, right }
                 if is_operation(left) || is_operation(right) =>
             {
-                (
-                    Request::Unsupported(
-                        "`^` beside another operator without parentheses".to_owned(),
-                    ),
-                    string(""),
-                )
+                return Some(Request::AmbiguousPower);
             }
             Expr::BinaryOp { left, op: BitwiseXor, right } => (Request::Power, pair(left, right)),
-            Expr::BinaryOp { op: And | Or, .. } => return None,
+            Expr::BinaryOp { op: And | Or | Custom(_), .. } => return None,
             Expr::Extract { .. } => return Some(Request::Extract),
-            Expr::Function(it) if last_name(&it.name) == "localtimestamp" => {
-                (Request::Cast(ColumnType::Timestamp), call("now", Vec::new()))
-            }
-            Expr::Function(it) => {
-                unmark_frame(it);
-                return Some(Request::Operands);
-            }
+            Expr::Function(it) => match function(it) {
+                Some(replaced) => replaced,
+                None => return Some(Request::Operands),
+            },
             Expr::BinaryOp { .. }
             | Expr::UnaryOp { op: UnaryOperator::Minus, .. }
             | Expr::IsDistinctFrom(..)
             | Expr::IsNotDistinctFrom(..)
             | Expr::InList { .. }
             | Expr::InSubquery { .. }
+            | Expr::AnyOp { .. }
+            | Expr::AllOp { .. }
             | Expr::Between { .. }
             | Expr::Case { .. }
             | Expr::Floor { .. }
@@ -208,18 +220,45 @@ fn is_operation(expr: &Expr) -> bool {
         if matches!(**left, Expr::BinaryOp { .. }) && matches!(serde_json::from_str(op), Ok(Request::Operands)))
 }
 
-/// Restores the offsets of a window frame, which the engine reads from the syntax tree. It parses a string as the right type.
-fn unmark_frame(call: &mut Function) {
-    let Some(WindowType::WindowSpec(WindowSpec { window_frame: Some(frame), .. })) = &mut call.over
-    else {
-        return;
-    };
+/// Returns the request and the operand that replace a function that the engine lacks.
+fn function(function: &mut Function) -> Option<(Request, Expr)> {
+    if let Some(WindowType::WindowSpec(window)) = &mut function.over {
+        unmark_frame(window);
+    }
+    let name = last_name(&function.name);
+    if !["localtimestamp", "localtime", "date", "timezone", "mod"].contains(&&*name) {
+        return None;
+    }
+    let mut values: Vec<_> = arguments(function).into_iter().flatten().cloned().collect();
+    Some(match (&*name, &mut values[..]) {
+        ("localtimestamp", []) => (Request::Cast(ColumnType::Timestamp), call("now", Vec::new())),
+        ("localtime", []) => (Request::Cast(ColumnType::Time), call("now", Vec::new())),
+        ("date", [value]) => (Request::Cast(ColumnType::Date), take(value)),
+        ("timezone", [zone, value]) => (Request::AtTimeZone, pair(value, zone)),
+        ("mod", [left, right]) => {
+            let (left, right) = (Box::new(take(left)), Box::new(take(right)));
+            (Request::Operands, Expr::BinaryOp { left, op: BinaryOperator::Modulo, right })
+        }
+        _ => return None,
+    })
+}
+
+/// Restores the offsets of a window frame, which the engine reads from the syntax tree. It takes the text of an interval for
+/// a value of the right type.
+fn unmark_frame(window: &mut WindowSpec) {
+    let Some(frame) = &mut window.window_frame else { return };
     for bound in frame.end_bound.iter_mut().chain([&mut frame.start_bound]) {
         if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) =
             bound
             && let Expr::BinaryOp { left, op: BinaryOperator::Custom(_), .. } = &mut **offset
         {
-            **offset = take(left);
+            **offset = Expr::Interval(Interval {
+                value: Box::new(take(left)),
+                leading_field: None,
+                leading_precision: None,
+                last_field: None,
+                fractional_seconds_precision: None,
+            });
         }
     }
 }
@@ -258,7 +297,7 @@ impl ExprPlanner for TypingPlanner {
             && let Ok(request) = serde_json::from_str(op)
             && let Some(zone) = coercion::text(&expr.right)
         {
-            let typer = Typer { schema, time_zone: zone.into(), sum: &self.sum };
+            let typer = self.typer(schema, zone);
             return typer.plan(request, expr.left).map(PlannerResult::Planned).map_err(external);
         }
         Ok(PlannerResult::Original(expr))
@@ -268,7 +307,9 @@ impl ExprPlanner for TypingPlanner {
 impl Typer<'_> {
     fn plan(&self, request: Request, operand: Logical) -> Result<Logical> {
         match (request, operand) {
-            (Request::Unsupported(feature), _) => Err(unsupported(feature)),
+            (Request::AmbiguousPower, _) => {
+                Err(unsupported("`^` beside another operator without parentheses"))
+            }
             (Request::Number, digits) => {
                 coercion::text(&digits).and_then(number).map(lit).ok_or_else(decimal::overflow)
             }
@@ -305,13 +346,11 @@ impl Typer<'_> {
                 );
                 return Ok(if it.negated { !within } else { within });
             }
-            Logical::InList(it) if it.list.len() == 1 => {
-                self.compare(vec![&mut it.expr, &mut it.list[0]])?;
-            }
-            Logical::InList(it) => {
-                self.unify(it.list.iter_mut().chain([&mut *it.expr]).collect())?;
-            }
-            Logical::InSubquery(it) => self.compare_with_rows(it)?,
+            // A function that is called by another of its names has an alias.
+            Logical::Alias(it) => *it.expr = self.operands(std::mem::take(&mut *it.expr))?,
+            Logical::InList(it) => return self.in_list(it),
+            Logical::InSubquery(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
+            Logical::SetComparison(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
             Logical::Case(it) => {
                 let (conditions, results): (Vec<_>, Vec<_>) =
                     it.when_then_expr.iter_mut().map(|it| (&mut *it.0, &mut *it.1)).unzip();

@@ -4,7 +4,7 @@ use datafusion::common::{DataFusionError, SchemaError};
 
 /// Message fragments and their codes. `DataFusion` and Arrow report these conditions only as text. The first match wins, so
 /// messages that quote a user's value come before fragments that such a value could contain.
-const FRAGMENTS: [(&str, &str); 27] = [
+const FRAGMENTS: [(&str, &str); 29] = [
     ("cannot convert the value", "22P02"),
     ("cannot add the value", "22P02"),
     ("to value of Date", "22007"),
@@ -12,6 +12,8 @@ const FRAGMENTS: [(&str, &str); 27] = [
     ("Error parsing timestamp", "22007"),
     ("Invalid input syntax for type interval", "22007"),
     ("Cannot cast value", "22P02"),
+    ("non UTF-8 data", "22021"),
+    ("negative count not allowed", "22011"),
     ("Divide by zero", "22012"),
     ("Can't cast value", "22003"),
     ("too large to store", "22003"),

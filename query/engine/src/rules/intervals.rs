@@ -1,9 +1,11 @@
 //! Compares, sorts and groups intervals by their length, in which a month has 30 days and a day 24 hours. Arrow compares the
 //! months first, then the days, then the time.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, BinaryArray, IntervalMonthDayNanoArray};
+use datafusion::arrow::array::{
+    ArrayRef, AsArray as _, BinaryArray, Decimal128Array, IntervalMonthDayNanoArray,
+};
 use datafusion::arrow::datatypes::{
     DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
 };
@@ -16,14 +18,13 @@ use datafusion::logical_expr::expr::{InSubquery, SetComparison};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, ExprSchemable as _, LogicalPlan,
-    LogicalPlanBuilder, Projection, Volatility, create_udf, when,
+    LogicalPlanBuilder, Projection, ScalarUDF, Volatility, create_udf, when,
 };
 
 use super::{call_parts, convert_aggregates, rewrite_expressions};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const DAY_NS: i128 = 86_400_000_000_000;
-const KEY: &str = "interval_key";
 
 /// Returns the length of an interval in nanoseconds, by which SQL compares it.
 #[must_use]
@@ -39,7 +40,7 @@ pub fn interval_of_length(length: i128, months: i32, days: i32) -> IntervalMonth
     IntervalMonthDayNano::new(months, days, time.try_into().unwrap_or(i64::MAX))
 }
 
-/// Returns the interval of this length that has as many months, and then days, as possible. Arrow orders these correctly.
+/// Returns the interval of this length that has as many months, and then days, as possible.
 #[must_use]
 pub fn canonical_interval(length: i128) -> IntervalMonthDayNano {
     let fit = |it: i128| i32::try_from(it).unwrap_or(if it < 0 { i32::MIN } else { i32::MAX });
@@ -48,9 +49,26 @@ pub fn canonical_interval(length: i128) -> IntervalMonthDayNano {
     interval_of_length(length, months, fit(days - 30 * i128::from(months)))
 }
 
+pub(super) fn order_windows(node: LogicalPlan) -> Result<LogicalPlan> {
+    if matches!(node, LogicalPlan::Window(_)) {
+        let schema = merge_schema(&node.inputs());
+        return rewrite_expressions(node, |mut expr| {
+            if let Expr::WindowFunction(call) = &mut expr {
+                for sort in &mut call.params.order_by {
+                    if sort.expr.get_type(&schema)? == INTERVAL {
+                        sort.expr = key(sort.expr.clone());
+                    }
+                }
+            }
+            Ok(expr)
+        });
+    }
+    Ok(node)
+}
+
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
-    let needs_key = |it: &Expr| !is_key(it) && it.get_type(&schema).is_ok_and(|it| it == INTERVAL);
+    let needs_key = |it: &Expr| it.get_type(&schema).is_ok_and(|it| it == INTERVAL);
     let use_keys = |operands: Vec<&mut Expr>| {
         for operand in operands.into_iter().filter(|it| needs_key(it)) {
             *operand = key(std::mem::take(operand));
@@ -100,8 +118,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         LogicalPlan::Join(join) => {
             for (left, right) in &mut join.on {
-                if !is_key(left) && left.get_type(join.left.schema()).is_ok_and(|it| it == INTERVAL)
-                {
+                if left.get_type(join.left.schema()).is_ok_and(|it| it == INTERVAL) {
                     (*left, *right) = (key(left.clone()), key(right.clone()));
                     join.join_constraint = JoinConstraint::On;
                 }
@@ -181,25 +198,22 @@ fn group_by_keys(
     Ok((LogicalPlan::Aggregate(Aggregate::try_new(input, group_expr, aggr_expr)?), columns))
 }
 
-fn is_key(expr: &Expr) -> bool {
-    match expr {
-        Expr::Alias(it) => is_key(&it.expr),
-        _ => matches!(expr, Expr::ScalarFunction(it) if it.name() == KEY),
-    }
-}
-
 fn key(interval: Expr) -> Expr {
-    call(KEY, [INTERVAL, INTERVAL], interval.unalias(), |intervals| {
-        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
-        let keys: IntervalMonthDayNanoArray =
-            intervals.unary(|it| canonical_interval(interval_length(it)));
-        Arc::new(keys)
-    })
+    const LENGTH: DataType = DataType::Decimal128(38, 0);
+    // Two calls are equal only if they share their function.
+    static KEY: LazyLock<ScalarUDF> = LazyLock::new(|| {
+        function("interval_key", [INTERVAL, LENGTH], |intervals| {
+            let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+            let lengths: Decimal128Array = intervals.unary(interval_length);
+            Arc::new(lengths.with_data_type(LENGTH))
+        })
+    });
+    KEY.call(vec![interval.unalias()])
 }
 
 /// Converts an interval to bytes that sort like its length, and from which [`unpack`] restores it.
 fn pack(interval: Expr) -> Expr {
-    call("pack_interval", [INTERVAL, DataType::Binary], interval, |intervals| {
+    function("pack_interval", [INTERVAL, DataType::Binary], |intervals| {
         let pack = |it: IntervalMonthDayNano| {
             let length = (interval_length(it) ^ i128::MIN).to_be_bytes();
             [&length[..], &it.months.to_be_bytes(), &it.days.to_be_bytes()].concat()
@@ -207,10 +221,11 @@ fn pack(interval: Expr) -> Expr {
         let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
         Arc::new(intervals.iter().map(|it| it.map(pack)).collect::<BinaryArray>())
     })
+    .call(vec![interval])
 }
 
 fn unpack(bytes: Expr) -> Expr {
-    call("unpack_interval", [DataType::Binary, INTERVAL], bytes, |bytes| {
+    function("unpack_interval", [DataType::Binary, INTERVAL], |bytes| {
         let unpack = |bytes: &[u8]| {
             let (length, rest) = bytes.split_first_chunk()?;
             let [months, days] = [rest.first_chunk()?, rest.last_chunk()?];
@@ -220,16 +235,12 @@ fn unpack(bytes: Expr) -> Expr {
         let intervals = bytes.as_binary::<i32>().iter().map(|it| unpack(it?));
         Arc::new(intervals.collect::<IntervalMonthDayNanoArray>())
     })
+    .call(vec![bytes])
 }
 
-fn call(
-    name: &str,
-    [from, to]: [DataType; 2],
-    value: Expr,
-    body: fn(&ArrayRef) -> ArrayRef,
-) -> Expr {
+fn function(name: &str, [from, to]: [DataType; 2], body: fn(&ArrayRef) -> ArrayRef) -> ScalarUDF {
     let body = Arc::new(move |arguments: &[ColumnarValue]| {
         Ok(ColumnarValue::Array(body(&ColumnarValue::values_to_arrays(arguments)?[0])))
     });
-    create_udf(name, vec![from], to, Volatility::Immutable, body).call(vec![value])
+    create_udf(name, vec![from], to, Volatility::Immutable, body)
 }

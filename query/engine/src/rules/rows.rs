@@ -5,75 +5,103 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, VisitorMut};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value, VisitorMut};
+
+use crate::statement::{arguments, call, dotted};
 
 /// Replaces comparisons of rows with comparisons of their elements.
-pub struct ExpandRowComparisons;
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ExpandRowComparisons {
+    /// The elements are compared as they are.
+    ByValue,
+    /// The elements are compared in the order of `ORDER BY`, in which a number precedes the text of a mixed column.
+    BySortOrder,
+}
 
 impl VisitorMut for ExpandRowComparisons {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(expanded) = expand(expr) {
+        if let Some(expanded) = self.expand(expr) {
             *expr = expanded;
         }
         ControlFlow::Continue(())
     }
 }
 
-/// Returns the equivalent comparisons of elements, or `None` if the expression does not compare rows of one length.
-fn expand(expr: &Expr) -> Option<Expr> {
-    match expr {
-        Expr::BinaryOp { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right } => {
-            compare_rows(left, op, right)
+impl ExpandRowComparisons {
+    /// Returns the equivalent comparisons of elements, or `None` if the expression does not compare rows of one length.
+    fn expand(self, expr: &Expr) -> Option<Expr> {
+        match expr {
+            Expr::BinaryOp { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right } => {
+                self.compare_rows(left, op, right)
+            }
+            Expr::InList { expr: row, list, negated } => {
+                let matches = list.iter().map(|other| self.compare_rows(row, &Eq, other));
+                let found = combine(&matches.collect::<Option<Vec<_>>>()?, &Or)?;
+                Some(if *negated { not(found) } else { found })
+            }
+            Expr::Between { expr: row, negated, low, high } => {
+                let within = binary(
+                    self.compare_rows(row, &GtEq, low)?,
+                    And,
+                    self.compare_rows(row, &LtEq, high)?,
+                );
+                Some(if *negated { not(within) } else { within })
+            }
+            Expr::IsNull(row) => test_elements(&elements(row)?, Expr::IsNull),
+            Expr::IsNotNull(row) => test_elements(&elements(row)?, Expr::IsNotNull),
+            _ => None,
         }
-        Expr::InList { expr: row, list, negated } => {
-            let matches = list.iter().map(|other| compare_rows(row, &Eq, other));
-            let found = combine(&matches.collect::<Option<Vec<_>>>()?, &Or)?;
-            Some(if *negated { not(found) } else { found })
+    }
+
+    fn compare_rows(self, left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
+        let (left, right) = (elements(left)?, elements(right)?);
+        (left.len() == right.len() && !left.is_empty()).then(|| self.compare(&left, op, &right))
+    }
+
+    /// Compares the halves of two rows, which keeps the expression shallow.
+    fn compare(self, left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
+        if let ([left], [right]) = (left, right) {
+            let pair = [left.clone(), right.clone()];
+            if self == Self::ByValue || matches!(op, Eq | NotEq) {
+                return binary(left.clone(), op.clone(), right.clone());
+            }
+            // Structs have that order. `x AND known OR NOT known AND NULL` is null if an element is.
+            let known = test_elements(&pair, Expr::IsNotNull).expect("there are two");
+            let [left, right] = pair.map(|it| call("struct", vec![it]));
+            let unknown = binary(not(known.clone()), And, Expr::value(Value::Null));
+            return binary(binary(binary(left, op.clone(), right), And, known), Or, unknown);
         }
-        Expr::Between { expr: row, negated, low, high } => {
-            let within =
-                binary(compare_rows(row, &GtEq, low)?, And, compare_rows(row, &LtEq, high)?);
-            Some(if *negated { not(within) } else { within })
+        let half = left.len() / 2;
+        let first = |op| self.compare(&left[..half], &op, &right[..half]);
+        let second = self.compare(&left[half..], op, &right[half..]);
+        match op {
+            Eq => binary(first(Eq), And, second),
+            NotEq => binary(first(NotEq), Or, second),
+            Lt | LtEq => binary(first(Lt), Or, binary(first(LtEq), And, second)),
+            _ => binary(first(Gt), Or, binary(first(GtEq), And, second)),
         }
-        Expr::IsNull(row) => test_elements(row, Expr::IsNull),
-        Expr::IsNotNull(row) => test_elements(row, Expr::IsNotNull),
+    }
+}
+
+/// Returns the elements of `(a, b)` or `ROW(a, b)`.
+fn elements(row: &Expr) -> Option<Vec<Expr>> {
+    let operand = |element: &Expr| match element {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => element.clone(),
+        _ => Expr::Nested(Box::new(element.clone())),
+    };
+    match row {
+        Expr::Tuple(elements) => Some(elements.iter().map(operand).collect()),
+        Expr::Function(it) if dotted(&it.name).eq_ignore_ascii_case("row") => {
+            Some(arguments(it)?.into_iter().map(operand).collect())
+        }
         _ => None,
     }
 }
 
-fn test_elements(row: &Expr, test: fn(Box<Expr>) -> Expr) -> Option<Expr> {
-    let Expr::Tuple(elements) = row else { return None };
-    combine(&elements.iter().map(|it| test(Box::new(operand(it)))).collect::<Vec<_>>(), &And)
-}
-
-fn compare_rows(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
-    let (Expr::Tuple(left), Expr::Tuple(right)) = (left, right) else { return None };
-    (left.len() == right.len() && !left.is_empty()).then(|| compare(left, op, right))
-}
-
-/// Compares the halves of two rows, which keeps the expression shallow.
-fn compare(left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
-    if let ([left], [right]) = (left, right) {
-        return binary(operand(left), op.clone(), operand(right));
-    }
-    let half = left.len() / 2;
-    let first = |op| compare(&left[..half], &op, &right[..half]);
-    let second = compare(&left[half..], op, &right[half..]);
-    match op {
-        Eq => binary(first(Eq), And, second),
-        NotEq => binary(first(NotEq), Or, second),
-        Lt | LtEq => binary(first(Lt), Or, binary(first(Eq), And, second)),
-        _ => binary(first(Gt), Or, binary(first(Eq), And, second)),
-    }
-}
-
-fn operand(element: &Expr) -> Expr {
-    match element {
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => element.clone(),
-        _ => Expr::Nested(Box::new(element.clone())),
-    }
+fn test_elements(elements: &[Expr], test: fn(Box<Expr>) -> Expr) -> Option<Expr> {
+    combine(&elements.iter().map(|it| test(Box::new(it.clone()))).collect::<Vec<_>>(), &And)
 }
 
 fn combine(conditions: &[Expr], op: &BinaryOperator) -> Option<Expr> {

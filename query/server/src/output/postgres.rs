@@ -2,7 +2,6 @@
 
 pub(crate) mod oid;
 
-use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -273,7 +272,7 @@ impl Column<'_> {
     fn text(&mut self, row: usize) -> Result<&str, ArrowError> {
         self.buffer.clear();
         match self.oid {
-            oid::INTERVAL => interval(self.interval(row), &mut self.buffer),
+            oid::INTERVAL => self.buffer = pyralog_tables::format_interval(self.interval(row)),
             oid::BYTEA => {
                 self.buffer.push_str("\\x");
                 self.texts.write(row, &mut self.buffer)?;
@@ -410,31 +409,6 @@ fn normalized(data_type: &DataType, oid: u32, time_zone: &Arc<str>) -> DataType 
         _ if matches!(oid, oid::TEXT | oid::JSON | oid::NUMERIC) => data_type.clone(),
         _ => arrow_type(oid, time_zone),
     }
-}
-
-/// Appends an interval in the text format of `IntervalStyle = postgres`.
-fn interval((months, days, time_us): (i32, i32, i64), out: &mut String) {
-    for (number, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
-        if number != 0 {
-            let plural = if number == 1 { "" } else { "s" };
-            write!(out, "{number} {unit}{plural} ").expect("it is a String");
-        }
-    }
-    if time_us != 0 || out.is_empty() {
-        let sign = if time_us < 0 {
-            "-"
-        } else if days < 0 || months < 0 {
-            "+"
-        } else {
-            ""
-        };
-        let (seconds, micros) =
-            (time_us.unsigned_abs() / 1_000_000, time_us.unsigned_abs() % 1_000_000);
-        let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-        write!(out, "{sign}{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
-            .expect("it is a String");
-    }
-    out.truncate(out.trim_end_matches('0').trim_end_matches(['.', ' ']).len());
 }
 
 /// Appends a decimal number in binary format, which groups its digits in fours on both sides of the decimal point.

@@ -113,6 +113,18 @@ fn earlier_states_and_the_change_feed_show_an_update() {
 }
 
 #[test]
+fn a_feed_deletes_a_changed_key_and_keeps_special_floats() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT PRIMARY KEY, f FLOAT8, p NUMERIC); CREATE CHANGEFEED FOR t INTO feed;
+         INSERT INTO t VALUES (1, 'NaN', 1.5); UPDATE t SET id = 2, f = '-Infinity'",
+    );
+    shop.check(
+        "SELECT op, coalesce(f.after.id, f.before.id) AS id, f.after.f AS f, f.after.p AS p FROM feed f",
+        "op,id,f,p\ninsert,1,NaN,1.5\ndelete,1,,\ninsert,2,-Infinity,1.5\n",
+    );
+}
+
+#[test]
 fn documents_keep_their_bytes_and_join_with_keys_that_have_not_expired() {
     let shop = Shop::new(
         r#"CREATE COLLECTION products SCHEMA '{"required": ["sku"]}'; CREATE INDEX ON products ((doc ->> 'sku')); CREATE KEYSPACE stock;

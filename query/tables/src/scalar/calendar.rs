@@ -92,7 +92,7 @@ impl Zone {
     pub(crate) fn offset(self, instant: i64) -> i64 {
         match self {
             Self::Fixed(offset) => offset,
-            Self::Named(zone) => civil(instant).map_or(0, |time| {
+            Self::Named(zone) => civil(instant).map(with_known_transitions).map_or(0, |time| {
                 i64::from(zone.offset_from_utc_datetime(&time).fix().local_minus_utc()) * SECOND_US
             }),
         }
@@ -212,6 +212,15 @@ pub(crate) fn checked(time_us: Option<i64>) -> Result<i64> {
 
 fn civil(time_us: i64) -> Result<NaiveDateTime> {
     DateTime::from_timestamp_micros(time_us).map(|it| it.naive_utc()).ok_or_else(out_of_range)
+}
+
+/// Moves a time to an earlier year with the same calendar, if it is after the transitions that the database of zones lists.
+fn with_known_transitions(time: NaiveDateTime) -> NaiveDateTime {
+    let is_alike = |it: &NaiveDateTime| {
+        it.weekday() == time.weekday() && it.date().leap_year() == time.date().leap_year()
+    };
+    let years = (2010..=2037).rev().take_while(|_| time.year() > 2037);
+    years.filter_map(|year| time.with_year(year)).find(is_alike).unwrap_or(time)
 }
 
 fn midnight(date: NaiveDate) -> i64 {

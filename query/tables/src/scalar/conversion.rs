@@ -283,9 +283,9 @@ fn format(source: ColumnType, values: &ArrayRef, zone: Zone) -> Result<ArrayRef>
         Double => {
             texts(values.as_primitive::<Float64Type>(), |it| Ok(format_float(it, f64::DIGITS)))
         }
-        Interval => {
-            texts(values.as_primitive::<IntervalMonthDayNanoType>(), |it| Ok(interval::format(it)))
-        }
+        Interval => texts(values.as_primitive::<IntervalMonthDayNanoType>(), |it| {
+            Ok(interval::format((it.months, it.days, it.nanoseconds / 1000)))
+        }),
         Bytea => texts(values.as_binary::<i32>(), |it| {
             Ok(format!("\\x{}", pyralog_formats::hex::to_hex(it)))
         }),

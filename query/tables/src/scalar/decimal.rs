@@ -142,6 +142,25 @@ impl Decimal {
         })
     }
 
+    /// Raises to a power with 38 significant digits, and rounds to 16 places or more, as `PostgreSQL` does.
+    pub(crate) fn power(self, exponent: i64) -> Option<Self> {
+        let shorten = |it: Self| {
+            let short = it.rescale(it.scale - (it.length() - 38).max(0), Rounding::Nearest)?;
+            (short.scale.abs() < i16::MAX.into()).then_some(short)
+        };
+        let (base, mut result) = (shorten(self)?, Self::new(1, 0));
+        for bit in (0..64).rev() {
+            result = shorten(result.multiply(result)?)?;
+            if exponent.unsigned_abs() >> bit & 1 == 1 {
+                result = shorten(result.multiply(base)?)?;
+            }
+        }
+        if exponent < 0 {
+            result = Self::new(10_i128.pow(36), 36).divide(result)?;
+        }
+        result.rescale(self.scale.max(16).min(result.scale), Rounding::Nearest)
+    }
+
     /// Divides with the scale that `PostgreSQL` chooses: at least 16 significant digits, counted in groups of four.
     pub(crate) fn divide(self, other: Self) -> Option<Self> {
         let leading_group = |it: Self| {

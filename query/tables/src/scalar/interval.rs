@@ -132,9 +132,9 @@ fn split(number: Decimal, length: Length) -> Option<[i64; 3]> {
     })
 }
 
-/// Formats an interval in the text format of `IntervalStyle = postgres`.
+/// Formats months, days and microseconds in the text format of `IntervalStyle = postgres`.
 #[must_use]
-pub fn format(Interval { months, days, nanoseconds }: Interval) -> String {
+pub fn format((months, days, time_us): (i32, i32, i64)) -> String {
     let (mut words, mut plus) = (Vec::new(), "");
     for (number, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
         if number != 0 {
@@ -144,7 +144,6 @@ pub fn format(Interval { months, days, nanoseconds }: Interval) -> String {
             plus = if number < 0 { "+" } else { "" };
         }
     }
-    let time_us = nanoseconds / 1000;
     if time_us != 0 || words.is_empty() {
         words.push(format!("{}{}", if time_us < 0 { "-" } else { plus }, format_time(time_us)));
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, StringArray};
-use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::expr::InSubquery;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
+use datafusion::common::{Column, DFSchema, ScalarValue};
+use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprSchemable as _, LogicalPlanBuilder, cast, lit,
+    AggregateUDF, Expr, ExprSchemable as _, LogicalPlanBuilder, Subquery, cast, lit,
 };
 
-use super::operation::IMPLICIT;
+use super::operation::result_field;
 use crate::column_type::ColumnType::{
     self, BigInt, Bytea, Date, Double, Integer, Numeric, PlainNumeric, Real, SmallInt, Text,
     Timestamp, TimestampTz, Uuid, Varchar,
@@ -42,17 +42,38 @@ pub(super) fn text(expr: &Expr) -> Option<&str> {
     expr.as_literal()?.try_as_str()?
 }
 
+/// Returns whether a column stands for a parameter, as in an expression over single rows.
+pub(super) fn is_parameter(column: &Column) -> bool {
+    column.relation.is_none() && column.name.starts_with('$')
+}
+
 impl Typer<'_> {
+    /// Returns the type and metadata of an expression. The engine also computes the name of each subexpression, which would make
+    /// a long chain of operators take cubic time.
+    fn field(&self, expr: &Expr) -> Option<FieldRef> {
+        match expr {
+            Expr::ScalarFunction(call) if let Some(field) = result_field(call) => Some(field),
+            Expr::BinaryExpr(it) => {
+                let (left, right) = (self.field(&it.left)?, self.field(&it.right)?);
+                let result = BinaryTypeCoercer::new(left.data_type(), &it.op, right.data_type())
+                    .get_result_type();
+                Some(Arc::new(Field::new("", result.ok()?, true)))
+            }
+            _ => Some(expr.to_field(self.schema).ok()?.1),
+        }
+    }
+
     pub(super) fn operand(&self, expr: &Expr) -> Operand {
-        let Ok((_, field)) = expr.to_field(self.schema) else { return Operand::Foreign };
+        let Some(field) = self.field(expr) else { return Operand::Foreign };
         let (data_type, tag) =
             (field.data_type(), field.metadata().get(TYPE_KEY).map(String::as_str));
         let is_constant = match expr {
-            Expr::Column(it) => it.relation.is_none() && it.name.starts_with('$'),
+            Expr::Column(it) => is_parameter(it),
             _ => matches!(expr, Expr::Literal(..) | Expr::Placeholder(_)),
         };
         match ColumnType::of_values(data_type) {
             _ if data_type.is_null() && !matches!(expr, Expr::Literal(..)) => Operand::Pending,
+            _ if *data_type == DataType::LargeUtf8 => Operand::Foreign,
             Ok(Text) if is_constant => Operand::Untyped,
             Ok(Text) if tag == Uuid.tag() => Operand::Typed(Uuid),
             Ok(Text) if !field.metadata().is_empty() && tag != Varchar(0).tag() => Operand::Foreign,
@@ -79,7 +100,9 @@ impl Typer<'_> {
 
     /// Converts a value implicitly.
     pub(super) fn coerce(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
-        let (source, target) = (expr.get_type(self.schema)?, to.arrow(&self.time_zone));
+        // The engine reports the error of an expression that has no type.
+        let Some(field) = self.field(&expr) else { return Ok(expr) };
+        let (source, target) = (field.data_type().clone(), to.arrow(&self.time_zone));
         if let Some(value) = expr.as_literal() {
             let converted = to.convert(&value.to_array()?, &self.time_zone)?;
             return Ok(lit(ScalarValue::try_from_array(&converted, 0)?));
@@ -92,19 +115,15 @@ impl Typer<'_> {
             return Ok(expr);
         }
         // The optimizer moves its own casts from a column to a constant, which lets a scan use an index.
-        if from.digits().is_some()
-            && common(from, to) == Some(to)
-            && to.digits().is_some()
-            && to != ColumnType::BIGINT_NUMERIC
-        {
+        if from.digits().is_some() && common(from, to) == Some(to) && to.digits().is_some() {
             return Ok(cast(expr, target));
         }
-        Ok(self.conversion(format!("{IMPLICIT}{to}"), expr, to))
+        Ok(self.conversion(expr, to))
     }
 
-    fn conversion(&self, name: String, expr: Expr, to: ColumnType) -> Expr {
+    pub(super) fn conversion(&self, expr: Expr, to: ColumnType) -> Expr {
         let zone = Arc::clone(&self.time_zone);
-        self.call((name, to), vec![expr], move |values| to.convert(&values[0], &zone))
+        self.call((to, to), vec![expr], move |values| to.convert(&values[0], &zone))
     }
 
     /// Converts an untyped value to the type of another operand. A decimal keeps all its digits.
@@ -130,7 +149,8 @@ impl Typer<'_> {
         let Ok(source) = expr.get_type(self.schema) else { return Ok(expr) };
         let (operand, target) = (self.operand(&expr), to.arrow(&self.time_zone));
         match (operand, ColumnType::of_values(&source)) {
-            // The engine reads an integer as seconds since 1970.
+            // The engine reads an integer as days or seconds since 1970.
+            (Operand::Typed(Integer | BigInt), _) if to == Date => return Ok(cast(expr, target)),
             (Operand::Typed(BigInt), _) if matches!(to, Timestamp | TimestampTz) => {
                 let zone = (to == TimestampTz).then(|| Arc::clone(&self.time_zone));
                 let seconds = DataType::Timestamp(TimeUnit::Second, zone);
@@ -142,13 +162,16 @@ impl Typer<'_> {
                     format!("a value of type {from} cannot be cast to {to}"),
                 ));
             }
+            _ if matches!(source, DataType::List(_)) && expr.try_as_col().is_none() => {
+                return Err(crate::error::unsupported(format!("a cast of an array to {to}")));
+            }
             (_, Err(_)) => return Ok(cast(expr, target)),
             (Operand::Foreign, _) if target.is_integer() => return Ok(cast(expr, target)),
             _ => {}
         }
         let Varchar(length) = to else {
             let to = if to == PlainNumeric { self.plain_numeric(&expr)? } else { to };
-            return Ok(self.conversion(to.to_string(), expr, to));
+            return Ok(self.conversion(expr, to));
         };
         let zone = Arc::clone(&self.time_zone);
         Ok(self.call((to, to), vec![expr], move |values| {
@@ -226,10 +249,7 @@ impl Typer<'_> {
     }
 
     /// Converts both sides of a comparison with the rows of a subquery.
-    pub(super) fn compare_with_rows(
-        &self,
-        InSubquery { expr, subquery, .. }: &mut InSubquery,
-    ) -> Result<()> {
+    pub(super) fn compare_with_rows(&self, expr: &mut Expr, subquery: &mut Subquery) -> Result<()> {
         let [column] = &subquery.subquery.schema().columns()[..] else { return Ok(()) };
         let inner = Typer {
             schema: subquery.subquery.schema(),
@@ -239,13 +259,13 @@ impl Typer<'_> {
         let column = Expr::Column(column.clone());
         let Some(rows) = inner.type_of(&column).filter(|it| *it != Text) else { return Ok(()) };
         if self.operand(expr) == Operand::Untyped {
-            **expr = self.resolve(std::mem::take(expr), rows)?;
+            *expr = self.resolve(std::mem::take(expr), rows)?;
         }
         let Some(value) = self.type_of(expr).filter(|it| *it != rows) else { return Ok(()) };
         let Some(to) = common(value, rows).map(|it| if it == Real { Double } else { it }) else {
             return Ok(());
         };
-        **expr = self.coerce(std::mem::take(expr), to)?;
+        *expr = self.coerce(std::mem::take(expr), to)?;
         if rows != to {
             // Without the aliases, the engine confuses a column of the subquery with an outer column of the same name.
             let converted = [inner.coerce(column, to)?.alias("__value")];

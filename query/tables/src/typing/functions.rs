@@ -6,9 +6,10 @@ use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array};
 use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::functions_aggregate::count::count_udaf;
-use datafusion::logical_expr::{AggregateUDF, Expr, Operator, lit, when};
+use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, Operator, lit, when};
 
 use super::coercion::{Operand, Typer, text};
+use super::operation::SUMMAND;
 use super::operators::checked_double;
 use crate::column_type::ColumnType::{
     self, BigInt, Boolean, Bytea, Date, Double, Integer, Interval, Numeric, PlainNumeric, Real,
@@ -27,32 +28,30 @@ impl Typer<'_> {
         let function = Arc::clone(&call.func);
         let first = call.args.first().and_then(|it| self.type_of(it));
         let replaced = match (function.name(), &mut call.args[..]) {
-            ("coalesce" | "nullif" | "greatest" | "least", values) => {
+            ("nullif", [value, other]) => {
+                self.compare(vec![value, other])?;
+                return if first == Some(Real) {
+                    self.coerce(expr, Real)
+                } else {
+                    self.tagged(expr, first)
+                };
+            }
+            ("to_hex", [value]) if first == Some(Integer) => {
+                *value = std::mem::take(value) & lit(i64::from(u32::MAX));
+                None
+            }
+            ("coalesce" | "greatest" | "least", values) => {
                 let to = self.choose(values.iter_mut().collect())?;
                 return self.tagged(expr, to);
             }
             ("concat" | "concat_ws", values) => {
-                for value in values {
-                    match self.type_of(value) {
-                        Some(Boolean) => {
-                            *value = when(value.clone(), lit("t"))
-                                .when(!value.clone(), lit("f"))
-                                .end()?;
-                        }
-                        Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
-                        None => {}
-                    }
-                }
+                values.iter_mut().try_for_each(|it| self.print(it))?;
                 None
             }
             // The query server gives a parameter its type in this way.
-            ("arrow_cast", [Expr::Placeholder(it), name])
-                if it
-                    .field
-                    .as_ref()
-                    .is_some_and(|it| text(name) == Some(&it.data_type().to_string())) =>
-            {
-                Some(Expr::Placeholder(it.clone()))
+            ("arrow_cast", [value @ (Expr::Placeholder(_) | Expr::Column(_)), name]) => {
+                let is_typed = text(name) == Some(&value.get_type(self.schema)?.to_string());
+                is_typed.then(|| value.clone())
             }
             ("now", []) => return self.coerce(expr, TimestampTz),
             ("uuid", []) => return self.coerce(expr, Uuid),
@@ -90,6 +89,18 @@ impl Typer<'_> {
         Ok(replaced.unwrap_or(expr))
     }
 
+    /// Converts a value to the text in which a client receives it.
+    fn print(&self, value: &mut Expr) -> Result<()> {
+        match self.type_of(value) {
+            Some(Boolean) => {
+                *value = when(value.clone(), lit("t")).when(!value.clone(), lit("f")).end()?;
+            }
+            Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
+            None => {}
+        }
+        Ok(())
+    }
+
     /// Makes `sum` and `avg` of exact numbers exact, and keeps the type of a UUID.
     pub(super) fn aggregate(&self, mut expr: Expr) -> Result<Expr> {
         let (name, arguments) = match &mut expr {
@@ -97,15 +108,22 @@ impl Typer<'_> {
             Expr::WindowFunction(it) => (it.fun.name().to_owned(), &mut it.params.args),
             _ => return Ok(expr),
         };
+        if let ("lag" | "lead", [value, _, default]) = (&*name, &mut arguments[..]) {
+            self.choose(vec![value, default])?;
+        }
         let Some(value) = arguments.first_mut() else { return Ok(expr) };
         let Some(column_type) = self.type_of(value) else { return Ok(expr) };
+        // An integer literal has the type `bigint` here, but its sum should not become a numeric.
         let is_sum = name == "sum" || name == "avg";
         if is_sum
             && column_type == BigInt
             && value.as_literal().is_none()
             && !matches!(value, Expr::Case(_))
         {
-            *value = self.coerce(std::mem::take(value), ColumnType::BIGINT_NUMERIC)?;
+            let (to, zone) = (ColumnType::BIGINT_NUMERIC, Arc::clone(&self.time_zone));
+            *value = self.call((SUMMAND, to), vec![std::mem::take(value)], move |it| {
+                to.convert(&it[0], &zone)
+            });
         }
         if name == "avg" && (column_type.digits().is_some() || column_type == Interval) {
             let with = |function: Arc<AggregateUDF>| {
@@ -119,6 +137,9 @@ impl Typer<'_> {
             };
             let count = self.coerce(with(count_udaf()), ColumnType::BIGINT_NUMERIC)?;
             return self.binary(with(Arc::clone(self.sum)), Operator::Divide, count);
+        }
+        if name == "sum" && column_type == Real {
+            return self.coerce(expr, Real);
         }
         let selects = ["min", "max", "first_value", "last_value", "nth_value", "lag", "lead"];
         self.tagged(expr, selects.contains(&&*name).then_some(column_type))
@@ -168,6 +189,21 @@ impl Typer<'_> {
     }
 
     pub(super) fn power(&self, base: Expr, exponent: Expr) -> Result<Expr> {
+        if let Some(from @ (Numeric(..) | PlainNumeric)) = self.type_of(&base)
+            && matches!(self.type_of(&exponent), Some(ColumnType::SmallInt | Integer | BigInt))
+        {
+            let operands = vec![self.coerce(base, from)?, self.coerce(exponent, BigInt)?];
+            return Ok(self.call(("power", ColumnType::WIDE_NUMERIC), operands, |values| {
+                let power = |(base, exponent): (Decimal, i64)| {
+                    base.power(exponent).ok_or_else(decimal::overflow)
+                };
+                let rows = Decimal::read(&values[0]).zip(values[1].as_primitive::<Int64Type>());
+                Decimal::write(
+                    rows.map(|(a, b)| a.zip(b).map(power).transpose()),
+                    ColumnType::WIDE_NUMERIC,
+                )
+            }));
+        }
         let operands = vec![self.coerce(base, Double)?, self.coerce(exponent, Double)?];
         Ok(self.call(("power", Double), operands, |operands| {
             zip::<Float64Type, Float64Type, Float64Type>(operands, |base, exponent| {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
@@ -16,8 +17,8 @@ use pyralog_engine::error::external;
 use super::coercion::Typer;
 use crate::column_type::ColumnType;
 
-/// The start of the name of a conversion that the statement does not mention.
-pub(super) const IMPLICIT: &str = "as ";
+/// The name of the conversion of a summand. The name of the sum does not mention it.
+pub(super) const SUMMAND: &str = "summand";
 
 type Body = dyn Fn(&[ArrayRef]) -> crate::error::Result<ArrayRef> + Send + Sync;
 
@@ -47,6 +48,11 @@ impl Typer<'_> {
     }
 }
 
+/// Returns the result of a call, if its function is an operation.
+pub(super) fn result_field(call: &ScalarFunction) -> Option<FieldRef> {
+    call.func.inner().downcast_ref::<Operation>().map(|it| Arc::clone(&it.result))
+}
+
 impl ScalarUDFImpl for Operation {
     fn name(&self) -> &str {
         &self.name
@@ -55,7 +61,7 @@ impl ScalarUDFImpl for Operation {
     fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
         let names: Vec<_> = arguments.iter().map(|it| it.schema_name().to_string()).collect();
         Ok(match &names[..] {
-            [value] if self.name.starts_with(IMPLICIT) => value.clone(),
+            [value] if self.name == SUMMAND => value.clone(),
             [left, right] if self.name.len() == 1 => format!("({left} {} {right})", self.name),
             _ => format!("{}({})", self.name, names.join(",")),
         })

@@ -9,10 +9,11 @@ use datafusion::logical_expr::Operator::{
     self, Divide, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, Modulo,
     Multiply, NotEq, Plus, StringConcat,
 };
+use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Expr, binary_expr, lit};
 use pyralog_engine::failure::Failure;
 
-use super::coercion::{Operand, Typer, common};
+use super::coercion::{Operand, Typer, common, is_parameter};
 use crate::column_type::ColumnType::{
     self, BigInt, Bytea, Date, Double, Integer, Interval, Real, SmallInt, Text, Time, Timestamp,
     TimestampTz,
@@ -26,12 +27,12 @@ fn division_by_zero() -> Failure {
     fail("22012", "division by zero")
 }
 
-/// Checks the result of an operation on finite or infinite doubles. It returns the NaN that Arrow orders last.
+/// Checks the result of an operation on finite or infinite doubles. Arrow distinguishes the signs of zero and NaN, so it drops them.
 pub(super) fn checked_double(result: f64, operands: &[f64]) -> Result<f64> {
     if result.is_infinite() && operands.iter().all(|it| it.is_finite()) {
         return Err(Double.out_of_range("the result"));
     }
-    Ok(if result.is_nan() { f64::NAN } else { result })
+    Ok(if result.is_nan() { f64::NAN } else { result + 0.0 })
 }
 
 impl Typer<'_> {
@@ -53,6 +54,23 @@ impl Typer<'_> {
             _ => {}
         }
         Ok(binary_expr(left, op, right))
+    }
+
+    /// Plans `IN`. Several constants get one common type with the value, and each other item is compared on its own.
+    pub(super) fn in_list(&self, InList { expr, list, negated }: &mut InList) -> Result<Expr> {
+        let is_constant = |it: &mut Expr| it.column_refs().into_iter().all(is_parameter);
+        let (mut constants, mut tests): (Vec<_>, _) =
+            (list.extract_if(.., is_constant).collect(), Vec::new());
+        if constants.len() > 1 {
+            let mut value = (**expr).clone();
+            self.unify(constants.iter_mut().chain([&mut value]).collect())?;
+            tests.push(value.in_list(std::mem::take(&mut constants), *negated));
+        }
+        let (op, connective) = if *negated { (NotEq, Operator::And) } else { (Eq, Operator::Or) };
+        for item in constants.into_iter().chain(list.drain(..)) {
+            tests.push(self.binary((**expr).clone(), op, item)?);
+        }
+        Ok(tests.into_iter().reduce(|a, b| binary_expr(a, connective, b)).unwrap_or(lit(*negated)))
     }
 
     pub(super) fn negate(&self, value: Expr) -> Result<Expr> {

@@ -13,7 +13,7 @@ use super::fields::{Fields, utf8};
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
-use pyralog_tables::uuid;
+use pyralog_tables::{ColumnType, uuid};
 
 /// The type and format of a parameter.
 #[derive(Clone, Copy)]
@@ -73,20 +73,20 @@ impl Decoder<'_> {
                 return pyralog_tables::parse_bytea(text).map(|it| ScalarValue::Binary(Some(it)));
             }
             oid::UUID => return uuid::normalize(text).map(Into::into),
-            oid::INTERVAL => interval(trimmed),
-            oid::DATE => trimmed.split([' ', 'T']).next()?.to_owned(),
-            oid::TIME => trimmed.split(['+', '-']).next()?.to_owned(),
-            oid::TIMESTAMP | oid::TIMESTAMPTZ => {
-                let (date, rest) = trimmed.split_at_checked(10)?;
-                let (time, zone) = rest.split_at(rest.find(['+', '-', 'Z']).unwrap_or(rest.len()));
-                // JDBC sends a date with a UTC offset. A timestamp without a time zone ignores the offset.
-                let time = if time.trim().is_empty() { " 00:00:00" } else { time.trim_end() };
-                format!("{date}{time}{}", if self.oid == oid::TIMESTAMP { "" } else { zone })
-            }
+            oid::DATE => return self.time(text, ColumnType::Date),
+            oid::TIME => return self.time(text, ColumnType::Time),
+            oid::TIMESTAMP => return self.time(text, ColumnType::Timestamp),
+            oid::TIMESTAMPTZ => return self.time(text, ColumnType::TimestampTz),
+            oid::INTERVAL => return self.time(text, ColumnType::Interval),
             _ if *data_type == DataType::Utf8 => return Some(text.into()),
             _ => trimmed.to_owned(),
         };
         ScalarValue::try_from_string(text, data_type).ok()
+    }
+
+    fn time(self, text: &str, column_type: ColumnType) -> Option<ScalarValue> {
+        let values = column_type.convert(&ScalarValue::from(text).to_array().ok()?, self.time_zone);
+        ScalarValue::try_from_array(&values.ok()?, 0).ok()
     }
 
     fn binary(self, fields: &mut Fields) -> Result<Option<ScalarValue>, Failure> {
@@ -276,18 +276,4 @@ fn numeric(fields: &mut Fields) -> Result<String, Failure> {
     let length = usize::try_from(length).unwrap_or(0) + if sign == 0 { 1 } else { 2 };
     let digits: String = text.chars().chain(std::iter::repeat('0')).take(length).collect();
     Ok(format!("{digits}e-{scale}"))
-}
-
-/// Rewrites the `HH:MM:SS` part of an interval with units, which Arrow's parser requires.
-fn interval(text: &str) -> String {
-    let words = text.split_whitespace().map(|word| {
-        if !word.contains(':') {
-            return word.to_owned();
-        }
-        let sign = if word.starts_with('-') { "-" } else { "" };
-        let parts = word.trim_start_matches(['+', '-']).splitn(3, ':');
-        let parts = parts.zip(["hours", "minutes", "seconds"]);
-        parts.map(|(number, unit)| format!("{sign}{number} {unit}")).collect::<Vec<_>>().join(" ")
-    });
-    words.collect::<Vec<_>>().join(" ")
 }
