@@ -28,7 +28,7 @@ def comparable(text: bytes | None, type_id: int) -> object:
     if type_id in FLOATS:
         return repr(float(text) + 0)
     if type_id in TIMES:
-        return re.sub(r"(\.\d*[1-9])0+", r"\1", text.decode())
+        return re.sub(r"(\.\d*[1-9])0+|([+-]\d\d):00$", r"\1\2", text.decode())
     return text.decode()
 
 
@@ -40,8 +40,9 @@ def execute(connection: Connection, statement: Statement) -> Result:
     result = cursor.pgresult
     assert result
     columns = range(result.nfields)
-    rows = [[comparable(result.get_value(row, it), result.ftype(it)) for it in columns] for row in range(result.ntuples)]
-    return Result(cursor.statusmessage or "", rows if "ORDER BY" in statement.sql else sorted(rows, key=repr))
+    rows = [[comparable(result.get_value(at, it), result.ftype(it)) for it in columns] for at in range(result.ntuples)]
+    tag = "" if statement.sql.startswith("SHOW") else cursor.statusmessage
+    return Result(tag or "", rows if re.search(r"ORDER BY[^)]*$", statement.sql) else sorted(rows, key=repr))
 
 
 def cases() -> Iterator[Statement]:
@@ -63,7 +64,7 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
             elif is_random and found.status == "22003" and "digits before the point" in str(found.details):
                 outcome = "beyond the digits of numeric"
             elif is_random and found.status[:2] == expected.status[:2] == "22":
-                # A statement may have several errors in its data. Which one is reported depends on the order of evaluation.
+                # Which of several errors in the data is reported depends on the order of evaluation.
                 outcome = "equal errors"
             else:
                 outcome = "different"

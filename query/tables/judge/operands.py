@@ -101,7 +101,7 @@ class ExpressionGenerator:
         relative = self.relative(column)
         parts = {
             "value": lambda: self.value(column, 2),
-            "assigned": lambda: self.operand(relative, 1),
+            "assigned": lambda: self.operand(column, 1),
             "condition": lambda: self.condition(column),
         }
         names = {"table": table, "column": column, "relative": relative}
