@@ -166,6 +166,14 @@ impl Databases {
         };
         match client.metadata(&log).await {
             Err(ClientError::UnknownLog { .. } | ClientError::Name(_)) => return Ok(None),
+            // The log server protects only a compacted log from other producers.
+            Ok(route) if !route.config.compaction.is_on => {
+                return Err(fail(
+                    "55000",
+                    format!("the log {log} is not compacted, so it is not a database"),
+                )
+                .hint("turn its compaction on if it was created by CREATE DATABASE"));
+            }
             found => drop(found?),
         }
         let _turn = self.opening.lock().await;

@@ -162,9 +162,6 @@ pub const RELAY_PAUSE: Duration = Duration::from_secs(1);
 /// The interval at which a query server removes dropped tables, expired keys and old history.
 pub const SWEEP_PAUSE: Duration = Duration::from_secs(20);
 
-/// Keys for which a process remembers that another producer has appended a record, at about 100 bytes each.
-pub const STRAY_KEYS_MAX: usize = 1_000_000;
-
 /// Keys of a Redis space that are read at once. A value can have 15 MiB, and a column of a batch 2 GiB.
 pub const SPACE_BATCH_KEYS: usize = 128;
 

@@ -185,10 +185,9 @@ impl OpenDatabase {
         }
     }
 
-    /// Overwrites the records of other producers, and relays the change events.
+    /// Relays the change events.
     async fn relay(&self) -> Result<()> {
         let mut position = self.relayed.lock().await;
-        Box::pin(self.storage.overwrite_strays()).await?;
         let latest = self.storage.follower.latest();
         let has_feeds = latest.catalog.tables.values().any(|table| table.feed.is_some());
         if has_feeds

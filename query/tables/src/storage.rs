@@ -7,7 +7,6 @@ mod ingest;
 mod loader;
 mod read_set;
 mod run;
-mod screen;
 mod store;
 mod transaction;
 mod tree;

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use pyralog_client::{ConsumerConfig, LogChanges, ProducerConfig, Record, StartFrom, Stop};
+use pyralog_client::{
+    ConsumerConfig, LogChanges, ProducerConfig, Record, StartFrom, Stop, TransactionConfig,
+};
 use pyralog_shard::{DataConfig, ServerConfig};
 use rustix::process::Signal;
 use serde_json::json;
@@ -147,25 +149,23 @@ fn a_large_transaction_survives_compaction() {
 }
 
 #[test]
-fn records_of_other_producers_change_nothing_even_after_compaction() {
-    let mut shop = compactable(
-        "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 1), (2, 2)",
-    );
-    let copies = records(&shop, LOG);
-    shop.run("DELETE FROM t WHERE id = 1; UPDATE t SET n = 3").unwrap();
-    let keys: [&[u8]; 4] =
-        [b"text", b"\xF7commit", b"\xF8\0\0\0\x07", b"\xF8\0\0\0\0\x40table\0\x40t\0"];
-    let garbage = keys.map(|key| (key.to_vec(), Some(b"garbage".to_vec())));
-    for batch in garbage.chunks(1).chain([&copies[..], &copies[copies.len() - 3..]]) {
-        let mut producer = shop.served.client.producer(LOG, ProducerConfig::default()).unwrap();
-        let batch = batch.iter().map(|(key, value)| Record::keyed(key, value.as_deref().unwrap()));
-        producer.send_many(&batch.collect::<Vec<_>>()).unwrap();
-        producer.close().unwrap();
-        shop.check("SELECT * FROM t", "id,n\n2,3\n");
+fn only_commits_change_the_log_of_a_database() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1)");
+    let (client, before) = (&shop.served.client, records(&shop, LOG));
+    let record = Record::tombstone(&before[0].0);
+    let mut producer = client.producer(LOG, ProducerConfig::default()).unwrap();
+    let sent = producer.send(record).and_then(|_| producer.close());
+    let mut other = client.transactional_producer("other", TransactionConfig::default()).unwrap();
+    other.begin().unwrap();
+    let committed = other.send(LOG, record).and_then(|()| other.commit());
+    let truncated = client.truncate_before(LOG, 0, 1);
+    for error in [sent.err(), committed.err(), truncated.err()] {
+        let text = error.unwrap().to_string();
+        assert!(text.contains("_db.shop is the log of a database"), "{text}");
     }
-    compact(&shop);
-    shop.cache = tempfile::tempdir().unwrap();
-    shop.check("INSERT INTO t VALUES (3, 4); SELECT * FROM t ORDER BY id", "id,n\n2,3\n3,4\n");
+    assert_eq!(records(&shop, LOG), before);
+    other.abort().unwrap();
+    shop.check("INSERT INTO t VALUES (2); SELECT * FROM t ORDER BY id", "id\n1\n2\n");
 }
 
 #[test]

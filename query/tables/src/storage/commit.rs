@@ -34,7 +34,7 @@ use crate::limits::{
 };
 
 /// The key of the record that opens a large transaction. Readers ignore it.
-pub(super) const OPEN_KEY: &[u8] = b"\xF7open";
+const OPEN_KEY: &[u8] = b"\xF7open";
 
 /// The interval at which the task checks on a large transaction.
 const POLL_PAUSE: Duration = Duration::from_millis(20);

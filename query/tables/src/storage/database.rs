@@ -13,7 +13,6 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::commit::{CommitRequest, Committer};
 use super::folder::{StoreFolder, StoreOptions};
-use super::screen::{Screen, Strays};
 use super::store::{COMMIT_KEY, Continuity, Snapshot, Store};
 use super::transaction::{Isolation, Transaction};
 use super::tree::Cipher;
@@ -38,7 +37,6 @@ pub(crate) struct Follower {
     pub(super) transport: StateLog,
     pub(super) store: SharedRead<Store>,
     latest: SharedCell<Option<Arc<Snapshot>>>,
-    pub(super) strays: Strays,
     /// The transactions of this process that are being committed, by number.
     pub(super) committing: watch::Sender<BTreeMap<u64, Arc<Transaction>>>,
 }
@@ -93,12 +91,14 @@ impl Follower {
 
     /// Applies the new records and returns the end of the log, or `None` if the store must be rebuilt.
     async fn catch_up(&self, store: &mut Store) -> Result<Option<u64>> {
-        let (next, mut screen) = (store.progress.next, Screen::new(store, &self.strays));
+        let (next, mut applied) = (store.progress.next, Ok(Continuity::Intact));
         let from = (FetchFrom::Offset(Offset::new(next)), None);
-        let end = replay(&self.transport, from, ReadLevel::Linearizable, |batch, record| {
-            screen.push(batch, record);
+        let end = replay(&self.transport, from, ReadLevel::Linearizable, |_, record| {
+            if let (Ok(Continuity::Intact), Some(key)) = (&applied, record.key) {
+                applied = store.apply(record.offset.get(), key, record.value);
+            }
         });
-        match (end.await, screen.finish()?) {
+        match (end.await, applied?) {
             (_, Continuity::Broken) => Ok(None),
             // The log was restored from an older backup.
             (Err(error), _) if next > 0 && error.code() == Some(ErrorCode::OffsetOutOfRange) => {
@@ -164,7 +164,6 @@ impl Database {
             transport,
             store: SharedRead::new(store),
             latest: SharedCell::default(),
-            strays: Strays::default(),
             committing: watch::Sender::default(),
         });
         {

@@ -54,7 +54,7 @@ pub(super) struct Progress {
     pub(super) commit: CommitRecord,
     pub(super) commit_end: u64,
     /// The number of records after the last commit.
-    pub(super) records: u64,
+    records: u64,
     /// The offset from which the undo entries are complete.
     horizon: u64,
     /// Whether the store has ever reached the end of the log. Until then, compacted records are expected.

@@ -7,12 +7,12 @@ use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, CatalogSection,
-    ChangeAccount, ConfigureLog, CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace,
-    DeleteLog, DescribeKey, DescribeLog, DescribePartition, DescribeProperties, FetchBatch,
-    FetchEncrypted, FindFile, FindOffset, FindReplicas, FindStableOffset, GetCheckpoint,
-    ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree, Scrub,
-    SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, AppendInTransaction,
+    CatalogSection, ChangeAccount, ConfigureLog, CreateEncryptedLog, CreateLog, CreateLogWith,
+    CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition, DescribeProperties,
+    FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas, FindStableOffset,
+    GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree,
+    Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -52,6 +52,16 @@ pub(super) fn check(
                 Err(ErrorReply::new(ErrorCode::Denied, text))
             })
         }
+        Request::Append(Append { log, .. })
+        | Request::AppendInTransaction(AppendInTransaction { log, .. })
+        | Request::TruncateLog(TruncateLog { log, .. })
+            if bypasses_database(shard, *log, request) =>
+        {
+            PermissionChecker { shard, rights }.by_id(*log, |name| {
+                let text = format!("{name} is the log of a database: change it with SQL");
+                Err(ErrorReply::new(ErrorCode::Denied, text))
+            })
+        }
         Request::ChangeAccount(_) if rights.account.is_empty() && !visitor.is_local() => {
             let text =
                 "the first account must be created on the server's own host: run the command there";
@@ -87,6 +97,16 @@ pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId
 
 fn is_audit_log(shard: &Shard, log: LogId) -> bool {
     shard.catalog.borrow().get(log).is_some_and(|entry| entry.name == AUDIT_LOG)
+}
+
+/// Returns whether a request changes the log of a database and is not part of a commit. Commits are conditional
+/// appends, or transactions with the id `db.NAME`. Compaction would let any other record replace a row.
+fn bypasses_database(shard: &Shard, log: LogId, request: &Request) -> bool {
+    shard.catalog.borrow().get(log).is_some_and(|entry| {
+        entry.config.compaction.is_on
+            && entry.name.starts_with("_db.")
+            && !matches!(request, Request::AppendInTransaction(it) if it.id == entry.name[1..])
+    })
 }
 
 /// The permission checks for an account with limited rights.
