@@ -2,20 +2,25 @@
 
 mod asof;
 mod classes;
+mod clauses;
 mod comparison;
 mod equivalence;
+mod floats;
 mod instants;
 mod lists;
-mod nullable;
 mod overflow;
 mod parameters;
-mod regex;
+mod patterns;
+mod precision;
 mod sets;
+mod simplifier;
+mod sliding;
 mod subquery;
 mod sum;
 #[cfg(test)]
 mod tests;
 mod unnest;
+mod using;
 
 use std::sync::Arc;
 
@@ -28,14 +33,28 @@ use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection, Window}
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+use datafusion::sql::parser::Statement;
+
+use crate::statement::{try_visit, visit};
 
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
-pub(crate) use lists::RewriteListComparisons;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
-pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};
+pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
+
+/// Rewrites the syntax that the planner would misread.
+///
+/// # Errors
+/// Fails if the statement has a clause that the planner would ignore.
+pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
+    try_visit(statement, &mut clauses::CheckClauses::default())?;
+    try_visit(statement, &mut using::MergeUsingColumns)?;
+    visit(statement, &mut lists::RewriteListComparisons);
+    visit(statement, &mut sets::SeparateImplicitCasts);
+    Ok(())
+}
 
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
@@ -44,17 +63,21 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
         // The next rule recomputes the schemas of all nodes.
-        Arc::new(Rule("nullable_subquery", nullable::rewrite)),
+        Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
-        Arc::new(Rule("protect_backslash", regex::rewrite)),
+        Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
+        Arc::new(Rule("keep_digits", precision::rewrite)),
+        Arc::new(Rule("order_floats", floats::rewrite)),
+        Arc::new(Rule("slide_without_subtraction", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
+        Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
     ]
 }
 

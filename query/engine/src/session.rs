@@ -45,7 +45,7 @@ use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
+use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
 use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
@@ -496,8 +496,7 @@ impl Session {
     /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
     pub(crate) async fn plan(&self, mut statement: Statement) -> Result<LogicalPlan> {
         let state = self.context.state();
-        visit(&mut statement, &mut rules::RewriteListComparisons);
-        visit(&mut statement, &mut rules::SeparateImplicitCasts);
+        rules::before_planning(&mut statement)?;
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {
                 Ok(plan) => return rules::correct_set_operations(plan),

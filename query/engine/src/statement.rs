@@ -16,17 +16,24 @@ pub const KEYSPACE_SCHEMA: &str = "$keyspace";
 
 /// Applies a mutating visitor to the query of a statement.
 pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
+    drop(try_visit(statement, visitor)); // A break only means that the visitor has finished early.
+}
+
+/// Like [`visit`], but returns the value with which the visitor breaks.
+pub(crate) fn try_visit<V: VisitorMut>(
+    statement: &mut Statement,
+    visitor: &mut V,
+) -> Result<(), V::Break> {
     let flow = match statement {
         Statement::Statement(statement) => statement.visit(visitor),
-        Statement::Explain(explain) => return visit(&mut explain.statement, visitor),
+        Statement::Explain(explain) => return try_visit(&mut explain.statement, visitor),
         Statement::CopyTo(copy) => match &mut copy.source {
             CopyToSource::Query(query) => query.visit(visitor),
-            CopyToSource::Relation(_) => return,
+            CopyToSource::Relation(_) => return Ok(()),
         },
-        Statement::CreateExternalTable(_) | Statement::Reset(_) => return,
+        Statement::CreateExternalTable(_) | Statement::Reset(_) => return Ok(()),
     };
-    // A break only means that the visitor has finished early.
-    drop(flow);
+    flow.break_value().map_or(Ok(()), Err)
 }
 
 /// Renames every unquoted occurrence of the column name `from` to `to`.

@@ -139,6 +139,11 @@ fn any_and_all_of_a_list_follow_the_standard() {
 }
 
 #[test]
+fn standard_sql_that_the_planner_would_misread() {
+    golden("standard.slt");
+}
+
+#[test]
 fn materialized_views_match_their_queries() {
     let folder = tempfile::tempdir().unwrap();
     let on_disk = Served::start_with(DataConfig::Dir(folder.path().to_owned()));

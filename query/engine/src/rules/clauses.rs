@@ -1,0 +1,194 @@
+//! Rewrites or rejects the clauses that the parser accepts and the planner would ignore.
+
+use std::convert::Infallible;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowDefinition,
+    NamedWindowExpr, Query, Select, SetExpr, TableFactor, Value, Visit, VisitorMut, WindowSpec,
+    WindowType, visit_expressions, visit_relations,
+};
+
+type Flow = ControlFlow<DataFusionError>;
+
+/// The functions that return a different value on each call.
+const VOLATILE_FUNCTIONS: [&str; 5] = ["random", "rand", "uuid", "gen_random_uuid", "nextval"];
+
+/// Visits a statement before it is planned. Breaks with the error for an unsupported clause.
+#[derive(Default)]
+pub(crate) struct CheckClauses {
+    /// The `WINDOW` clause of each enclosing query.
+    windows: Vec<Vec<NamedWindowDefinition>>,
+}
+
+impl VisitorMut for CheckClauses {
+    type Break = DataFusionError;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
+        reject([
+            (query.settings.is_some(), "SETTINGS"),
+            (query.format_clause.is_some(), "FORMAT"),
+            (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
+        ])?;
+        fetch_as_limit(query)?;
+        check_volatile_tables(query)?;
+        // `ORDER BY` can name the windows of the query's `SELECT`.
+        self.windows.push(match &*query.body {
+            SetExpr::Select(select) => select.named_window.clone(),
+            _ => Vec::new(),
+        });
+        Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> Flow {
+        self.windows.pop();
+        Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
+        let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) =
+            &select.group_by;
+        reject([
+            (select.prewhere.is_some(), "PREWHERE"),
+            (!select.connect_by.is_empty(), "CONNECT BY"),
+            (!modifiers.is_empty(), "GROUP BY … WITH\nwrite GROUP BY ROLLUP (…) or CUBE (…)"),
+        ])?;
+        for at in 0..select.named_window.len() {
+            let (earlier, rest) = select.named_window.split_at_mut(at);
+            if let NamedWindowExpr::WindowSpec(window) = &mut rest[0].1 {
+                inherit(window, earlier)?;
+            }
+        }
+        self.windows.push(select.named_window.clone());
+        Continue(())
+    }
+
+    fn post_visit_select(&mut self, _: &mut Select) -> Flow {
+        self.windows.pop();
+        Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> Flow {
+        use TableFactor::{Derived, Function, Table};
+        reject([
+            (
+                matches!(table, Table { sample: Some(_), .. } | Derived { sample: Some(_), .. }),
+                "TABLESAMPLE\nwrite WHERE random() < 0.01 for a sample of one percent",
+            ),
+            (
+                matches!(table, Table { partitions, .. } if !partitions.is_empty()),
+                "PARTITION (…)\nwrite WHERE _partition IN (…) for the partitions of a log",
+            ),
+            (
+                matches!(
+                    table,
+                    Table { with_ordinality: true, .. } | Function { with_ordinality: true, .. }
+                ),
+                "WITH ORDINALITY",
+            ),
+        ])
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        let Expr::Function(call) = expr else { return Continue(()) };
+        if let Some(WindowType::WindowSpec(window)) = &mut call.over {
+            inherit(window, self.windows.last().map_or(&[], Vec::as_slice))?;
+        }
+        reject([(call.parameters != FunctionArguments::None, "a second list of arguments")])
+    }
+}
+
+/// Breaks at the first clause that is present. A second line of its name is a hint.
+fn reject<const N: usize>(clauses: [(bool, &str); N]) -> Flow {
+    match clauses.into_iter().find(|(is_present, _)| *is_present) {
+        Some((_, clause)) => Break(not_impl_datafusion_err!("{clause}")),
+        None => Continue(()),
+    }
+}
+
+fn fetch_as_limit(query: &mut Query) -> Flow {
+    let Some(Fetch { with_ties, percent, quantity }) = query.fetch.take() else {
+        return Continue(());
+    };
+    reject([(with_ties, "FETCH … WITH TIES\nfilter by rank()"), (percent, "FETCH … PERCENT")])?;
+    let none = LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() };
+    let LimitClause::LimitOffset { limit: limit @ None, .. } =
+        query.limit_clause.get_or_insert(none)
+    else {
+        return Break(plan_datafusion_err!("a query cannot have both LIMIT and FETCH"));
+    };
+    *limit = quantity.or_else(|| Some(Expr::value(Value::Number("1".to_owned(), false))));
+    Continue(())
+}
+
+/// Copies the partitioning and the order into a window that extends a named one, as in `OVER (w ORDER BY id)`.
+fn inherit(window: &mut WindowSpec, named: &[NamedWindowDefinition]) -> Flow {
+    let Some(name) = window.window_name.take() else { return Continue(()) };
+    let at = named.iter().position(|it| is_same(&it.0, &name));
+    let Some((earlier, [definition, ..])) = at.map(|at| named.split_at(at)) else {
+        return Break(plan_datafusion_err!("there is no window `{}`", name.value));
+    };
+    let NamedWindowExpr::WindowSpec(mut base) = definition.1.clone() else {
+        return reject([(true, "extending a window that is only another name")]);
+    };
+    inherit(&mut base, earlier)?;
+    let is_overridden = !window.partition_by.is_empty()
+        || !window.order_by.is_empty() && !base.order_by.is_empty()
+        || base.window_frame.is_some();
+    if is_overridden {
+        return Break(plan_datafusion_err!(
+            "a window can only add an order and a frame to `{}`, which must have no frame",
+            name.value
+        ));
+    }
+    window.partition_by = base.partition_by;
+    window.order_by.extend(base.order_by);
+    Continue(())
+}
+
+/// Rejects a common table expression with random results that is read more than once. Each read would evaluate it again.
+fn check_volatile_tables(query: &Query) -> Flow {
+    let mut volatile: Vec<&Ident> = Vec::new();
+    for table in query.with.iter().flat_map(|with| &with.cte_tables) {
+        let name = &table.alias.name;
+        let calls = visit_expressions(&table.query, |expr| match expr {
+            Expr::Function(call)
+                if VOLATILE_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase()) =>
+            {
+                Break(())
+            }
+            _ => Continue(()),
+        });
+        if calls.is_continue() && volatile.iter().all(|it| reads(&table.query, it) == 0) {
+            continue;
+        }
+        if reads(query, name) - reads(&table.query, name) > 1 {
+            return Break(not_impl_datafusion_err!(
+                "reading `{}` twice, because it calls a function such as random()\n\
+                 store its rows first with CREATE TABLE … AS",
+                name.value
+            ));
+        }
+        volatile.push(name);
+    }
+    Continue(())
+}
+
+/// Counts the references to a table.
+fn reads(node: &impl Visit, table: &Ident) -> usize {
+    let mut count = 0;
+    let Continue(()) = visit_relations(node, |name| -> ControlFlow<Infallible> {
+        if let [name] = &name.0[..] {
+            count += usize::from(name.as_ident().is_some_and(|it| is_same(it, table)));
+        }
+        Continue(())
+    });
+    count
+}
+
+/// Returns whether two identifiers are the same name. Case matters only if both have quotes.
+pub(super) fn is_same(a: &Ident, b: &Ident) -> bool {
+    a.value == b.value
+        || a.quote_style.and(b.quote_style).is_none() && a.value.eq_ignore_ascii_case(&b.value)
+}

@@ -1,0 +1,115 @@
+//! Replaces the functions of `DataFusion` that drop digits.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, Float64Array};
+use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
+use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Volatility, cast, create_udf, lit,
+};
+
+use super::{ResultConversion, convert_aggregates, rewrite_expressions};
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    let node = rewrite_expressions(node, |expr| {
+        check_default(&expr, &schema)?;
+        Ok(duration_part(&expr, &schema).unwrap_or(expr))
+    })?;
+    convert_aggregates(node, |call, result| Ok(percentile(call, result)))
+}
+
+/// Rejects a default of `lag` or `lead` that would lose its fraction.
+fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
+    if let Expr::WindowFunction(call) = expr
+        && let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &call.params.args[..])
+        && let Some(ScalarValue::Float64(Some(default))) = default.as_literal()
+        && default.fract() != 0.0
+        && value.get_type(schema)?.is_integer()
+    {
+        return plan_err!(
+            "the default {default} is not an integer\ncast the first argument to DOUBLE"
+        );
+    }
+    Ok(())
+}
+
+/// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down.
+fn duration_part(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
+    let second: i64 = match value.get_type(schema).ok()? {
+        DataType::Duration(TimeUnit::Second) => 1,
+        DataType::Duration(TimeUnit::Millisecond) => 1000,
+        DataType::Duration(TimeUnit::Microsecond) => 1_000_000,
+        DataType::Duration(TimeUnit::Nanosecond) => 1_000_000_000,
+        _ => return None,
+    };
+    let (ticks, double) = (cast(value.clone(), DataType::Int64), |it| cast(it, DataType::Float64));
+    let (seconds, period) =
+        match part.as_literal()?.try_as_str()??.to_lowercase().trim_end_matches('s') {
+            "epoch" => return Some(double(ticks) / double(lit(second))),
+            "hour" => (3600, 24_i64),
+            "minute" => (60, 60),
+            "second" => (1, 60),
+            _ => return None,
+        };
+    Some(cast(ticks / lit(seconds * second) % lit(period), expr.get_type(schema).ok()?))
+}
+
+/// Replaces `percentile_cont`, which truncates the position between two values to six digits.
+fn percentile(call: &mut Expr, result: &DataType) -> Option<ResultConversion> {
+    let Expr::AggregateFunction(call) = call else { return None };
+    let ("percentile_cont", [value, fraction]) = (call.func.name(), &call.params.args[..]) else {
+        return None;
+    };
+    // The extremes are exact, and need no list of all values.
+    if !result.is_floating()
+        || [lit(0.0), lit(1.0)].contains(fraction)
+        || fraction.any_column_refs()
+    {
+        return None;
+    }
+    let is_descending = call.params.order_by.first().is_some_and(|it| !it.asc);
+    let (fraction, result) = (cast(fraction.clone(), DataType::Float64), result.clone());
+    call.params.args = vec![cast(value.clone(), DataType::Float64)];
+    call.params.order_by.clear();
+    call.func = array_agg_udaf();
+    let each = Arc::new(move |arguments: &[ColumnarValue]| {
+        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+        let rows = arrays[0].as_list::<i32>().iter().zip(arrays[1].as_primitive::<Float64Type>());
+        let results = rows.map(|(values, fraction)| {
+            let Some((values, fraction)) = values.zip(fraction) else { return Ok(None) };
+            let values = values.as_primitive::<Float64Type>().iter().flatten().collect();
+            interpolate(values, fraction, is_descending)
+        });
+        Ok(ColumnarValue::Array(Arc::new(results.collect::<Result<Float64Array>>()?)))
+    });
+    let name = if is_descending { "percentile_descending" } else { "percentile" };
+    let types = vec![DataType::new_list(DataType::Float64, true), DataType::Float64];
+    let function = create_udf(name, types, DataType::Float64, Volatility::Immutable, each);
+    Some(Box::new(move |values| cast(function.call(vec![values, fraction]), result)))
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    clippy::cast_sign_loss,
+    reason = "the position is within the list"
+)]
+fn interpolate(mut values: Vec<f64>, fraction: f64, is_descending: bool) -> Result<Option<f64>> {
+    if !(0.0..=1.0).contains(&fraction) {
+        return exec_err!("a percentile must be between 0 and 1, but it is {fraction}");
+    }
+    let Some(last) = values.len().checked_sub(1) else { return Ok(None) };
+    let position = fraction * last as f64;
+    let order = |a: &f64, b: &f64| if is_descending { b.total_cmp(a) } else { a.total_cmp(b) };
+    let (_, &mut value, rest) = values.select_nth_unstable_by(position as usize, order);
+    Ok(Some(match rest.iter().copied().min_by(order) {
+        Some(next) if position.fract() > 0.0 => value + (next - value) * position.fract(),
+        _ => value,
+    }))
+}

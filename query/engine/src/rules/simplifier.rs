@@ -1,0 +1,188 @@
+//! Hides from `DataFusion`'s simplifier the expressions whose results it would change.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::expr::{Case, InList};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    BinaryExpr, Cast, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
+    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TryCast, Volatility, binary_expr, lit,
+};
+
+use super::floats::normalize_zero;
+use super::rewrite_expressions;
+
+/// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
+pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
+    rewrite_expressions(node, |mut expr| {
+        if matches!(&expr, Expr::ScalarSubquery(it)
+            if it.outer_ref_columns.is_empty() && !it.subquery.schema().field(0).is_nullable())
+        {
+            hide(&mut expr);
+        }
+        Ok(expr)
+    })
+}
+
+/// Rewrites the expressions of a node whose types have been coerced.
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    rewrite_expressions(node, |mut expr| {
+        match &mut expr {
+            Expr::BinaryExpr(binary) => protect_operands(binary, &schema),
+            Expr::Between(between) => protect_cast(&mut between.expr, &schema),
+            Expr::Case(case) => protect_guards(case, &schema),
+            Expr::InList(list) => return Ok(protect_list(list, &schema).unwrap_or(expr)),
+            _ => {}
+        }
+        Ok(expr)
+    })
+}
+
+fn protect_operands(BinaryExpr { left, op, right }: &mut BinaryExpr, schema: &DFSchema) {
+    use Operator::{And, BitwiseXor, Or};
+    match op {
+        // `x ^ x` would be 0 for null.
+        BitwiseXor if !left.column_refs().is_disjoint(&right.column_refs()) => hide(right),
+        // Lists that exclude each other would become false for null, and the negation of that true.
+        And | Or => {
+            if let Some((a, b)) = membership(left).zip(membership(right))
+                && a.0 == b.0
+                && (a.1, b.1) != (*op == And, *op == And)
+            {
+                hide(right);
+            } else if *op == Or {
+                // These equalities become a list.
+                for operand in [left, right] {
+                    if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) =
+                        &mut **operand
+                    {
+                        normalize_zero(left, schema);
+                    }
+                }
+            }
+        }
+        _ if op.supports_propagation() => {
+            protect_cast(left, schema);
+            protect_cast(right, schema);
+        }
+        _ => {}
+    }
+}
+
+/// If a condition is or becomes an `IN` list, returns its operand and whether it is negated.
+fn membership(condition: &Expr) -> Option<(&Expr, bool)> {
+    match condition {
+        Expr::InList(list) => Some((&list.expr, list.negated)),
+        Expr::Not(inner) => membership(inner).map(|(operand, negated)| (operand, !negated)),
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And | Operator::Or, right }) => {
+            [left, right].into_iter().find_map(|side| match &**side {
+                Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) if is_or(condition) => {
+                    Some((&**left, false))
+                }
+                side => membership(side),
+            })
+        }
+        _ => None,
+    }
+}
+
+fn is_or(condition: &Expr) -> bool {
+    matches!(condition, Expr::BinaryExpr(it) if it.op == Operator::Or)
+}
+
+/// Returns the replacement of a list with a null or a column, if it needs one. The simplifier intersects lists as if different
+/// items always had different values.
+fn protect_list(list: &mut InList, schema: &DFSchema) -> Option<Expr> {
+    protect_cast(&mut list.expr, schema);
+    normalize_zero(&mut list.expr, schema);
+    let is_unknown = |it: &Expr| {
+        Ok(match it {
+            Expr::Literal(value, _) => value.is_null(),
+            _ => matches!(
+                it,
+                Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)
+            ),
+        })
+    };
+    list.list.iter().find(|it| it.exists(is_unknown).unwrap_or(true))?;
+    let operator = if list.negated { Operator::NotEq } else { Operator::Eq };
+    Some(match &list.list[..] {
+        [item] => binary_expr((*list.expr).clone(), operator, item.clone()),
+        _ => opaque(Expr::InList(list.clone())),
+    })
+}
+
+/// Keeps a boolean `CASE` whose results can fail from becoming `AND` and `OR`, which evaluate them for all rows.
+fn protect_guards(case: &mut Case, schema: &DFSchema) {
+    let can_fail = |it: &Expr| {
+        Ok(match it {
+            Expr::BinaryExpr(it) => matches!(it.op, Operator::Divide | Operator::Modulo),
+            Expr::Cast(it) => it.expr.any_column_refs(),
+            _ => matches!(it, Expr::ScalarFunction(_)),
+        })
+    };
+    let mut results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
+    let is_guarded = |it: &Expr| {
+        it.get_type(schema).is_ok_and(|it| it == DataType::Boolean)
+            && it.exists(can_fail).unwrap_or(true)
+    };
+    if case.expr.is_none() && results.any(|it| is_guarded(it)) {
+        case.expr = Some(Box::new(lit(true)));
+    }
+}
+
+/// Hides a cast that can change a value. The simplifier would compare the original value instead.
+fn protect_cast(operand: &mut Expr, schema: &DFSchema) {
+    use DataType::{Date32, Date64, Decimal128, Timestamp};
+    let is_try = matches!(operand, Expr::TryCast(_));
+    let (Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })) = operand
+    else {
+        return;
+    };
+    let Ok(from) = expr.get_type(schema) else { return };
+    let is_lossy = match (&from, field.data_type()) {
+        (Timestamp(from, from_zone), Timestamp(to, to_zone)) => {
+            to < from || from_zone.is_some() != to_zone.is_some()
+        }
+        (Timestamp(..) | Date64, Date32) => true,
+        (Decimal128(_, from), Decimal128(_, to)) if to < from => true,
+        _ => from.is_numeric() && is_try,
+    };
+    if is_lossy {
+        hide(operand);
+    } else {
+        protect_cast(expr, schema);
+    }
+}
+
+fn hide(expr: &mut Expr) {
+    *expr = opaque(std::mem::take(expr));
+}
+
+fn opaque(expr: Expr) -> Expr {
+    ScalarUDF::from(Opaque(Signature::any(1, Volatility::Immutable))).call(vec![expr])
+}
+
+/// A function that returns its argument. Its result is nullable, which is the default for functions.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Opaque(Signature);
+
+impl ScalarUDFImpl for Opaque {
+    fn name(&self) -> &'static str {
+        "opaque"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        Ok(arguments[0].clone())
+    }
+
+    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(call.args.swap_remove(0))
+    }
+}

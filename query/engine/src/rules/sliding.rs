@@ -1,0 +1,145 @@
+//! Computes floating-point aggregates over a sliding frame without subtraction.
+//!
+//! `DataFusion` subtracts the values that leave the frame. One NaN, infinity or large value then spoils all later results.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue, internal_err};
+use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable as _, LogicalPlan, Signature,
+    WindowFunctionDefinition,
+};
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+
+use super::rewrite_expressions;
+
+/// The functions that are replaced if their result is a double or a boolean. Their states have a fixed size.
+const FUNCTIONS: [&str; 11] = [
+    "sum",
+    "avg",
+    "var",
+    "var_pop",
+    "stddev",
+    "stddev_pop",
+    "covar_samp",
+    "covar_pop",
+    "corr",
+    "bool_and",
+    "bool_or",
+];
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Window(window) = &node else { return Ok(node) };
+    let schema = Arc::clone(window.input.schema());
+    rewrite_expressions(node, |mut expr| {
+        if matches!(expr.get_type(&schema), Ok(DataType::Float64 | DataType::Boolean))
+            && let Expr::WindowFunction(call) = &mut expr
+            && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
+            && FUNCTIONS.contains(&function.name())
+            && !function.inner().is::<Sliding>()
+            && !call.params.window_frame.is_ever_expanding()
+            && !call.params.distinct
+        {
+            *function = Arc::new(Sliding(Arc::clone(function)).into());
+        }
+        Ok(expr)
+    })
+}
+
+/// An aggregate function whose accumulator is a [`Frame`].
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Sliding(Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for Sliding {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        self.0.return_type(arguments)
+    }
+
+    fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        let function = AggregateExprBuilder::new(Arc::clone(&self.0), call.exprs.to_vec())
+            .schema(Arc::new(call.schema.clone()))
+            .alias(call.name)
+            .build()?;
+        let newer = function.create_accumulator()?;
+        Ok(Box::new(Frame { function, older: Vec::new(), newer, newer_rows: Vec::new() }))
+    }
+}
+
+/// The rows of a frame, as a queue of two stacks. Each row is aggregated at most twice.
+#[derive(Debug)]
+struct Frame {
+    function: AggregateFunctionExpr,
+    /// For each older row, the state of that row and the older rows that follow it. The oldest row is last.
+    older: Vec<Vec<ScalarValue>>,
+    newer: Box<dyn Accumulator>,
+    /// The arguments of the newer rows, in batches.
+    newer_rows: Vec<Vec<ArrayRef>>,
+}
+
+impl Frame {
+    /// Makes all newer rows older ones.
+    fn turn(&mut self) -> Result<()> {
+        let mut suffix = self.function.create_accumulator()?;
+        for batch in self.newer_rows.drain(..).rev() {
+            for row in (0..batch[0].len()).rev() {
+                suffix
+                    .update_batch(&batch.iter().map(|it| it.slice(row, 1)).collect::<Vec<_>>())?;
+                self.older.push(suffix.state()?);
+            }
+        }
+        self.newer = self.function.create_accumulator()?;
+        Ok(())
+    }
+}
+
+impl Accumulator for Frame {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.newer_rows.push(values.to_vec());
+        self.newer.update_batch(values)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for _ in 0..values[0].len() {
+            if self.older.is_empty() {
+                self.turn()?;
+            }
+            self.older.pop();
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let mut all = self.function.create_accumulator()?;
+        for state in self.older.last().into_iter().chain([&self.newer.state()?]) {
+            all.merge_batch(&state.iter().map(ScalarValue::to_array).collect::<Result<Vec<_>>>()?)?;
+        }
+        all.evaluate()
+    }
+
+    fn size(&self) -> usize {
+        self.older.len() * self.older.first().map_or(0, ScalarValue::size_of_vec)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a window has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        internal_err!("a window has no partial state")
+    }
+}
