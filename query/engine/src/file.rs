@@ -8,6 +8,7 @@ mod location;
 mod notation;
 mod options;
 mod rows;
+mod statistics;
 mod text;
 mod values;
 
@@ -40,6 +41,7 @@ pub(crate) use cells::is_json_number;
 use location::{FileLocation, is_pattern};
 pub(crate) use options::Warnings;
 use options::{Needs, ReadOptions};
+pub(crate) use statistics::RemoveFloatExtremes;
 use text::TextFile;
 
 /// The files that form one table.

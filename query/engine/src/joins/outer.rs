@@ -26,6 +26,7 @@ pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Syn
     let mut rules = PhysicalOptimizer::new().rules;
     let selection = rules.iter().position(|rule| rule.name() == "join_selection");
     rules.insert(selection.expect("joins are selected") + 1, Arc::new(HideOptionalConstants));
+    rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
     rules
 }
 

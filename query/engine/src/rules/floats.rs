@@ -1,10 +1,13 @@
-//! Makes extremes and windows of floating-point numbers correct for infinities, NaN and -0.0.
+//! Makes extremes, windows and pruning of floating-point numbers correct for infinities, NaN and -0.0.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type};
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
+use datafusion::datasource::listing::ListingTable;
+use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Volatility, cast, create_udf, lit,
@@ -24,6 +27,17 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             }
             Ok(expr)
         }),
+        // The statistics of Parquet ignore NaN. An expression in place of the column keeps them from pruning rows.
+        LogicalPlan::Filter(_) | LogicalPlan::Sort(_) | LogicalPlan::Join(_)
+            if reads_file(&node)? =>
+        {
+            rewrite_expressions(node, |mut expr| {
+                if matches!(expr, Expr::Column(_)) {
+                    normalize_zero(&mut expr, &schema);
+                }
+                Ok(expr)
+            })
+        }
         // The extremes of groups start at the largest finite number, and forget all values before a NaN.
         LogicalPlan::Aggregate(it) if !it.group_expr.is_empty() => {
             convert_aggregates(node, |call, result| {
@@ -39,6 +53,13 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         _ => Ok(node),
     }
+}
+
+fn reads_file(plan: &LogicalPlan) -> Result<bool> {
+    plan.exists(|node| {
+        let LogicalPlan::TableScan(scan) = node else { return Ok(false) };
+        Ok(source_as_provider(&scan.source).is_ok_and(|it| it.is::<ListingTable>()))
+    })
 }
 
 /// Turns -0.0 into 0.0, for operations that compare the bits of floating-point numbers.

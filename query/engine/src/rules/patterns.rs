@@ -61,7 +61,7 @@ fn translated(pattern: Expr, kind: &str, escape: char, translate: fn(&[Symbol]) 
         let all = patterns.as_string::<i32>().iter().map(|it| it.map(one).transpose());
         Ok(ColumnarValue::Array(Arc::new(all.collect::<Result<StringArray>>()?)))
     });
-    // The optimizer tells functions apart by their names.
+    // Functions with the same name count as equal.
     let name = format!("{kind}_pattern_{}", u32::from(escape));
     create_udf(&name, vec![DataType::Utf8], DataType::Utf8, Volatility::Immutable, all)
         .call(vec![cast(pattern, DataType::Utf8)])

@@ -49,6 +49,21 @@ fn every_format_holds_headers_and_nested_columns() {
 }
 
 #[test]
+fn the_statistics_of_parquet_hide_no_nan() {
+    let mut local = Local::new();
+    local.csv(
+        "COPY (VALUES (1.0e0, 1e0), (2.0e0, 1e0), ('NaN'::DOUBLE, 'NaN'::DOUBLE)) TO '@/a.parquet'",
+    );
+    for (query, expected) in [
+        ("count(*) AS x FROM '@/a.parquet' WHERE column1 > 5", "x\n1\n"),
+        ("max(column1) AS x FROM '@/a.parquet'", "x\nNaN\n"),
+        ("column2 AS x FROM '@/a.parquet' ORDER BY column1 DESC LIMIT 1", "x\nNaN\n"),
+    ] {
+        assert_eq!(local.csv(&format!("SELECT {query}")), expected, "{query}");
+    }
+}
+
+#[test]
 fn a_failed_copy_leaves_the_target_unchanged() {
     let mut local = Local::new();
     for (target, options) in [
