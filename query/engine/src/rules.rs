@@ -2,22 +2,27 @@
 
 mod asof;
 mod classes;
+mod clauses;
 mod comparison;
 mod equivalence;
+mod floats;
 mod instants;
 mod intervals;
 mod lists;
-mod nullable;
 mod overflow;
 mod parameters;
-mod regex;
+mod patterns;
+mod precision;
 mod rows;
 mod sets;
+mod simplifier;
+mod sliding;
 mod subquery;
 mod sum;
 #[cfg(test)]
 mod tests;
 mod unnest;
+mod using;
 mod zones;
 
 use std::sync::Arc;
@@ -31,16 +36,30 @@ use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection, Window}
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+use datafusion::sql::parser::Statement;
+
+use crate::statement::{try_visit, visit};
 
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
-pub(crate) use lists::RewriteListComparisons;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
 pub use rows::ExpandRowComparisons;
-pub(crate) use sets::{SeparateImplicitCasts, correct_set_operations};
+pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
+
+/// Rewrites the syntax that the planner would misread.
+///
+/// # Errors
+/// Fails if the statement has a clause that the planner would ignore.
+pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
+    try_visit(statement, &mut clauses::CheckClauses::default())?;
+    try_visit(statement, &mut using::MergeUsingColumns)?;
+    visit(statement, &mut lists::RewriteListComparisons);
+    visit(statement, &mut sets::SeparateImplicitCasts);
+    Ok(())
+}
 
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
@@ -49,10 +68,10 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),
         // The next rule recomputes the schemas of all nodes.
-        Arc::new(Rule("nullable_subquery", nullable::rewrite)),
+        Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
-        Arc::new(Rule("protect_backslash", regex::rewrite)),
+        Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
         // Coercion rejects a window that is ordered by an interval.
         Arc::new(Rule("order_by_interval", intervals::order_windows)),
@@ -60,10 +79,14 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("compare_intervals", intervals::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
+        Arc::new(Rule("keep_digits", precision::rewrite)),
+        Arc::new(Rule("order_floats", floats::rewrite)),
+        Arc::new(Rule("slide_without_subtraction", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
+        Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
     ]
 }
 

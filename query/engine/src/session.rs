@@ -45,7 +45,7 @@ use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
+use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
 use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
@@ -501,8 +501,7 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let state = self.context.state();
-        visit(&mut statement, &mut rules::RewriteListComparisons);
-        visit(&mut statement, &mut rules::SeparateImplicitCasts);
+        rules::before_planning(&mut statement)?;
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         }
