@@ -1,5 +1,7 @@
 //! A JSON tree that keeps the order of keys and the text of scalars, which `serde_json::Value` does not.
 
+use std::collections::BTreeSet;
+
 use indexmap::IndexMap;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -120,6 +122,68 @@ pub fn check_json(text: &str) -> std::result::Result<(), DocumentError> {
     }
 }
 
+/// Returns the first key that an object of valid JSON has twice.
+pub(crate) fn duplicate_key(mut rest: &str) -> Option<String> {
+    let mut open = Vec::new();
+    loop {
+        match next_token(&mut rest) {
+            "" => return None,
+            "{" => open.push(BTreeSet::new()),
+            "}" => drop(open.pop()),
+            key if rest.trim_ascii_start().starts_with(':') => {
+                let key: String = serde_json::from_str(key).expect(VALIDATED);
+                if let Some(key) = open.last_mut()?.replace(key) {
+                    return Some(key);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the texts of the elements of a valid JSON array, or `None` for another value.
+#[must_use]
+pub fn elements(json: &str) -> Option<Vec<&str>> {
+    let mut rest = json.trim_ascii_start().strip_prefix('[')?;
+    Some(std::iter::from_fn(|| next_value(&mut rest)).collect())
+}
+
+/// Returns the text of the last member of a valid JSON object with a key, or of the element of an array with an index. A
+/// negative index counts from the end.
+#[must_use]
+pub fn member<'a>(json: &'a str, step: &str) -> Option<&'a str> {
+    if let Some(items) = elements(json) {
+        return Some(items[crate::jsonb::position(step.parse().ok()?, items.len())?]);
+    }
+    let (mut rest, mut found) = (json.trim_ascii_start().strip_prefix('{')?, None);
+    while let Some(key) = next_value(&mut rest) {
+        let is_wanted = if key.contains('\\') {
+            serde_json::from_str::<String>(key).is_ok_and(|it| it == step)
+        } else {
+            key.get(1..key.len() - 1) == Some(step)
+        };
+        found = next_value(&mut rest).filter(|_| is_wanted).or(found);
+    }
+    found
+}
+
+/// Returns the text of the next key or value, or `None` at the end of its parent.
+fn next_value<'a>(rest: &mut &'a str) -> Option<&'a str> {
+    let (start, mut depth) =
+        (rest.trim_start_matches(|it| it <= ' ' || it == ',' || it == ':'), 0_usize);
+    loop {
+        match next_token(rest) {
+            "" => return None,
+            "[" | "{" => depth += 1,
+            "]" | "}" => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(&start[..start.len() - rest.len()]);
+        }
+    }
+}
+
 pub(crate) fn check_depth(depth: usize) -> Result<()> {
     check_limit("the document's nesting depth", depth, DOCUMENT_DEPTH_MAX)
 }
@@ -156,10 +220,10 @@ fn next_token<'a>(rest: &mut &'a str) -> &'a str {
         Some(b'[' | b']' | b'{' | b'}') => 1,
         Some(b'"') => {
             let mut at = 1;
-            while bytes[at] != b'"' {
+            while bytes.get(at).is_some_and(|byte| *byte != b'"') {
                 at += if bytes[at] == b'\\' { 2 } else { 1 };
             }
-            at + 1
+            text.len().min(at + 1)
         }
         _ => text.bytes().take_while(|b| !is_separator(*b) && !matches!(b, b']' | b'}')).count(),
     };

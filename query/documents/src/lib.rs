@@ -6,6 +6,7 @@ pub mod limits;
 mod error;
 mod functions;
 mod json;
+mod jsonb;
 mod patch;
 mod path;
 mod schema;
@@ -14,5 +15,6 @@ mod xpath_work;
 
 pub use error::DocumentError;
 pub use functions::functions;
-pub use json::check_json;
+pub use json::{check_json, elements, member};
+pub use jsonb::{Decimal, Edit, Jsonb};
 pub use xml::check_xml;

@@ -18,3 +18,7 @@ pub const PATCH_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 pub const SCHEMA_RECURSION_MAX: usize = STACK_BYTES / (16 << 10);
 /// The stack on which a batch is evaluated. It is address space: only the pages in use take memory.
 pub const STACK_BYTES: usize = 256 << 20;
+/// The digits before the point of a number in `jsonb`, as in `PostgreSQL`'s `numeric`.
+pub const NUMBER_DIGITS_MAX: usize = 131_072;
+/// The digits after the point of such a number.
+pub const NUMBER_SCALE_MAX: usize = 16_383;

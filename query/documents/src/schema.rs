@@ -4,7 +4,7 @@ use boon::{Compiler, SchemaIndex, Schemas, SchemeUrlLoader};
 use serde_json::Value;
 
 use crate::error::{Result, check_limit, invalid};
-use crate::json::Json;
+use crate::json::{Json, duplicate_key};
 use crate::limits::SCHEMA_RECURSION_MAX;
 
 const LOCATION: &str = "pyralog:///schema";
@@ -31,8 +31,12 @@ impl CompiledSchema {
     }
 
     /// Returns the description of the violations, or `None` if the document is valid.
-    pub(crate) fn errors(&self, document: &str) -> Result<Option<String>> {
-        let document = Json::parse(document)?;
+    pub(crate) fn errors(&self, text: &str) -> Result<Option<String>> {
+        let document = Json::parse(text)?;
+        // Readers differ in which of the values they take, and only one would be validated.
+        if let Some(key) = duplicate_key(text) {
+            return Ok(Some(format!("the key {key:?} occurs twice in an object")));
+        }
         let recursion = self.recursion * (document.measure().1 + 1);
         check_limit("the schema's possible recursion depth", recursion, SCHEMA_RECURSION_MAX)?;
         let value = document.to_value();

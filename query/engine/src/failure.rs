@@ -43,6 +43,7 @@ pub struct Failure {
     /// The error code, if the log server rejected a request.
     code: Option<ErrorCode>,
     sqlstate: Option<[u8; 5]>,
+    fields: Box<[(u8, String)]>,
 }
 
 impl Failure {
@@ -56,6 +57,7 @@ impl Failure {
             hint: None,
             code: None,
             sqlstate: None,
+            fields: Box::default(),
         }
     }
 
@@ -82,6 +84,17 @@ impl Failure {
     #[must_use]
     pub fn sqlstate(&self) -> Option<&str> {
         str::from_utf8(self.sqlstate.as_ref()?).ok()
+    }
+
+    /// Adds a field for `PostgreSQL` clients, such as `b'n'` for the name of a constraint.
+    #[must_use]
+    pub fn with_field(self, kind: u8, value: impl Into<String>) -> Self {
+        Self { fields: self.fields.into_iter().chain([(kind, value.into())]).collect(), ..self }
+    }
+
+    /// Returns the fields that [`Self::with_field`] has added.
+    pub fn fields(&self) -> impl Iterator<Item = (u8, &str)> {
+        self.fields.iter().map(|(kind, value)| (*kind, value.as_str()))
     }
 
     /// Prefixes the message with the place of the problem, such as a column.

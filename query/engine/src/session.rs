@@ -10,7 +10,7 @@ mod time_zone;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::{
     Column, DataFusionError, Result, ScalarValue, SchemaError, TableReference,
@@ -115,7 +115,7 @@ pub(crate) type Inspect<'a> = dyn FnMut(&LogicalPlan) -> Result<bool, Failure> +
 #[derive(Debug)]
 pub struct Description {
     /// The type of each parameter by name (`$1`), or `None` if the type cannot be inferred.
-    pub arguments: BTreeMap<String, Option<DataType>>,
+    pub arguments: BTreeMap<String, Option<FieldRef>>,
     /// The parameters that are only compared with mixed values, as in `status > $1`. They can be numbers or text.
     pub mixed_operands: BTreeSet<String>,
     /// The columns of the result.
@@ -280,10 +280,10 @@ impl Session {
         let mut tables = self.find_tables(&statement).await?;
         let mut described = None;
         let mut inspect = |plan: &LogicalPlan| {
-            let arguments = plan.get_parameter_types().map_err(|error| explain(&error))?;
+            let arguments = plan.get_parameter_fields().map_err(|error| explain(&error))?;
             let mut arguments: BTreeMap<_, _> = arguments.into_iter().collect();
             for name in limits(plan) {
-                arguments.insert(name, Some(DataType::Int64));
+                arguments.insert(name, Some(Arc::new(Field::new("", DataType::Int64, true))));
             }
             let mixed_operands = rules::mixed_operands(plan).map_err(|error| explain(&error))?;
             let schema = Arc::clone(plan.schema().inner());
@@ -295,7 +295,10 @@ impl Session {
     }
 
     /// Returns the statement with the session's views replaced by their queries.
-    pub(crate) fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
+    ///
+    /// # Errors
+    /// Fails if a name is invalid.
+    pub fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
         let tables: Vec<String> =
             self.named(statement)?.into_iter().map(|(_, name)| name).collect();
         let mut statement = statement.clone();

@@ -12,6 +12,10 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+pub use crate::syntax::postgres::{
+    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
+};
+
 /// The qualifier of a name that follows the word `KEYSPACE`. Without it, the name of a Redis space means the space's log.
 pub const KEYSPACE_SCHEMA: &str = "$keyspace";
 

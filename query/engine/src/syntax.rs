@@ -1,5 +1,7 @@
 //! Parses SQL text into statements.
 
+pub(crate) mod postgres;
+
 use std::any::TypeId;
 use std::ops::ControlFlow;
 
@@ -42,8 +44,9 @@ pub fn parse_with<T>(
     let all = || {
         let tokens =
             resolve_model_words(name_external(&name_refresh(moment::join(tokens.clone()))));
-        let mut parser =
-            DFParserBuilder::new(mark_asof_joins(tokens)?).with_dialect(&SqlDialect).build()?;
+        let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(tokens))?)
+            .with_dialect(&SqlDialect)
+            .build()?;
         let mut statements = Vec::new();
         loop {
             let mut is_separated = statements.is_empty();
@@ -218,7 +221,7 @@ impl VisitorMut for PreserveMeaning {
     }
 }
 
-/// The generic dialect, in which `->` and `->>` bind more tightly than comparisons and arithmetic.
+/// The generic dialect, in which the operators for JSON bind more tightly than comparisons, and those that select also more than arithmetic.
 #[derive(Debug)]
 struct SqlDialect;
 
@@ -235,8 +238,19 @@ impl Dialect for SqlDialect {
     }
 
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
-        let is_arrow = matches!(parser.peek_token_ref().token, Token::Arrow | Token::LongArrow);
-        is_arrow.then(|| Ok(self.prec_value(Precedence::AtTz) + 1))
+        use Token::{
+            Arrow, ArrowAt, AtArrow, HashArrow, HashLongArrow, HashMinus, LongArrow, Question,
+            QuestionAnd, QuestionPipe,
+        };
+        match parser.peek_token_ref().token {
+            Arrow | LongArrow | HashArrow | HashLongArrow | HashMinus => {
+                Some(Ok(self.prec_value(Precedence::AtTz) + 1))
+            }
+            AtArrow | ArrowAt | Question | QuestionAnd | QuestionPipe => {
+                Some(Ok(self.prec_value(Precedence::Pipe)))
+            }
+            _ => None,
+        }
     }
 
     /// The parser would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.

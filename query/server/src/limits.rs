@@ -105,9 +105,6 @@ pub const PORTALS_MAX: usize = 64;
 /// Unread bytes of a complete result that a portal may hold without a slot in the query queue: 64 MiB per connection.
 pub const PORTAL_BYTES_MAX: usize = 1 << 20;
 
-/// Savepoints per transaction. Applications nest a few, but JDBC's `autosave` creates one per statement.
-pub const SAVEPOINTS_MAX: usize = 1024;
-
 /// Variables that a connection can set. Drivers set about ten.
 pub const VARIABLES_MAX: usize = 64;
 

@@ -1,17 +1,22 @@
-"""Runs an ordinary SQLAlchemy ORM application on both systems, and compares its output."""
+"""Runs a SQLAlchemy application, a Django application and `forms.sql` on both systems, and compares their output."""
 
 import subprocess
+import sys
 from argparse import Namespace
 from collections.abc import Iterator
 from datetime import date
 from decimal import Decimal
+from itertools import zip_longest
+from pathlib import Path
 
+import psycopg
 import sqlalchemy as sa
 from servers import System, postgres_program
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, joinedload, mapped_column, relationship, selectinload
 
+JSON_TYPES = (114, 3802)
 KEYS = """SELECT c.table_name, constraint_name, constraint_type, column_name, is_nullable, data_type
     FROM information_schema.table_constraints c JOIN information_schema.key_column_usage k USING (constraint_name)
     JOIN (SELECT table_name AS t, column_name AS n, is_nullable, data_type FROM information_schema.columns) a
@@ -104,10 +109,31 @@ def application(system: System) -> Iterator[object]:
     yield sa.inspect(engine).get_table_names()
 
 
+def forms(system: System) -> Iterator[object]:
+    with system.connect() as connection:
+        for sql in Path(__file__).with_name("forms.sql").read_text().splitlines()[1:]:
+            try:
+                cursor = connection.execute(sql)
+            except psycopg.Error as error:
+                yield sql, error.sqlstate, error.diag.table_name, error.diag.column_name, error.diag.constraint_name
+                continue
+            columns = [(it.name, it.type_code in JSON_TYPES and it.type_code) for it in cursor.description or []]
+            result = cursor.pgresult
+            assert result
+            rows = [[result.get_value(row, at) for at in range(result.nfields)] for row in range(result.ntuples)]
+            yield sql, columns, rows if "ORDER BY" in sql else sorted(rows, key=repr), result.command_tuples
+
+
+def django(system: System) -> Iterator[object]:
+    command = [sys.executable, "-B", str(Path(__file__).with_name("django_app.py")), system.url()]
+    yield from subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE).stdout.splitlines()
+
+
 def judge(ours: System, theirs: System, _: Namespace) -> int:
     failures = 0
-    for found, expected in zip(application(ours), application(theirs), strict=True):
-        if repr(found) != repr(expected):
-            failures += 1
-            print(f"found:    {found}\nexpected: {expected}")
+    for run in (application, forms, django):
+        for found, expected in zip_longest(run(ours), run(theirs)):
+            if repr(found) != repr(expected):
+                failures += 1
+                print(f"found:    {found}\nexpected: {expected}")
     return failures

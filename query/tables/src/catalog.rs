@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, Schema};
+use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_engine::bridge::SharedCell;
 use serde::{Deserialize, Serialize};
 
 use crate::category::Category;
 use crate::cell::{self, Bytes, StorageId};
 use crate::column_type::ColumnType;
+use crate::dialect;
 use crate::error::{Result, fail};
 use crate::rules::RowRules;
 use crate::storage::Transaction;
@@ -100,6 +102,9 @@ pub struct Identity {
     pub(crate) sequence: StorageId,
     /// The first value.
     pub start: i64,
+    /// The first value of the counter `sequence`, if it is not `start`.
+    #[serde(default)]
+    pub(crate) restart: Option<i64>,
     /// The difference between consecutive values.
     pub increment: i64,
     /// Whether statements cannot supply a value.
@@ -177,6 +182,31 @@ pub(crate) struct Reference {
     /// The position in the child's foreign keys.
     pub(crate) key: usize,
     pub(crate) cells: Vec<u8>,
+}
+
+/// The times at which a transaction checks its foreign keys.
+#[derive(Clone, Default)]
+pub(crate) struct ConstraintModes {
+    /// The arguments of the calls of [`Self::set`] that still have an effect.
+    changes: Arc<Vec<(Option<String>, bool)>>,
+    /// Whether further changes of the current statement follow, so that no key is checked yet.
+    pub(crate) is_statement_open: bool,
+}
+
+impl ConstraintModes {
+    /// Sets whether the keys with a name, or all keys, are immediate.
+    pub(crate) fn set(&mut self, name: Option<String>, is_immediate: bool) {
+        let changes = Arc::make_mut(&mut self.changes);
+        changes.retain(|it| name.is_some() && it.0 != name);
+        changes.push((name, is_immediate));
+    }
+
+    pub(crate) fn defers(&self, Reference { child, key, .. }: &Reference) -> bool {
+        let key = &child.foreign_keys[*key];
+        let change =
+            self.changes.iter().rfind(|it| it.0.as_ref().is_none_or(|name| *name == key.name));
+        self.is_statement_open || key.is_deferred && change.is_none_or(|it| !it.1)
+    }
 }
 
 /// Returns the key of a definition.
@@ -306,6 +336,31 @@ impl Table {
     #[must_use]
     pub fn schema(&self, time_zone: &Arc<str>) -> Schema {
         Schema::new(self.visible().map(|(slot, _)| self.field(slot, time_zone)).collect::<Vec<_>>())
+    }
+
+    /// Returns the `jsonb` column whose key an internal column holds, or else `slot` itself.
+    #[must_use]
+    pub fn indexed_column(&self, slot: usize) -> usize {
+        let Column { name: None, fill: Fill::Generated(sql), .. } = &self.columns[slot] else {
+            return slot;
+        };
+        let column = sql
+            .strip_prefix(crate::json::EQUALITY_KEY)
+            .and_then(|it| it.strip_prefix("(\"")?.strip_suffix("\")"));
+        column.and_then(|it| self.find_slot(it)).unwrap_or(slot)
+    }
+
+    /// Returns the columns that the SQL of a `CHECK` constraint names.
+    #[must_use]
+    pub fn checked_slots(&self, sql: &str) -> Vec<usize> {
+        let Ok(expr) = dialect::parse_expression(sql) else { return Vec::new() };
+        let is_named = |name: &str| {
+            dialect::contains(
+                &expr,
+                |it| matches!(it, Expr::Identifier(it) if dialect::name(it) == name),
+            )
+        };
+        self.visible().filter(|it| is_named(it.1)).map(|it| it.0).collect()
     }
 
     pub(crate) fn unique_index(&self, slots: &[usize]) -> Option<&Index> {

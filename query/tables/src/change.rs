@@ -1,20 +1,33 @@
 //! Plans `INSERT`, `UPDATE` and `DELETE`. Each takes its rows from values, an index lookup or a query.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::sqlparser::ast::{
-    Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Insert, ObjectName, OnConflict,
-    OnConflictAction, OnInsert, Query, SelectItem, SetExpr, Statement as Sql, TableFactor,
-    TableObject, TableWithJoins, UpdateTableFromKind,
+    Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Ident, Insert, ObjectName,
+    OnConflict, OnConflictAction, OnInsert, Query, SelectItem, SetExpr, Statement as Sql,
+    TableFactor, TableObject, TableWithJoins, UpdateTableFromKind,
 };
 
+use pyralog_engine::statement::{
+    CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
+};
+
+use crate::array_literal::unnested_rows;
 use crate::catalog::{Fill, Identity, Privilege, Table};
-use crate::dialect::{has_subquery, last_name, literal, name, parameter, parse_query, quoted};
+use crate::column_type::ColumnType;
+use crate::dialect::{
+    contains, has_subquery, last_name, literal, name, parameter, parse_expression, parse_query,
+    quoted,
+};
 use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Planner, Scope};
+use crate::json::indexed_form;
 use crate::lookup::{Lookup, Projection};
 use crate::provider::KEY_COLUMN;
+use crate::sequence;
 
 /// The name under which the query of an `UPDATE` or `DELETE` reads the target with its keys.
 pub(crate) const TARGET: &str = "$target";
@@ -91,9 +104,10 @@ impl<'a> Clauses<'a> {
                 },
             ) => {
                 let alias = insert
-                    .table_alias
-                    .as_ref()
-                    .map_or_else(|| last_name(table), |it| name(&it.alias));
+                    .columns
+                    .iter()
+                    .find_map(|it| Some(last_name(it).strip_prefix(INSERT_ALIAS)?.to_owned()));
+                let alias = alias.unwrap_or_else(|| last_name(table));
                 let returning = insert.returning.as_deref();
                 insert.assignments.is_empty().then_some(Self {
                     table,
@@ -206,6 +220,31 @@ pub(crate) fn assigned<'a>(
     Ok(all)
 }
 
+/// Returns the column list of an `INSERT`, without the entries that stand for other clauses.
+pub(crate) fn columns(insert: &Insert) -> impl Iterator<Item = String> {
+    insert
+        .columns
+        .iter()
+        .map(last_name)
+        .filter(|it| !it.starts_with(INSERT_ALIAS) && it != INSERT_OVERRIDING)
+}
+
+/// Returns whether an expression can be evaluated only in a query.
+fn needs_query(expr: &Expr) -> bool {
+    has_subquery(expr) || contains(expr, sequence::is_call)
+}
+
+/// Returns a table whose identity columns accept values.
+fn overridden(table: &Table) -> Arc<Table> {
+    let mut table = table.clone();
+    for column in &mut table.columns {
+        if let Fill::Identity(identity) = &mut column.fill {
+            identity.is_always = false;
+        }
+    }
+    Arc::new(table)
+}
+
 /// Returns the slots of a column list. An empty list means all columns.
 pub(crate) fn listed_slots(
     table: &Table,
@@ -267,6 +306,8 @@ impl Change {
         parameters: &[DataType],
     ) -> Result<Self> {
         let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
+        let overrides = matches!(sql, Sql::Insert(it) if it.columns.iter().any(|it| last_name(it) == INSERT_OVERRIDING));
+        let table = &if overrides { overridden(table) } else { Arc::clone(table) };
         let scope = Scope { planner, tables: &[(&clauses.alias, table)], parameters };
         let returning =
             clauses.returning.map(|items| Projection::plan(scope, items)).transpose()?;
@@ -287,7 +328,7 @@ impl Change {
             let values = assigned(table, assignments)?.into_iter().map(|(slot, expr)| {
                 let is_constant =
                     is_default(expr) || literal(expr).is_some() || parameter(expr).is_some();
-                if is_constant || clauses.others.is_empty() && !has_subquery(expr) {
+                if is_constant || clauses.others.is_empty() && !needs_query(expr) {
                     return Ok((slot, plan_value(scope, table, slot, expr)?));
                 }
                 queried.push(expr);
@@ -304,18 +345,16 @@ impl Change {
     }
 
     fn plan_insert(&mut self, scope: Scope<'_>, insert: &Insert) -> Result<()> {
-        let (table, has_list) = (scope.tables[0].1, !insert.columns.is_empty());
-        let mut slots = listed_slots(table, insert.columns.iter().map(last_name))?;
+        let (table, has_list) = (scope.tables[0].1, columns(insert).next().is_some());
+        let mut slots = listed_slots(table, columns(insert))?;
         match insert.source.as_deref() {
             None => self.values.push(Vec::new()),
-            Some(query @ Query { body, with: None, order_by: None, limit_clause: None, .. })
-                if let SetExpr::Values(values) = &**body =>
-            {
-                let width = values.rows.first().map_or(0, |row| row.len());
+            Some(query) if let Some(rows) = value_rows(query, table, &slots) => {
+                let width = rows.first().map_or(0, |row| row.len());
                 check_width(&slots, has_list, width)?;
                 slots.truncate(width);
-                if let [row] = &values.rows[..]
-                    && row.iter().any(has_subquery)
+                if let [row] = &rows[..]
+                    && row.iter().any(needs_query)
                 {
                     let mut query = parse_query("SELECT 1")?;
                     let given: Vec<_> = slots
@@ -328,11 +367,11 @@ impl Change {
                         select.projection = numbered(given.iter().map(|it| it.1)).collect();
                     }
                     (self.query, slots) = (Some(query), given.iter().map(|it| it.0).collect());
-                } else if values.rows.iter().flat_map(|row| row.iter()).any(has_subquery) {
+                } else if rows.iter().flat_map(|row| row.iter()).any(needs_query) {
                     self.query = Some(Box::new(query.clone()));
                 } else {
                     let scope = Scope { tables: &[], ..scope };
-                    for row in &values.rows {
+                    for row in &rows {
                         check_width(&slots, true, row.len())?;
                         let row = slots
                             .iter()
@@ -368,11 +407,39 @@ impl Change {
     }
 }
 
+/// Returns the rows of a query that only lists values for these slots.
+fn value_rows<'q>(
+    query: &'q Query,
+    table: &Table,
+    slots: &[usize],
+) -> Option<Vec<Cow<'q, [Expr]>>> {
+    let needs_cast = |position: usize, data_type: &_| {
+        let target = slots.get(position).map(|slot| table.columns[*slot].column_type);
+        match (ColumnType::from_sql(data_type), target) {
+            (Ok(ColumnType::Text), Some(ColumnType::Varchar(_))) => false,
+            (cast, target) => cast.ok() != target,
+        }
+    };
+    let Query { body, with: None, order_by: None, limit_clause: None, fetch: None, .. } = query
+    else {
+        return None;
+    };
+    match &**body {
+        SetExpr::Values(values) => {
+            Some(values.rows.iter().map(|row| Cow::Borrowed(&row[..])).collect())
+        }
+        SetExpr::Select(select) => {
+            Some(unnested_rows(select, needs_cast)?.into_iter().map(Cow::Owned).collect())
+        }
+        _ => None,
+    }
+}
+
 /// Names the unnamed expressions of a select list, because the engine rejects two columns with the same name.
 fn distinct_names(query: &Query) -> Query {
     let mut query = query.clone();
     if let SetExpr::Select(select) = &mut *query.body {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for (number, item) in select.projection.iter_mut().enumerate() {
             if let SelectItem::UnnamedExpr(expr) = item
                 && (!matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
@@ -398,18 +465,18 @@ impl Upsert {
                 .filter(|it| it.1.name == Some(last_name(constraint)))
                 .map(|it| it.0)
                 .collect(),
-            Some(ConflictTarget::Columns(columns)) => {
-                let slots = columns
+            Some(ConflictTarget::Columns(target)) => {
+                let target = target
                     .iter()
-                    .map(|it| table.slot(&name(it)))
-                    .collect::<Result<std::collections::BTreeSet<_>>>()?;
-                unique
-                    .filter(|it| {
-                        it.1.slots.iter().copied().collect::<std::collections::BTreeSet<_>>()
-                            == slots
-                    })
-                    .map(|it| it.0)
-                    .collect()
+                    .map(|it| conflict_slots(scope, it))
+                    .collect::<Result<Vec<_>>>()?;
+                let matches = |slots: &[usize]| {
+                    slots.iter().all(|slot| target.iter().any(|it| it.0.contains(slot)))
+                        && target.iter().all(|(own, is_predicate)| {
+                            *is_predicate || own.iter().any(|it| slots.contains(it))
+                        })
+                };
+                unique.filter(|it| matches(&it.1.slots)).map(|it| it.0).collect()
             }
         };
         if indexes.is_empty() {
@@ -434,13 +501,33 @@ impl Upsert {
     }
 }
 
+/// Returns the slots that hold an element of a conflict target, and whether it is the predicate, which an index need not have.
+fn conflict_slots(scope: Scope<'_>, element: &Ident) -> Result<(Vec<usize>, bool)> {
+    let (table, predicate) = (scope.tables[0].1, element.value.strip_prefix(CONFLICT_PREDICATE));
+    let expr = match (predicate, element.value.strip_prefix(CONFLICT_EXPRESSION)) {
+        (Some(sql), _) => parse_expression(&format!("CASE WHEN {sql} THEN true END"))?,
+        (_, Some(sql)) => parse_expression(sql)?,
+        _ => table.slot(&name(element)).map(|_| Expr::Identifier(element.clone()))?,
+    };
+    let expr = indexed_form(scope, &expr)?;
+    if let Some(slot) = scope.slot(&expr) {
+        return Ok((vec![slot], false));
+    }
+    let (wanted, rules) = (scope.plan(&expr)?.logical, table.rules(scope.planner)?);
+    let slots = (0..table.columns.len()).filter(|slot| {
+        table.columns[*slot].name.is_none()
+            && rules.fills[*slot].as_ref().is_some_and(|it| it.logical == wanted)
+    });
+    Ok((slots.collect(), predicate.is_some()))
+}
+
 /// Returns the parameters that a change assigns directly to a column, each with the column's slot.
 pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize, usize)>> {
     let mut pairs = Vec::new();
     if let Sql::Update(update) = sql {
         pairs = assigned(table, &update.assignments)?;
     } else if let Sql::Insert(insert) = sql {
-        let slots = listed_slots(table, insert.columns.iter().map(last_name))?;
+        let slots = listed_slots(table, columns(insert))?;
         match insert.source.as_ref().map(|query| &*query.body) {
             Some(SetExpr::Values(values)) => pairs
                 .extend(values.rows.iter().flat_map(|row| slots.iter().copied().zip(row.iter()))),

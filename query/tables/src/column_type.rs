@@ -44,11 +44,12 @@ pub enum ColumnType {
     Interval,
     Uuid,
     Json,
+    Jsonb,
     Xml,
 }
 
 /// The types without modifiers. The first name is the one that is shown.
-const NAMES: [(ColumnType, &[&str]); 17] = [
+const NAMES: [(ColumnType, &[&str]); 18] = [
     (ColumnType::Boolean, &["boolean", "bool"]),
     (ColumnType::SmallInt, &["smallint", "int2", "smallserial", "tinyint"]),
     (ColumnType::Integer, &["integer", "int", "int4", "serial"]),
@@ -64,7 +65,8 @@ const NAMES: [(ColumnType, &[&str]); 17] = [
     (ColumnType::TimestampTz, &["timestamp with time zone", "timestamptz"]),
     (ColumnType::Interval, &["interval"]),
     (ColumnType::Uuid, &["uuid"]),
-    (ColumnType::Json, &["json", "jsonb"]),
+    (ColumnType::Json, &["json"]),
+    (ColumnType::Jsonb, &["jsonb"]),
     (ColumnType::Xml, &["xml"]),
 ];
 
@@ -119,7 +121,12 @@ impl ColumnType {
     /// Returns the type for a column of a query result.
     pub(crate) fn of_field(field: &Field) -> Result<Self> {
         let is_uuid = field.metadata().get(TYPE_KEY).map(String::as_str) == Self::Uuid.tag();
-        if is_uuid { Ok(Self::Uuid) } else { Self::from_arrow(field.data_type()) }
+        match field.data_type() {
+            _ if is_uuid => Ok(Self::Uuid),
+            _ if crate::json::is_json(field) => Ok(Self::Json),
+            &crate::json::JSONB => Ok(Self::Jsonb),
+            other => Self::from_arrow(other),
+        }
     }
 
     /// Returns the type of a column that stores values of an Arrow type.
@@ -176,6 +183,7 @@ impl ColumnType {
             Self::Numeric(precision, scale) => DataType::Decimal256(precision, scale),
             Self::PlainNumeric => DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE),
             Self::Text | Self::Varchar(_) | Self::Uuid | Self::Json | Self::Xml => DataType::Utf8,
+            Self::Jsonb => crate::json::JSONB,
             Self::Bytea => DataType::Binary,
             Self::Date => DataType::Date32,
             Self::Time => DataType::Time64(TimeUnit::Microsecond),

@@ -1,6 +1,7 @@
 //! The state of one client: its database and its open transaction.
 
 mod attempts;
+mod compound;
 mod control;
 mod read;
 mod run_point;
@@ -21,6 +22,7 @@ use crate::error::{Result, arrow, fail};
 use crate::execution::Outcome;
 use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
+pub use control::TransactionStatus;
 use control::{Modes, OpenTransaction};
 pub use write::CopyInput;
 
@@ -38,6 +40,7 @@ pub enum Interface {
 pub struct Connection {
     databases: Arc<Databases>,
     interface: Interface,
+    has_postgres_names: bool,
     state: Arc<Mutex<State>>,
 }
 
@@ -49,13 +52,14 @@ struct State {
     is_tentative: bool,
     defaults: Modes,
     open: Option<OpenTransaction>,
+    last_values: crate::sequence::LastValues,
 }
 
 /// A transaction and its database.
 #[derive(Clone)]
-struct View {
-    database: Arc<OpenDatabase>,
-    transaction: Transaction,
+pub(crate) struct View {
+    pub(crate) database: Arc<OpenDatabase>,
+    pub(crate) transaction: Transaction,
 }
 
 impl Connection {
@@ -67,8 +71,15 @@ impl Connection {
         Self {
             databases,
             interface,
+            has_postgres_names: false,
             state: Arc::new(Mutex::new(State { database, ..State::default() })),
         }
+    }
+
+    /// Makes the queries on tables name their result columns as `PostgreSQL` does.
+    #[must_use]
+    pub fn with_postgres_names(self) -> Self {
+        Self { has_postgres_names: true, ..self }
     }
 
     /// Selects a database that the default database replaces if it does not exist. `PostgreSQL` clients send a name even if
@@ -117,8 +128,17 @@ impl Connection {
     async fn command(&self, session: &mut Session, command: &Command) -> Result<Outcome> {
         let rights = session.rights().await?;
         match command {
-            Command::CreateModel(..) | Command::CreateFeed(..) | Command::DropFeed(_) => {
+            Command::CreateModel(..)
+            | Command::CreateFeed(..)
+            | Command::DropFeed(_)
+            | Command::Alter(_) => {
                 return self.define(session, command, &rights).await;
+            }
+            Command::SetConstraints(names, is_immediate) => {
+                return self
+                    .set_constraints(names, *is_immediate)
+                    .await
+                    .map(|()| Outcome::done("SET CONSTRAINTS"));
             }
             Command::Copy(copy) => return self.copy_file(session, copy, &rights).await,
             Command::Schema(command) => {
@@ -139,24 +159,29 @@ impl Connection {
             }
             _ => {}
         }
+        self.database_command(command, &rights).await
+    }
+
+    /// Runs a command that concerns a whole database.
+    async fn database_command(&self, command: &Command, rights: &Rights) -> Result<Outcome> {
         let state = &mut *self.state.lock().await;
         if state.open.as_ref().is_some_and(|open| !open.is_implicit || open.view.is_some()) {
             return Err(fail("25001", "this statement cannot run in a transaction"));
         }
         Ok(Outcome::done(match command {
             Command::CreateDatabase(name, may_exist, options) => {
-                if !self.databases.create(name, options, &rights).await? && !may_exist {
+                if !self.databases.create(name, options, rights).await? && !may_exist {
                     return Err(fail("42P04", format!("the database `{name}` already exists")));
                 }
                 "CREATE DATABASE"
             }
             Command::SetHistory(name, history) => self
                 .databases
-                .set_history(name, *history, &rights)
+                .set_history(name, *history, rights)
                 .await
                 .map(|()| "ALTER DATABASE")?,
             Command::DropDatabase(name, may_be_missing) => {
-                if !self.databases.delete(name, &rights).await? && !may_be_missing {
+                if !self.databases.delete(name, rights).await? && !may_be_missing {
                     return Err(unknown_database(name));
                 }
                 "DROP DATABASE"
@@ -170,7 +195,7 @@ impl Connection {
             }
             _ => {
                 if let Some(database) = self.database(state).await? {
-                    database.require(&rights, pyralog_client::Permission::Write)?;
+                    database.require(rights, pyralog_client::Permission::Write)?;
                     Box::pin(self.databases.sweep(&database)).await.or_else(|it| {
                         if crate::error::is_conflict(&it) { Ok(()) } else { Err(it) }
                     })?;
@@ -211,7 +236,8 @@ impl Connection {
                     if self.databases.close_if_gone(&database, &failure)
                         && std::mem::take(&mut may_reopen) => {}
                 begun => {
-                    let view = View { database, transaction: begun? };
+                    let mut view = View { database, transaction: begun? };
+                    view.transaction.last_values = state.last_values.clone();
                     state.open.iter_mut().for_each(|open| open.start(&view));
                     return Ok(Some(view));
                 }
@@ -237,7 +263,7 @@ impl State {
 
 impl View {
     /// Returns the tables on which a user has a privilege.
-    fn visible(&self, rights: &Rights) -> Catalog {
+    pub(crate) fn visible(&self, rights: &Rights) -> Catalog {
         use crate::catalog::Privilege::{Delete, Insert, Select, Update};
         let mut catalog = (*self.transaction.catalog).clone();
         catalog.tables.retain(|_, table| {

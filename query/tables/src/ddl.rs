@@ -1,6 +1,7 @@
 //! Statements that define tables, indexes and privileges. They are transactional, like changes of rows.
 
 mod alter;
+mod alteration;
 mod category;
 mod define;
 pub(crate) mod migrate;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
     Action as SqlAction, CascadeOption, CreateIndex, CreateTable, Expr, GrantObjects, Grantee,
-    GranteeName, ObjectName, ObjectType, Privileges, Statement as Sql, Truncate,
+    GranteeName, IndexType, ObjectName, ObjectType, Privileges, Statement as Sql, Truncate,
     TruncateIdentityOption, WrappedCollection,
 };
 use pyralog_engine::bridge::wait_for;
@@ -183,6 +184,11 @@ impl<'a> Ddl<'a> {
         if create.if_not_exists && name.as_ref().is_some_and(|name| self.is_taken(name)) {
             return Ok(());
         }
+        if let Some(method) =
+            create.using.as_ref().filter(|it| !matches!(it, IndexType::BTree | IndexType::Hash))
+        {
+            return Err(unsupported(format!("the index method {method}")));
+        }
         if create.nulls_distinct == Some(false) {
             return Err(unsupported("NULLS NOT DISTINCT"));
         }
@@ -286,7 +292,7 @@ impl<'a> Ddl<'a> {
                 .filter(|_| truncate.identity == Some(TruncateIdentityOption::Restart))
             {
                 if let Fill::Identity(identity) = &mut column.fill {
-                    identity.sequence = self.new_id()?;
+                    (identity.sequence, identity.restart) = (self.new_id()?, None);
                 }
             }
             if let Some(log) = &table.feed {

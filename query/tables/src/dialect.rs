@@ -147,9 +147,7 @@ pub(crate) fn number(text: &str) -> Option<ScalarValue> {
 /// Translates a `PostgreSQL` expression that the engine lacks. It does not descend into operands.
 pub(crate) fn adapt_expression(expr: &mut Expr) {
     match expr {
-        Expr::Cast { data_type, .. }
-            if ["json", "jsonb", "xml"].contains(&&*data_type.to_string().to_lowercase()) =>
-        {
+        Expr::Cast { data_type, .. } if data_type.to_string().eq_ignore_ascii_case("xml") => {
             *data_type = SqlType::Text;
         }
         Expr::Function(function) if last_name(&function.name) == "gen_random_uuid" => {

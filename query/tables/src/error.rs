@@ -6,6 +6,8 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::common::DataFusionError;
 use pyralog_engine::failure::{Failure, Status};
 
+use crate::catalog::Table;
+
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 const SERIALIZATION_FAILURE: &str = "40001";
@@ -47,4 +49,18 @@ pub(crate) fn storage(error: impl Display) -> Failure {
 
 pub(crate) fn arrow(error: ArrowError) -> Failure {
     DataFusionError::from(error).into()
+}
+
+/// The fields by which `PostgreSQL` drivers identify a violated constraint.
+pub(crate) trait Violation {
+    /// An empty `constraint` stands for `NOT NULL`, which has no name.
+    fn violating(self, table: &Table, constraint: &str, detail: String) -> Self;
+}
+
+impl Violation for Failure {
+    fn violating(self, table: &Table, constraint: &str, detail: String) -> Self {
+        let failure =
+            self.with_field(b'D', detail).with_field(b's', "public").with_field(b't', &table.name);
+        if constraint.is_empty() { failure } else { failure.with_field(b'n', constraint) }
+    }
 }

@@ -84,7 +84,10 @@ impl Planner {
         let mut session = Session::new(Settings { threads: 1, ..settings })?;
         session.set_time_zone(time_zone)?;
         dialect::install(&session)?;
-        Ok(Self { state: session.context().state(), time_zone: Arc::clone(time_zone) })
+        Ok(Self {
+            state: crate::json::extend(session.context().state()),
+            time_zone: Arc::clone(time_zone),
+        })
     }
 }
 
@@ -228,7 +231,7 @@ impl Scope<'_> {
 
 /// Normalizes the names of an expression, and replaces its parameters and the current time with inputs.
 fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
-    let mut expr = expr.clone();
+    let mut expr = crate::json::syntax::adapted(expr);
     let now = || Expr::Identifier(quoted(NOW));
     let now_as = |data_type| Expr::Cast {
         kind: CastKind::Cast,

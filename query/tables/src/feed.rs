@@ -71,7 +71,9 @@ fn object(table: &Table, slots: &[usize], row: Option<&Bytes>) -> Result<String>
         let values = || decode_cells([cell].into_iter(), field.data_type());
         match column.column_type {
             _ if cell == cell::NULL => json.extend(b"null"),
-            ColumnType::Json => json.extend(&*cell::bytes(cell).unwrap_or_default()),
+            ColumnType::Json | ColumnType::Jsonb => {
+                json.extend(&*cell::bytes(cell).unwrap_or_default());
+            }
             // JSON has no NaN or infinity, so these are strings.
             ColumnType::Real | ColumnType::Double | ColumnType::PlainNumeric
                 if let text = ColumnType::Text.convert(&values()?, &zone)?

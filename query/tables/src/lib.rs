@@ -13,6 +13,7 @@ pub mod limits;
 pub mod uuid;
 
 mod access;
+mod array_literal;
 mod category;
 mod cell;
 mod change;
@@ -27,6 +28,7 @@ mod error;
 mod execution;
 mod expression;
 mod feed;
+mod json;
 mod lookup;
 mod maintenance;
 mod point;
@@ -35,6 +37,8 @@ mod rewrite;
 mod rows;
 mod rules;
 mod scalar;
+mod select;
+mod sequence;
 mod shared_read;
 mod space;
 mod statement;
@@ -42,16 +46,21 @@ mod storage;
 mod typing;
 mod writer;
 
+pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TYPE_KEY, is_plain_numeric, parse_bytea};
-pub use connection::{Connection, CopyInput, Interface};
+pub use connection::{Connection, CopyInput, Interface, TransactionStatus};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;
 pub use execution::Outcome;
+pub use json::{JSONB, enable_json};
 pub use point::Shape;
 pub use scalar::interval::format as format_interval;
 pub use shared_read::SharedRead;
-pub use statement::{Command, Statement, controls_transaction, parse};
+pub use statement::{
+    Alteration, Command, IdentityChange, Statement, controls_transaction, parse,
+    unsupported_statement,
+};
 pub use storage::Isolation;
 pub use typing::POSTGRES_TYPES;

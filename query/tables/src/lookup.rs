@@ -72,8 +72,13 @@ impl Lookup {
                 || source.is_numeric()
                     && target.is_numeric()
                     && (target.is_floating() || !source.is_floating());
-            (is_comparable && table.columns[slot].column_type != crate::ColumnType::Interval)
-                .then_some((slot, value))
+            // Equal values of these types can have different cells.
+            (is_comparable
+                && !matches!(
+                    table.columns[slot].column_type,
+                    crate::ColumnType::Interval | crate::ColumnType::Jsonb
+                ))
+            .then_some((slot, value))
         };
         for conjunct in conjuncts(condition) {
             if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct

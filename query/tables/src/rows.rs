@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, PrimitiveArray, StringArray,
+    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, LargeStringArray, PrimitiveArray,
+    StringArray,
 };
 use datafusion::arrow::datatypes::{
     ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
@@ -94,6 +95,9 @@ impl Cells {
             DataType::Utf8 => Self::collect(array.as_string::<i32>().iter(), |out, it| {
                 cell::push_bytes(out, it.as_bytes());
             }),
+            DataType::LargeUtf8 => Self::collect(array.as_string::<i64>().iter(), |out, it| {
+                cell::push_bytes(out, it.as_bytes());
+            }),
             DataType::Binary => Self::collect(array.as_binary::<i32>().iter(), cell::push_bytes),
             DataType::Interval(_) => Self::collect(
                 array.as_primitive::<IntervalMonthDayNanoType>().iter(),
@@ -150,6 +154,9 @@ pub(crate) fn decode_cells<'a>(
         DataType::Utf8 => {
             Arc::new(StringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?)
         }
+        DataType::LargeUtf8 => Arc::new(
+            LargeStringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?,
+        ),
         other => with_primitive!(other, primitive(&mut cells.map(cell::integer), other)),
     })
 }

@@ -12,7 +12,7 @@ use crate::catalog::{Fill, Table};
 use crate::cell::{self, Bytes, NULL};
 use crate::column_type::ColumnType;
 use crate::dialect::parse_expression;
-use crate::error::{Result, fail};
+use crate::error::{Result, Violation as _, fail};
 use crate::expression::{Expression, Inputs, Planner, Scope};
 use crate::rows::{self, Cells};
 
@@ -184,7 +184,9 @@ impl RowRules {
                     format!(
                         "the row {row} of `{name}` violates the not-null constraint of `{column}`"
                     ),
-                ));
+                )
+                .violating(table, "", format!("Failing row contains {row}."))
+                .with_field(b'c', column));
             }
         }
         for (constraint, check) in table.checks.keys().zip(&self.checks) {
@@ -195,6 +197,11 @@ impl RowRules {
                     format!(
                         "the row {row} of `{name}` violates the check constraint `{constraint}`"
                     ),
+                )
+                .violating(
+                    table,
+                    constraint,
+                    format!("Failing row contains {row}."),
                 ));
             }
         }

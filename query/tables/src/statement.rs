@@ -1,14 +1,18 @@
 //! Parses statements: the engine's SQL, and the statements for databases that its grammar lacks.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::sql::parser::{DFParser, Statement as EngineStatement};
 use datafusion::sql::sqlparser::ast::{
-    CreateTable, ObjectName, ObjectType, Statement as Sql, Value,
+    CreateTable, Ident, ObjectName, ObjectType, SetExpr, Statement as Sql, Value, visit_expressions,
 };
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{IsOptional, Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
+use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
 
 use crate::catalog::Model;
@@ -16,7 +20,8 @@ use crate::category::syntax::{self, SchemaCommand};
 use crate::copy::{CopyFormat, CopyFrom};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
-use crate::error::Result;
+use crate::error::{Result, unsupported};
+use crate::sequence;
 
 /// A statement.
 #[derive(Clone, Debug)]
@@ -48,11 +53,53 @@ pub enum Command {
     DropFeed(ObjectName),
     /// `COPY … FROM`.
     Copy(CopyFrom),
+    /// `SET CONSTRAINTS`, with the names, or none for `ALL`. The flag is `IMMEDIATE`.
+    SetConstraints(Vec<String>, bool),
+    /// A form of `ALTER`.
+    Alter(Alteration),
     /// `VACUUM`.
     Vacuum,
     /// A statement for schema categories, migrations or rewrites.
     Schema(SchemaCommand),
 }
+
+/// A form of `ALTER` that the engine's grammar lacks.
+#[derive(Clone, Debug)]
+#[expect(
+    missing_docs,
+    reason = "the fields are the parts of the statement; `may_be_missing` is `IF EXISTS`"
+)]
+pub enum Alteration {
+    /// `ALTER SEQUENCE`.
+    Sequence { name: ObjectName, may_be_missing: bool, change: IdentityChange },
+    /// `ALTER TABLE … ALTER COLUMN` for an identity column.
+    Identity { table: ObjectName, column: Ident, change: IdentityChange },
+    /// `ALTER TABLE … RENAME CONSTRAINT`.
+    RenameConstraint { table: ObjectName, old: Ident, new: Ident },
+    /// `ALTER INDEX … RENAME TO`.
+    RenameIndex { name: ObjectName, may_be_missing: bool, new: Ident },
+}
+
+/// A change of an identity column or its sequence.
+#[derive(Clone, Copy, Debug)]
+pub enum IdentityChange {
+    /// `RESTART [WITH value]`.
+    Restart(Option<i64>),
+    /// `AS type`. It has no effect, because the column's type limits the values.
+    Retype,
+    /// `DROP IDENTITY`.
+    Drop {
+        /// Whether the statement has `IF EXISTS`.
+        may_be_missing: bool,
+    },
+}
+
+/// The first words of the statements of `PostgreSQL` that have no counterpart.
+const UNSUPPORTED_COMMANDS: &str =
+    "CALL CHECKPOINT CLUSTER COMMENT DO LISTEN LOCK MERGE NOTIFY REASSIGN REINDEX";
+/// The kinds of objects that `CREATE`, `ALTER` and `DROP` do not support, apart from [`Alteration`].
+const UNSUPPORTED_OBJECTS: &str = "AGGREGATE CAST COLLATION DOMAIN EXTENSION FUNCTION OPERATOR POLICY PROCEDURE PUBLICATION \
+                                   ROLE RULE SCHEMA SEQUENCE SERVER STATISTICS SUBSCRIPTION TABLESPACE TRIGGER TYPE USER";
 
 type Parsed<T> = std::result::Result<T, ParserError>;
 
@@ -96,6 +143,11 @@ impl Statement {
             (_, Some(Sql::Drop { object_type, .. })) => {
                 matches!(object_type, ObjectType::Table | ObjectType::Index)
             }
+            (_, Some(sql @ Sql::Query(query))) => {
+                let ctes = query.with.iter().flat_map(|it| &it.cte_tables);
+                ctes.map(|it| &it.query).chain([query]).any(|it| change_in(&it.body).is_some())
+                    || uses_sequences(sql)
+            }
             (_, Some(sql)) => matches!(
                 sql,
                 Sql::Insert(_)
@@ -122,7 +174,12 @@ impl Statement {
     /// Returns whether a statement for which [`Self::is_write`] holds returns rows.
     #[must_use]
     pub fn has_returning(&self) -> bool {
-        match self.standard() {
+        let sql = match self.standard() {
+            Some(Sql::Query(query)) if change_in(&query.body).is_none() => return true,
+            Some(Sql::Query(query)) => change_in(&query.body),
+            other => other,
+        };
+        match sql {
             Some(Sql::Insert(it)) => it.returning.is_some(),
             Some(Sql::Update(it)) => it.returning.is_some(),
             Some(Sql::Delete(it)) => it.returning.is_some(),
@@ -154,6 +211,40 @@ pub fn controls_transaction(sql: &Sql) -> bool {
             | Sql::ReleaseSavepoint { .. }
             | Sql::Set(datafusion::sql::sqlparser::ast::Set::SetTransaction { .. })
     )
+}
+
+/// Returns the change that the body of a query is.
+pub(crate) fn change_in(body: &SetExpr) -> Option<&Sql> {
+    match body {
+        SetExpr::Insert(sql) | SetExpr::Update(sql) | SetExpr::Delete(sql) => Some(sql),
+        _ => None,
+    }
+}
+
+pub(crate) fn uses_sequences(sql: &Sql) -> bool {
+    let find = |expr: &_| {
+        if sequence::is_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    visit_expressions(sql, find).is_break()
+}
+
+/// Returns an error that names a statement of `PostgreSQL` which databases lack, or `None` for any other text.
+#[must_use]
+pub fn unsupported_statement(sql: &str) -> Option<Failure> {
+    let mut parser = Parser::new(&PostgreSqlDialect {}).try_with_sql(sql).ok()?;
+    let is_in = |list: &str, word: &str| list.split(' ').any(|it| it == word);
+    let command = parser.next_token().to_string().to_uppercase();
+    words(&mut parser, "OR REPLACE");
+    let object = parser.next_token().to_string().to_uppercase();
+    match &*command {
+        "ALTER" if is_in("INDEX VIEW DEFAULT SYSTEM", &object) => {
+            Some(unsupported(format!("this form of ALTER {object}")))
+        }
+        "CREATE" | "ALTER" | "DROP" => {
+            is_in(UNSUPPORTED_OBJECTS, &object).then(|| unsupported(format!("{command} {object}")))
+        }
+        _ => is_in(UNSUPPORTED_COMMANDS, &command).then(|| unsupported(command)),
+    }
 }
 
 /// Consumes these words, if they all follow.
@@ -214,6 +305,10 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
         )
     } else if words(parser, "DROP CHANGEFEED FOR") {
         Command::DropFeed(parser.parse_object_name(false)?)
+    } else if words(parser, "SET CONSTRAINTS") {
+        set_constraints(parser)?
+    } else if let Some(alteration) = parser.maybe_parse(alteration)? {
+        Command::Alter(alteration)
     } else if words(parser, "VACUUM") {
         while !is_at_end(parser) {
             parser.advance_token();
@@ -222,6 +317,62 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
     } else {
         return Ok(copy_from(parser)?.map(Command::Copy));
     }))
+}
+
+fn set_constraints(parser: &mut Parser<'_>) -> Parsed<Command> {
+    let names = if words(parser, "ALL") {
+        Vec::new()
+    } else {
+        parser.parse_comma_separated(|it| it.parse_object_name(false))?
+    };
+    let mode = parser.expect_one_of_keywords(&[Keyword::IMMEDIATE, Keyword::DEFERRED])?;
+    Ok(Command::SetConstraints(
+        names.iter().map(crate::dialect::last_name).collect(),
+        mode == Keyword::IMMEDIATE,
+    ))
+}
+
+fn alteration(parser: &mut Parser<'_>) -> Parsed<Alteration> {
+    let other = || ParserError::ParserError(String::new());
+    let kind = ["ALTER SEQUENCE", "ALTER INDEX", "ALTER TABLE"]
+        .into_iter()
+        .find(|it| words(parser, it))
+        .ok_or_else(other)?;
+    let (may_be_missing, name) = (words(parser, "IF EXISTS"), parser.parse_object_name(false)?);
+    let change = |parser: &mut Parser<'_>| {
+        if words(parser, "DROP IDENTITY") {
+            return Ok(IdentityChange::Drop { may_be_missing: words(parser, "IF EXISTS") });
+        }
+        if words(parser, "AS") {
+            return parser.parse_data_type().map(|_| IdentityChange::Retype);
+        }
+        parser.expect_keyword_is(Keyword::RESTART)?;
+        let value = (words(parser, "WITH") || !is_at_end(parser))
+            .then(|| parser.parse_number())
+            .transpose()?;
+        value
+            .map(|it| it.to_string().parse().map_err(|_| other()))
+            .transpose()
+            .map(IdentityChange::Restart)
+    };
+    Ok(match kind {
+        "ALTER SEQUENCE" => Alteration::Sequence { name, may_be_missing, change: change(parser)? },
+        "ALTER INDEX" if words(parser, "RENAME TO") => {
+            Alteration::RenameIndex { name, may_be_missing, new: parser.parse_identifier()? }
+        }
+        "ALTER TABLE" if words(parser, "RENAME CONSTRAINT") => {
+            let (old, ()) = (parser.parse_identifier()?, parser.expect_keyword_is(Keyword::TO)?);
+            Alteration::RenameConstraint { table: name, old, new: parser.parse_identifier()? }
+        }
+        "ALTER TABLE" if words(parser, "ALTER COLUMN") || words(parser, "ALTER") => {
+            Alteration::Identity {
+                table: name,
+                column: parser.parse_identifier()?,
+                change: change(parser)?,
+            }
+        }
+        _ => return Err(other()),
+    })
 }
 
 fn database_options(parser: &mut Parser<'_>) -> Parsed<DatabaseOptions> {

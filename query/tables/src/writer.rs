@@ -5,18 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
-use pyralog_engine::bridge::{run_blocking, wait_for};
+use pyralog_engine::bridge::run_blocking;
 
 use crate::access::Access;
 use crate::catalog::{
     Fill, ForeignKey, Index, Model, Reference, ReferentialAction, Table, push_cells,
 };
 use crate::cell::{self, Bytes, StorageId};
-use crate::error::{Result, fail, storage, too_large};
+use crate::error::{Result, Violation as _, fail, storage, too_large};
 use crate::expression::{Inputs, Planner};
 use crate::feed;
 use crate::limits::{LOAD_ROWS_MIN, PENDING_REFERENCES_MAX};
 use crate::rows;
+use crate::sequence::LastValues;
 use crate::storage::{Database, Isolation, Loader, Transaction};
 
 /// Foreign keys, each as its table and its position there.
@@ -61,14 +62,13 @@ impl<'a> Writer<'a> {
                 default.evaluate(self.inputs().on(&vec![Bytes::empty(); count]))
             }
             (Fill::Identity(identity), _) => {
-                let numbers = wait_for(
-                    self.database
-                        .next_values(identity.sequence, count.try_into().map_err(storage)?),
-                )?;
-                let values = numbers.map(|it| {
-                    (it - 1).checked_mul(identity.increment)?.checked_add(identity.start)
-                });
-                Ok(Arc::new(values.collect::<Int64Array>()))
+                let count = count.try_into().map_err(storage)?;
+                let values = match table.columns[slot].name {
+                    Some(_) => identity.take(self.database, count, &self.transaction.last_values),
+                    // A row id is not a value of `lastval`.
+                    None => identity.take(self.database, count, &LastValues::default()),
+                };
+                Ok(Arc::new(Int64Array::from(values?)))
             }
             _ => Ok(Arc::new(NullArray::new(count))),
         }
@@ -324,7 +324,7 @@ impl<'a> Writer<'a> {
             self.follow(reference, moved.as_deref())?;
         }
         for reference in self.unresolved {
-            if reference.child.foreign_keys[reference.key].is_deferred {
+            if self.transaction.constraints.defers(&reference) {
                 Arc::make_mut(&mut self.transaction.deferred).push(reference);
             } else {
                 check(self.transaction, &reference)?;
@@ -378,6 +378,14 @@ pub(crate) fn check_deferred(transaction: &mut Transaction) -> Result<()> {
         .try_for_each(|reference| check(transaction, reference))
 }
 
+/// Checks the waiting foreign keys that are no longer deferred.
+pub(crate) fn check_immediate(transaction: &mut Transaction) -> Result<()> {
+    let (later, now): (Vec<_>, Vec<_>) =
+        transaction.deferred.iter().cloned().partition(|it| transaction.constraints.defers(it));
+    transaction.deferred = Arc::new(later);
+    now.iter().try_for_each(|reference| check(transaction, reference))
+}
+
 fn check(transaction: &Transaction, reference: &Reference) -> Result<()> {
     let foreign = &reference.child.foreign_keys[reference.key];
     if has_parent(transaction, foreign, &reference.cells)?
@@ -389,12 +397,14 @@ fn check(transaction: &Transaction, reference: &Reference) -> Result<()> {
 }
 
 fn duplicate_key(table: &Table, index: &Index, key: &[u8]) -> pyralog_engine::failure::Failure {
-    let values = table.describe(&index.slots, cell::cells(key).skip(1));
+    let slots: Vec<_> = index.slots.iter().map(|it| table.indexed_column(*it)).collect();
+    let values = table.describe(&slots, cell::cells(key).skip(1));
     let (name, constraint) = (&table.name, index.name.as_deref().unwrap_or_default());
     fail(
         "23505",
         format!("the key {values} of `{name}` violates the unique constraint `{constraint}`"),
     )
+    .violating(table, constraint, format!("Key {values} already exists."))
 }
 
 fn violation(Reference { child, key, cells }: &Reference) -> pyralog_engine::failure::Failure {
@@ -405,7 +415,7 @@ fn violation(Reference { child, key, cells }: &Reference) -> pyralog_engine::fai
         format!(
             "the key {values} of `{table}` violates the foreign key `{name}`: it needs its row in `{parent}`"
         ),
-    )
+    ).violating(child, name, format!("Key {values} is not present in table \"{parent}\"."))
 }
 
 /// Returns some cells of a row, unless one of them is null.

@@ -10,7 +10,7 @@ use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use pyralog_client::{Permission, Space};
 
-use super::{CATALOG, Session, Sink};
+use super::{CATALOG, Description, Session, Sink};
 use crate::failure::{Failure, Status, refused};
 
 /// The last change to a statement before it is planned, when its views have been expanded. It does not apply to the queries
@@ -107,5 +107,18 @@ impl Session {
             // Only catalog providers that store their schemas elsewhere reject the registration.
             catalog.register_schema(schema, Arc::new(MemorySchemaProvider::new())).ok();
         }
+    }
+}
+
+impl Description {
+    /// Describes a statement without parameters.
+    #[must_use]
+    pub fn new(schema: SchemaRef) -> Self {
+        Self { arguments: [].into(), mixed_operands: [].into(), schema }
+    }
+
+    /// Adds the parameter types that another part of the statement determines.
+    pub fn add_parameters(&mut self, other: Self) {
+        self.arguments.extend(other.arguments.into_iter().filter(|it| it.1.is_some()));
     }
 }

@@ -9,9 +9,9 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, ListArray, RecordB
 use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, Float32Type, Float64Type,
-    Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit, Schema, SchemaRef,
-    Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, Field, Float32Type,
+    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit, Schema,
+    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::EncoderOptions;
@@ -78,9 +78,12 @@ impl Forms {
             .or_else(declared);
         let is_varchar = tag.is_some_and(|it| it == "varchar") && stated == declared();
         let stated_element = stated.and_then(oid::element_of);
-        let scalar = |data_type, stated| match type_of(data_type) {
+        let scalar = |data_type: &DataType, stated| match type_of(data_type) {
             (oid::TEXT, len) if is_varchar => (oid::VARCHAR, len),
             (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
+            (oid::TEXT, len) if stated == Some(oid::JSON) && *data_type == DataType::Utf8 => {
+                (oid::JSON, len)
+            }
             found => found,
         };
         match schema.field(index).data_type() {
@@ -258,6 +261,8 @@ impl Column<'_> {
                 out.extend([days, months].into_iter().flat_map(i32::to_be_bytes));
             }
             oid::NUMERIC => numeric(self.text(row)?, out),
+            // The first byte is a version number.
+            oid::JSONB => out.extend([1].into_iter().chain(self.text(row)?.bytes())),
             oid::UUID => {
                 let uuid = u128::from_str_radix(&self.text(row)?.replace('-', ""), 16);
                 out.extend(
@@ -348,11 +353,24 @@ pub(crate) fn type_of(data_type: &DataType) -> (u32, i16) {
         DataType::Timestamp(_, Some(_)) => (oid::TIMESTAMPTZ, 8),
         DataType::Interval(_) | DataType::Duration(_) => (oid::INTERVAL, 16),
         DataType::Dictionary(_, values) => type_of(values),
+        &pyralog_tables::JSONB => (oid::JSONB, -1),
         other if other.is_numeric() => (oid::NUMERIC, -1),
         other if other.is_binary() => (oid::BYTEA, -1),
         other if other.is_nested() => (oid::JSON, -1),
         _ => (oid::TEXT, -1),
     }
+}
+
+/// Returns the OID for a parameter that is assigned to a field or compared with it.
+pub(crate) fn parameter_type(field: &Field) -> u32 {
+    // A cast to text keeps the tag, but changes the Arrow type.
+    let tag = field
+        .metadata()
+        .get(pyralog_tables::TYPE_KEY)
+        .filter(|_| *field.data_type() == DataType::Utf8);
+    let tagged =
+        tag.and_then(|it| oid::type_named(it)).filter(|it| matches!(*it, oid::UUID | oid::JSON));
+    tagged.unwrap_or_else(|| type_of(field.data_type()).0)
 }
 
 /// Returns the Arrow type that represents a `PostgreSQL` type. Types without a counterpart are text.
@@ -406,7 +424,7 @@ fn normalized(data_type: &DataType, oid: u32, time_zone: &Arc<str>) -> DataType 
             DataType::new_list(normalized(element.data_type(), oid, time_zone), true)
         }
         (DataType::Duration(_), _) => DataType::Duration(TimeUnit::Microsecond),
-        _ if matches!(oid, oid::TEXT | oid::JSON | oid::NUMERIC) => data_type.clone(),
+        _ if matches!(oid, oid::TEXT | oid::JSON | oid::JSONB | oid::NUMERIC) => data_type.clone(),
         _ => arrow_type(oid, time_zone),
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use pyralog_client::ErrorCode;
 use pyralog_http::tls::Stream;
+use pyralog_tables::TransactionStatus;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter,
 };
@@ -26,7 +27,6 @@ use super::session::{ConnectionSession, REPORTED, Variables};
 use super::user::User;
 use crate::limits::{PREPARED_MAX, SILENCE_MAX, SKIPPED_BYTES_MAX, SQL_BYTES_MAX};
 use crate::output::postgres::{message, string};
-use control::Transaction;
 use fields::Fields;
 use portal::Portal;
 use pyralog_engine::failure::{Failure, Status};
@@ -43,7 +43,8 @@ struct Connection {
     session: ConnectionSession,
     /// The variables as the client last received them, or `None` before the first `ReadyForQuery`.
     reported: Option<Variables>,
-    transaction: Option<Transaction>,
+    /// The variables at the `BEGIN` and at each savepoint of the open transaction.
+    saved_variables: Vec<Variables>,
     /// The time at which the open transaction last fetched the rights of `user`.
     rights_checked: Option<Instant>,
     statements: BTreeMap<String, Arc<Prepared>>,
@@ -80,7 +81,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         key,
         session,
         reported: None,
-        transaction: None,
+        saved_variables: Vec::new(),
         rights_checked: None,
         statements: BTreeMap::new(),
         portals: BTreeMap::new(),
@@ -131,9 +132,6 @@ impl Connection {
                         .await;
                 }
                 Err(Stop::Failed(failure)) => {
-                    if let Some(transaction) = &mut self.transaction {
-                        transaction.has_failed = true;
-                    }
                     send(&mut self.stream, |out| error_response(out, "ERROR", &failure)).await?;
                     self.tables().fail().await;
                     self.tables().end_implicit().await.ok(); // A rollback cannot fail.
@@ -165,10 +163,10 @@ impl Connection {
 
     /// Ends the implicit transaction, reports the variables that have changed, and sends `ReadyForQuery`.
     async fn ready(&mut self) -> io::Result<()> {
-        let status = match &self.transaction {
-            Some(transaction) if transaction.has_failed => b'E',
-            Some(_) => b'T',
-            None => {
+        let status = match self.tables().status().await {
+            TransactionStatus::Failed => b'E',
+            TransactionStatus::Open(_) => b'T',
+            TransactionStatus::Idle => {
                 self.portals.clear();
                 self.session.variables.change(Variables::end_transaction);
                 b'I'
@@ -266,7 +264,7 @@ impl Connection {
         let types = (0..fields.short()?).map(|_| fields.long()).collect::<Result<_, _>>()?;
         self.statements.remove("");
         let statement = Prepared::new(sql, types)?;
-        self.check_transaction(&statement)?;
+        self.check_transaction(&statement).await?;
         if self.statements.contains_key(&name) {
             let text = format!("prepared statement {name:?} already exists");
             return Err(Failure::usage(text).with_sqlstate("42P05").into());
@@ -288,8 +286,8 @@ impl Connection {
     }
 
     /// Rejects a statement in a failed transaction, unless the statement ends the transaction or returns to a savepoint.
-    fn check_transaction(&self, statement: &Prepared) -> Result<(), Failure> {
-        if self.transaction.as_ref().is_some_and(|it| it.has_failed) && !statement.ends_failure() {
+    async fn check_transaction(&mut self, statement: &Prepared) -> Result<(), Failure> {
+        if !statement.ends_failure() && self.tables().status().await == TransactionStatus::Failed {
             let text =
                 "current transaction is aborted, commands ignored until end of transaction block";
             return Err(Failure::usage(text).with_sqlstate("25P02"));
@@ -384,7 +382,7 @@ fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
     let routine =
         (failure.message() == RESULT_TYPE_CHANGED).then_some((b'R', "RevalidateCachedQuery"));
     message(out, b'E', |out| {
-        for (kind, value) in fields.into_iter().chain(hint).chain(routine) {
+        for (kind, value) in fields.into_iter().chain(hint).chain(routine).chain(failure.fields()) {
             out.push(kind);
             string(out, value);
         }

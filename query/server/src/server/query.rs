@@ -21,7 +21,7 @@ use super::system::System;
 use super::user::User;
 use crate::arguments::{placeholders, prepare_json};
 use crate::limits::SILENCE_MAX;
-use crate::output::postgres::{Forms, oid, row_description, type_of};
+use crate::output::postgres::{Forms, oid, parameter_type, row_description};
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::bounded;
 use pyralog_engine::failure::{Failure, Status};
@@ -168,6 +168,9 @@ impl Query {
             self.session.apply_to(&mut session, statement).await?;
         }
         pyralog_tables::install(&session)?;
+        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
+            pyralog_tables::enable_json(&session, statement);
+        }
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
             && session.referenced(statement)?.is_empty()
         {
@@ -202,7 +205,7 @@ impl Query {
                 let names = (1..=count).map(|number| format!("${number}"));
                 let oids = names.map(|name| match described.arguments.get(&name) {
                     _ if described.mixed_operands.contains(&name) => oid::UNKNOWN,
-                    Some(Some(data_type)) if !data_type.is_null() => type_of(data_type).0,
+                    Some(Some(field)) if !field.data_type().is_null() => parameter_type(field),
                     _ => oid::UNSPECIFIED,
                 });
                 let bytes: Vec<u8> = oids.flat_map(u32::to_be_bytes).collect();

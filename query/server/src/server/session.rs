@@ -175,8 +175,11 @@ impl ConnectionSession {
 
     /// Returns the connection's database and transaction.
     pub(super) fn tables(&self, shared: &super::Shared) -> &Connection {
-        self.tables
-            .get_or_init(|| Connection::new(Arc::clone(&shared.databases), Interface::Server, None))
+        self.tables.get_or_init(|| {
+            let connection =
+                Connection::new(Arc::clone(&shared.databases), Interface::Server, None);
+            if self.is_postgres { connection.with_postgres_names() } else { connection }
+        })
     }
 
     pub(super) async fn has_views(&self) -> bool {

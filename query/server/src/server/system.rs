@@ -51,11 +51,10 @@ use pyralog_engine::settings::Settings;
 const SCHEMA: &str = "public";
 
 /// Functions with a constant result. Most of them describe objects that do not exist here.
-const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 12] = [
+const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 11] = [
     ("version", Some(concat!("PostgreSQL 15.0 (Pyralog ", env!("CARGO_PKG_VERSION"), ")"))),
     ("pg_advisory_unlock_all", Some("")),
     ("to_regtype", None),
-    ("pg_get_serial_sequence", None),
     ("pg_get_viewdef", None),
     ("pg_get_function_result", None),
     ("pg_get_function_arguments", None),
@@ -251,6 +250,7 @@ impl System {
         }
         let context =
             overlay::context(&self.context, definitions).map_err(|error| explain(&error))?;
+        context.register_udf(catalog.serial_sequence_function());
         context.register_udf(function("current_database", Volatility::Stable, move |_| {
             Ok(Some(database.clone()))
         }));
@@ -361,14 +361,15 @@ fn show(words: &[Ident], session: &ConnectionSession) -> Option<Statement> {
     parse_one(&query).ok().filter(|_| is_set && !name.contains(['\'', '"']))
 }
 
-/// Names the columns of `SELECT current_user, session_user`, which both become the same function.
+/// Names the columns that clients read by name. `current_user` and `session_user` both become the same function.
 fn name_user_columns(statement: &mut Sql) {
     let Sql::Query(query) = statement else { return };
     let SetExpr::Select(select) = &mut *query.body else { return };
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(expr @ Expr::Function(_)) = item
-            && let name @ ("current_user" | "session_user") =
-                expr.to_string().to_lowercase().as_str()
+            && let Some(
+                name @ ("current_user" | "session_user" | "version" | "pg_get_serial_sequence"),
+            ) = expr.to_string().to_lowercase().split('(').next()
         {
             *item = SelectItem::ExprWithAlias {
                 expr: expr.clone(),

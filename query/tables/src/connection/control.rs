@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Connection, State, View};
 use crate::dialect::name;
-use crate::error::{Result, fail, too_large};
+use crate::error::{Result, fail, too_large, unsupported};
 use crate::limits::{SAVEPOINT_BYTES_MAX, SAVEPOINTS_MAX, TRANSACTION_TIME_MAX};
 use crate::storage::{Isolation, Transaction};
 
@@ -15,6 +15,17 @@ use crate::storage::{Isolation, Transaction};
 pub(super) struct Modes {
     pub(super) isolation: Isolation,
     pub(super) is_read_only: bool,
+}
+
+/// The state of a connection's transaction, if it has begun with `BEGIN`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionStatus {
+    /// There is no such transaction.
+    Idle,
+    /// The transaction has this many savepoints.
+    Open(usize),
+    /// The transaction accepts only a rollback.
+    Failed,
 }
 
 /// A transaction between `BEGIN` and its end.
@@ -222,9 +233,48 @@ impl Connection {
         self.state.lock().await.open.iter_mut().for_each(|open| open.has_failed = true);
     }
 
+    /// Returns the state of the transaction.
+    pub async fn status(&self) -> TransactionStatus {
+        match self.state.lock().await.open.as_ref().filter(|open| !open.is_implicit) {
+            None => TransactionStatus::Idle,
+            Some(open) if open.has_failed => TransactionStatus::Failed,
+            Some(open) => TransactionStatus::Open(open.savepoints.len()),
+        }
+    }
+
+    /// Executes `SET CONSTRAINTS`. No names mean all.
+    pub(super) async fn set_constraints(&self, names: &[String], is_immediate: bool) -> Result<()> {
+        let state = &mut *self.state.lock().await;
+        self.view(state).await?;
+        let Some(View { transaction, .. }) = state.open.as_mut().and_then(|it| it.view.as_mut())
+        else {
+            return Ok(());
+        };
+        for name in names {
+            let tables = || transaction.catalog.tables.values();
+            if !tables().any(|it| it.has_constraint(name)) {
+                return Err(fail("42704", format!("there is no constraint `{name}`")));
+            }
+            if !is_immediate
+                && !tables()
+                    .flat_map(|it| &it.foreign_keys)
+                    .any(|it| it.name == *name && it.is_deferred)
+            {
+                return Err(unsupported(format!(
+                    "deferring `{name}`, which is not INITIALLY DEFERRED,"
+                )));
+            }
+            transaction.constraints.set(Some(name.clone()), is_immediate);
+        }
+        if names.is_empty() {
+            transaction.constraints.set(None, is_immediate);
+        }
+        crate::writer::check_immediate(transaction)
+    }
+
     /// Returns whether a transaction has begun with `BEGIN` and has not ended.
     pub async fn is_in_transaction(&self) -> bool {
-        self.state.lock().await.open.as_ref().is_some_and(|open| !open.is_implicit)
+        self.status().await != TransactionStatus::Idle
     }
 
     /// Sets the modes of later transactions.

@@ -4,42 +4,109 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::ScalarUDF;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Query, Statement as Sql, Visit as _, Visitor, VisitorMut,
+};
 use pyralog_client::Rights;
+use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
 use pyralog_engine::session::{Description, Session, Sink, StatementRewrite};
-use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables};
+use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
 
 use super::{Connection, View};
 use crate::catalog::{Catalog, Privilege, Table};
-use crate::change::{Change, Clauses, TARGET, assigned_parameters};
-use crate::dialect::{adapt, has_tables, table_name};
+use crate::change::{Clauses, TARGET};
+use crate::dialect::{adapt, has_tables};
 use crate::error::{Result, fail};
 use crate::provider::TableScan;
 use crate::space::SpaceScan;
+use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
+use crate::{array_literal, json, select, sequence};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
 pub(super) struct Attached {
     context: datafusion::prelude::SessionContext,
     names: Vec<TableReference>,
+    /// Whether a table has a column of the type `json` or `jsonb`.
+    has_json: bool,
+    /// The session's state before functions were added.
+    restored: Option<Box<SessionState>>,
     /// The statement as the engine must run it.
     pub(super) statement: EngineStatement,
 }
 
 impl Attached {
     fn new(session: &Session, statement: &EngineStatement) -> Self {
-        Self { context: session.context().clone(), names: Vec::new(), statement: statement.clone() }
+        Self {
+            context: session.context().clone(),
+            names: Vec::new(),
+            has_json: false,
+            restored: None,
+            statement: statement.clone(),
+        }
     }
 
-    fn add(
+    /// Returns a value that has no statement to run.
+    pub(super) fn empty(session: &Session) -> Self {
+        Self::new(session, &EngineStatement::Statement(Box::new(Sql::UnlockTables)))
+    }
+
+    pub(super) fn add_functions(&mut self, functions: Vec<ScalarUDF>) {
+        self.restored.get_or_insert_with(|| Box::new(self.context.state()));
+        for function in functions {
+            self.context.register_udf(function);
+        }
+    }
+
+    fn enable_json(&mut self) {
+        if !json::is_enabled(&self.context) {
+            self.restored.get_or_insert_with(|| Box::new(self.context.state()));
+            let state = json::extend(self.context.state());
+            *self.context.state_ref().write() = state;
+        }
+    }
+
+    /// Enables JSON for other statements, if the tables of this value need it.
+    pub(super) fn enable_json_for_tables(&mut self) {
+        if self.has_json {
+            self.enable_json();
+        }
+    }
+
+    /// Rewrites the syntax of `PostgreSQL` that the engine lacks, and enables JSON if the statement needs it.
+    fn adapt(&mut self, session: &Session, catalog: &Catalog, is_for_table: bool) -> Result<()> {
+        select::group_by_dependents(&mut self.statement, catalog);
+        if self.has_json
+            || json::is_enabled(&self.context)
+            || json::syntax::uses_json(&mut session.with_views(&self.statement)?)
+        {
+            json::syntax::adapt(&mut self.statement);
+            self.enable_json();
+        }
+        if !self.names.is_empty() || is_for_table {
+            visit(&mut self.statement, &mut Literals);
+            adapt(&mut self.statement, catalog);
+            crate::POSTGRES_TYPES.enable(&self.context);
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(
         &mut self,
         session: &Session,
         name: TableReference,
         table: impl TableProvider,
     ) -> Result<()> {
         session.ensure_schema(&name);
+        self.has_json |= table
+            .schema()
+            .fields()
+            .iter()
+            .any(|it| *it.data_type() == json::JSONB || json::is_json(it));
         self.context.register_table(name.clone(), Arc::new(table))?;
         self.names.push(name);
         Ok(())
@@ -65,16 +132,28 @@ impl Attached {
             }
             self.add(session, reference, SpaceScan::new(space, session.time_zone().into()))?;
         }
-        if !self.names.is_empty() || is_for_table {
-            adapt(&mut self.statement, catalog);
-            crate::POSTGRES_TYPES.enable(&self.context);
-        }
-        Ok(self)
+        self.adapt(session, catalog, is_for_table).map(|()| self)
+    }
+}
+
+/// Rewrites the literals that stand for arrays and sequences.
+struct Literals;
+
+impl VisitorMut for Literals {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> std::ops::ControlFlow<()> {
+        array_literal::adapt(expr);
+        sequence::adapt(expr);
+        std::ops::ControlFlow::Continue(())
     }
 }
 
 impl Drop for Attached {
     fn drop(&mut self) {
+        if let Some(state) = self.restored.take() {
+            *self.context.state_ref().write() = *state;
+        }
         StatementRewrite(None).enable(&self.context);
         for name in self.names.drain(..) {
             self.context.deregister_table(name).ok(); // It fails only for a schema that does not exist.
@@ -116,10 +195,34 @@ impl Connection {
         statement: &EngineStatement,
         sink: &mut impl Sink,
     ) -> Result<()> {
-        match self.attach_for_read(session, statement).await? {
-            Some(attached) => session.run(&attached.statement, sink).await,
-            None => session.run(statement, sink).await,
+        let attached = self.attach_for_read(session, statement).await?;
+        let Err(failure) = session.run(&attached.statement, sink).await else { return Ok(()) };
+        let has_database = self
+            .state
+            .lock()
+            .await
+            .database
+            .as_ref()
+            .is_some_and(|it| self.databases.opened(it).is_some());
+        Err(match failure.message().strip_prefix("there is no log ").filter(|_| has_database) {
+            Some(name) => {
+                let missing = fail("42P01", format!("there is no table {name}"));
+                failure
+                    .advice()
+                    .filter(|it| it.starts_with("did you mean"))
+                    .into_iter()
+                    .fold(missing, Failure::hint)
+            }
+            None => failure,
+        })
+    }
+
+    /// Returns a query on tables with the names that its client expects for the result columns.
+    pub(super) fn named(&self, mut statement: EngineStatement) -> EngineStatement {
+        if self.has_postgres_names {
+            select::name_columns(&mut statement);
         }
+        statement
     }
 
     /// Attaches the tables that a statement reads. The connection stays free for other statements while it runs.
@@ -127,24 +230,24 @@ impl Connection {
         &self,
         session: &mut Session,
         statement: &EngineStatement,
-    ) -> Result<Option<Attached>> {
+    ) -> Result<Attached> {
         let state = &mut *self.state.lock().await;
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
         let references = session.referenced(statement)?;
-        if references.iter().all(|name| session.has_table(name))
-            && !lists_tables(statement, &references)
-        {
-            return Ok(None);
-        }
-        let Some(mut view) = self.view(state).await? else {
+        let needs_view = !references.iter().all(|name| session.has_table(name))
+            || lists_tables(statement, &references);
+        let view = if needs_view { self.view(state).await? } else { None };
+        let Some(mut view) = view else {
             let attached = Attached::new(session, statement);
-            return attached
-                .finish(session, references, (&Catalog::default(), false))
-                .await
-                .map(Some);
+            return attached.finish(session, references, (&Catalog::default(), false)).await;
         };
         view.transaction.isolation = state.read_isolation(is_locking(statement));
-        self.attach(session, statement, &view, None).await.map(Some)
+        let is_table = |it: &TableReference| {
+            it.schema().is_none_or(has_tables)
+                && view.transaction.catalog.find(moment::split(it.table()).0).is_some()
+        };
+        let named = references.iter().any(is_table).then(|| self.named(statement.clone()));
+        self.attach(session, named.as_ref().unwrap_or(statement), &view, None).await
     }
 
     /// Registers the tables that a statement names, and the target of a change.
@@ -207,58 +310,13 @@ impl Connection {
         statement: &EngineStatement,
     ) -> Result<Description> {
         if let EngineStatement::Statement(sql) = statement
-            && let Some(clauses) = Clauses::of(sql)
+            && (Clauses::of(sql).is_some()
+                || matches!(**sql, Sql::Query(_)) && Statement::Sql(statement.clone()).is_write())
         {
-            return Box::pin(self.describe_change(session, sql, &clauses)).await;
+            return Box::pin(self.describe_parts(session, sql)).await;
         }
         let attached = self.attach_for_read(session, statement).await?;
-        session.describe(attached.as_ref().map_or(statement, |it| &it.statement)).await
-    }
-
-    async fn describe_change(
-        &self,
-        session: &mut Session,
-        sql: &Sql,
-        clauses: &Clauses<'_>,
-    ) -> Result<Description> {
-        let (view, name) =
-            (self.view(&mut *self.state.lock().await).await?, table_name(clauses.table)?);
-        let Some(view) = view.filter(|view| view.transaction.catalog.tables.contains_key(&name))
-        else {
-            return Err(self.no_table(session, &name).await);
-        };
-        let (table, planner) =
-            (view.transaction.table(&name)?, self.databases.planner(&session.time_zone().into())?);
-        let types: Vec<_> =
-            session.parameters().iter().map(datafusion::common::ScalarValue::data_type).collect();
-        let change = Change::plan(sql, &table, &planner, &types)?;
-        view.database.authorize(&session.rights().await?, &table, change.privileges())?;
-        let schema = change.returning.map_or_else(
-            || Arc::new(datafusion::arrow::datatypes::Schema::empty()),
-            |it| it.schema,
-        );
-        let mut description = Description {
-            arguments: std::collections::BTreeMap::new(),
-            mixed_operands: std::collections::BTreeSet::new(),
-            schema,
-        };
-        if let Some(query) = change.query.filter(|_| !types.is_empty()) {
-            let attached =
-                self.attach(session, &query_statement(&query), &view, Some(&table)).await?;
-            // Some queries can be planned only with their values.
-            description.arguments = session
-                .describe(&attached.statement)
-                .await
-                .map(|it| it.arguments)
-                .unwrap_or_default();
-        }
-        for (number, slot) in assigned_parameters(sql, &table)? {
-            description.arguments.insert(
-                format!("${}", number + 1),
-                Some(table.field(slot, &planner.time_zone).data_type().clone()),
-            );
-        }
-        Ok(description)
+        session.describe(&attached.statement).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use pyralog_client::Rights;
 
@@ -51,7 +51,7 @@ impl Connection {
         types: Vec<DataType>,
         time_zone: &Arc<str>,
         rights: &Rights,
-    ) -> Option<Vec<Option<DataType>>> {
+    ) -> Option<Vec<Option<Field>>> {
         let (database, table) = self.known_table(&*self.state.lock().await, &shape.table)?;
         let mut fields = vec![None; types.len()];
         let types =
@@ -63,7 +63,7 @@ impl Connection {
             fields
                 .get_mut(number)
                 .into_iter()
-                .for_each(|field| *field = Some(table.field(slot, time_zone).data_type().clone()));
+                .for_each(|field| *field = Some(table.field(slot, time_zone)));
         }
         Some(fields)
     }

@@ -4,7 +4,6 @@ use std::io::Read as _;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, ObjectType, Statement as Sql};
 use pyralog_client::{Permission, Rights};
@@ -227,16 +226,8 @@ impl Connection {
     ) -> Result<Outcome> {
         let database = Arc::clone(&view.database);
         match sql {
-            Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) => {
-                let table = view.transaction.table(&table_name(
-                    targets(sql)
-                        .ok_or_else(|| crate::error::unsupported("this form of the statement"))?[0],
-                )?)?;
-                let types: Vec<_> =
-                    session.parameters().iter().map(ScalarValue::data_type).collect();
-                let change = Change::plan(sql, &table, planner, &types)?;
-                database.authorize(rights, &table, change.privileges())?;
-                self.change(session, (sql, &change), view, planner).await
+            Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Query(_) => {
+                Box::pin(self.run_parts(session, sql, view, planner)).await
             }
             Sql::Analyze(analyze) => {
                 let table = view
@@ -268,7 +259,7 @@ impl Connection {
                 };
                 Ok(Outcome {
                     command: "SELECT",
-                    ..self.change(session, (sql, &change), view, planner).await?
+                    ..self.change(session, (sql, &change), (view, None), planner).await?
                 })
             }
             _ => {
@@ -280,39 +271,6 @@ impl Connection {
                 })
             }
         }
-    }
-
-    async fn change(
-        &self,
-        session: &mut Session,
-        (sql, change): (&Sql, &Change),
-        view: &mut View,
-        planner: &Planner,
-    ) -> Result<Outcome> {
-        let attached = match &change.query {
-            Some(query) => Some(
-                self.attach(session, &query_statement(query), view, Some(&change.table)).await?,
-            ),
-            None => None,
-        };
-        let parameters = session.parameters().to_vec();
-        let mut execution = Execution::new(
-            change,
-            Writer::new(&mut view.transaction, &view.database.storage, planner),
-            &parameters,
-        );
-        match sql {
-            Sql::Insert(insert) => execution.has_column_list = !insert.columns.is_empty(),
-            _ if Clauses::of(sql).is_some_and(|it| it.has_other_tables()) => {
-                execution.seen = Some(std::collections::HashSet::new());
-            }
-            _ => {}
-        }
-        match &attached {
-            Some(attached) => Box::pin(session.run(&attached.statement, &mut execution)).await?,
-            None => execution.insert_values()?,
-        }
-        execution.finish()
     }
 
     /// Runs a command that changes the catalog.
@@ -414,6 +372,7 @@ impl View {
                 Command::CreateModel(model, create) => {
                     return ddl.create_table(create, *model, None).map(|_| "CREATE TABLE");
                 }
+                Command::Alter(alteration) => return ddl.execute_alteration(alteration),
                 Command::CreateFeed(table, log) => (
                     table,
                     Some(log.clone().unwrap_or_else(|| {

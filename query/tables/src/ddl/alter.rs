@@ -127,6 +127,17 @@ impl Ddl<'_> {
             AlterColumnOperation::SetDataType { data_type, using, .. } => {
                 let (column_type, label) = (ColumnType::from_sql(data_type)?, table.label(slot));
                 alterable(table, label)?;
+                let is_indexed = table
+                    .indexes
+                    .iter()
+                    .any(|index| index.slots.iter().any(|it| table.indexed_column(*it) == slot));
+                if is_indexed
+                    && (column_type == ColumnType::Jsonb)
+                        != (table.columns[slot].column_type == ColumnType::Jsonb)
+                {
+                    return Err(unsupported("changing an indexed column to or from jsonb")
+                        .hint("drop the index first"));
+                }
                 let scope = Scope {
                     planner: self.planner,
                     tables: &[(&table.name, table)],

@@ -15,6 +15,7 @@ use crate::column_type::ColumnType;
 use crate::dialect::{checked, name, quoted, table_name};
 use crate::error::{Result, fail, too_large, unsupported};
 use crate::expression::Scope;
+use crate::json::indexed_form;
 use crate::limits::{COLUMNS_MAX, NAME_BYTES_MAX};
 
 impl Index {
@@ -45,7 +46,7 @@ impl Table {
         Ok(self.columns.len() - 1)
     }
 
-    pub(super) fn has_constraint(&self, name: &str) -> bool {
+    pub(crate) fn has_constraint(&self, name: &str) -> bool {
         self.checks.contains_key(name)
             || self.foreign_keys.iter().any(|it| it.name == name)
             || self.indexes.iter().any(|it| it.name.as_deref() == Some(name))
@@ -187,7 +188,8 @@ impl Ddl<'_> {
     }
 
     pub(super) fn identity(&self, options: &[SequenceOptions], is_always: bool) -> Result<Fill> {
-        let mut identity = Identity { sequence: self.new_id()?, start: 1, increment: 1, is_always };
+        let mut identity =
+            Identity { sequence: self.new_id()?, start: 1, restart: None, increment: 1, is_always };
         let number = |expr: &Expr| {
             expr.to_string()
                 .parse()
@@ -215,21 +217,6 @@ impl Ddl<'_> {
         table: &mut Table,
         constraint: &TableConstraint,
     ) -> Result<()> {
-        let key =
-            |this: &Self, table: &Table, given: &Option<Ident>, columns: &[IndexColumn], suffix| {
-                let slots = column_slots(table, columns.iter().map(|it| &it.column.expr))?;
-                let name = this.index_name(
-                    table,
-                    given.as_ref().map(name),
-                    if suffix == "pkey" { &[] } else { &slots },
-                    suffix,
-                )?;
-                Ok::<_, pyralog_engine::failure::Failure>(Index {
-                    name: Some(name),
-                    is_constraint: true,
-                    ..Index::internal(slots, true)
-                })
-            };
         match constraint {
             TableConstraint::PrimaryKey(_) if table.primary().name.is_some() => {
                 return Err(fail(
@@ -238,7 +225,7 @@ impl Ddl<'_> {
                 ));
             }
             TableConstraint::PrimaryKey(it) if it.characteristics.is_none() => {
-                table.indexes[0] = key(self, table, &it.name, &it.columns, "pkey")?;
+                table.indexes[0] = self.key(table, it.name.as_ref(), &it.columns, "pkey")?;
                 for slot in table.primary().slots.clone() {
                     table.columns[slot].is_required = true;
                 }
@@ -247,7 +234,8 @@ impl Ddl<'_> {
                 if it.characteristics.is_none()
                     && it.nulls_distinct != NullsDistinctOption::NotDistinct =>
             {
-                table.indexes.push(key(self, table, &it.name, &it.columns, "key")?);
+                let index = self.key(table, it.name.as_ref(), &it.columns, "key")?;
+                table.indexes.push(index);
             }
             TableConstraint::Check(it) if it.enforced != Some(false) => {
                 let scope = Scope {
@@ -272,6 +260,32 @@ impl Ddl<'_> {
             other => return Err(unsupported(format!("the constraint {other}"))),
         }
         Ok(())
+    }
+
+    /// Returns the index of a primary key or a unique constraint.
+    fn key(
+        &self,
+        table: &mut Table,
+        given: Option<&Ident>,
+        columns: &[IndexColumn],
+        suffix: &str,
+    ) -> Result<Index> {
+        let slots = column_slots(table, columns.iter().map(|it| &it.column.expr))?;
+        if suffix == "pkey"
+            && slots.iter().any(|it| table.columns[*it].column_type == ColumnType::Jsonb)
+        {
+            return Err(unsupported("jsonb in a primary key"));
+        }
+        let name = self.index_name(
+            table,
+            given.map(name),
+            if suffix == "pkey" { &[] } else { &slots },
+            suffix,
+        )?;
+        let columns: Vec<_> =
+            slots.iter().map(|it| Expr::Identifier(quoted(table.label(*it)))).collect();
+        let slots = columns.iter().map(|it| self.indexed_slot(table, it)).collect::<Result<_>>()?;
+        Ok(Index { name: Some(name), is_constraint: true, ..Index::internal(slots, true) })
     }
 
     fn foreign_key(
@@ -339,6 +353,7 @@ impl Ddl<'_> {
     pub(super) fn indexed_slot(&self, table: &mut Table, expr: &Expr) -> Result<usize> {
         let scope =
             Scope { planner: self.planner, tables: &[(&table.name, table)], parameters: &[] };
+        let expr = &indexed_form(scope, expr)?;
         if let Some(slot) = scope.slot(expr) {
             return Ok(slot);
         }
@@ -379,8 +394,9 @@ impl Ddl<'_> {
             }
             return checked(name);
         }
-        let columns =
-            slots.iter().map(|slot| table.columns[*slot].name.as_deref().unwrap_or("expr"));
+        let columns = slots.iter().map(|slot| {
+            table.columns[table.indexed_column(*slot)].name.as_deref().unwrap_or("expr")
+        });
         let stem = [&*table.name].into_iter().chain(columns).collect::<Vec<_>>().join("_");
         let stem = &stem[..stem.floor_char_boundary(NAME_BYTES_MAX - 16)];
         let mut names = (0..u32::MAX).map(|number| {

@@ -51,6 +51,9 @@ impl ColumnType {
         if values.data_type().is_null() {
             return Ok(new_null_array(&target, values.len()));
         }
+        if self == Self::Jsonb {
+            return crate::json::canonical(values);
+        }
         if values.data_type() == &target && (self == Text || target != DataType::Utf8) {
             return Ok(Arc::clone(values));
         }

@@ -11,7 +11,7 @@ use pyralog_engine::bridge::SharedCell;
 use super::read_set::ReadSet;
 use super::store::{Snapshot, Undo};
 use super::write_set::WriteSet;
-use crate::catalog::{Catalog, Reference};
+use crate::catalog::{Catalog, ConstraintModes, Reference};
 use crate::cell::{self, Bytes, KeyRange, StorageId};
 use crate::error::{Result, conflict};
 
@@ -40,6 +40,8 @@ pub(crate) struct Transaction {
     pub(crate) time_us: i64,
     /// The deferred foreign key checks.
     pub(crate) deferred: Arc<Vec<Reference>>,
+    pub(crate) constraints: ConstraintModes,
+    pub(crate) last_values: crate::sequence::LastValues,
     pub(super) writes: WriteSet,
     reads: SharedCell<ReadSet>,
     events: u64,
@@ -55,6 +57,8 @@ impl Transaction {
             isolation,
             time_us,
             deferred: Arc::default(),
+            constraints: ConstraintModes::default(),
+            last_values: SharedCell::default(),
             writes,
             reads,
             events: 0,

@@ -1,36 +1,17 @@
 //! Executes the statements that control a transaction or a session.
 //!
-//! The connection to the database has the transaction's snapshot and changes. This module scopes portals and variables.
+//! The connection to the database has the transaction's state and its savepoints. This module scopes portals and variables.
 
 use datafusion::sql::sqlparser::ast::{
-    CloseCursor, ContextModifier, DiscardObject, Ident, Set, Statement as Sql,
-    TransactionAccessMode, TransactionMode,
+    CloseCursor, ContextModifier, DiscardObject, Set, Statement as Sql, TransactionAccessMode,
+    TransactionMode,
 };
-use pyralog_tables::controls_transaction;
+use pyralog_tables::{TransactionStatus, controls_transaction};
 
 use super::statement::normalized;
 use super::{Connection, missing_portal, missing_statement};
-use crate::limits::SAVEPOINTS_MAX;
 use crate::server::session::{DEFAULT_ISOLATION, DEFAULT_READ_ONLY, ISOLATION, Variables};
 use pyralog_engine::failure::Failure;
-
-/// An open transaction.
-pub(super) struct Transaction {
-    pub(super) has_failed: bool,
-    /// The variables at `BEGIN`.
-    variables: Variables,
-    /// The name of each savepoint and the variables at that point, oldest first.
-    savepoints: Vec<(String, Variables)>,
-}
-
-impl Transaction {
-    fn find(&self, name: &Ident) -> Result<usize, Failure> {
-        let name = normalized(name);
-        self.savepoints.iter().rposition(|(known, _)| *known == name).ok_or_else(|| {
-            Failure::usage(format!("savepoint {name:?} does not exist")).with_sqlstate("3B001")
-        })
-    }
-}
 
 impl Connection {
     /// Executes a control statement and returns its command tag, which is usually `tag`.
@@ -69,80 +50,42 @@ impl Connection {
     }
 
     async fn change_state(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
-        if controls_transaction(statement)
-            && let Err(failure) = self.tables().control(statement).await
-        {
-            if matches!(statement, Sql::Commit { .. })
-                && let Some(ended) = self.transaction.take()
-            {
-                self.session.variables.change(|variables| *variables = ended.variables);
-            }
-            return Err(failure);
+        if !controls_transaction(statement) {
+            return self.control_session(tag, statement).await;
         }
-        let variables = self.session.variables.read(Clone::clone);
+        let result = self.tables().control(statement).await;
+        if matches!(statement, Sql::Commit { .. } | Sql::Rollback { savepoint: None, .. })
+            && !self.saved_variables.is_empty()
+        {
+            let initial = std::mem::take(&mut self.saved_variables).swap_remove(0);
+            self.session.variables.change(|variables| {
+                if result != Ok("COMMIT") {
+                    *variables = initial;
+                }
+                variables.end_transaction();
+            });
+            self.portals.clear();
+        }
+        let tag = result?;
+        if self.saved_variables.is_empty() {
+            self.rights_checked = None;
+        }
+        if let TransactionStatus::Open(savepoints) = self.tables().status().await {
+            self.saved_variables.resize(savepoints + 1, self.session.variables.read(Clone::clone));
+        }
         match statement {
-            Sql::StartTransaction { modes, .. } => {
-                if self.transaction.is_none() {
-                    self.begin();
-                }
-                self.show_modes(modes, false)?;
-            }
+            Sql::StartTransaction { modes, .. } => self.show_modes(modes, false)?,
             Sql::Set(Set::SetTransaction { modes, session, .. }) => {
-                self.show_modes(modes, *session)?;
+                self.show_modes(modes, *session)?
             }
-            Sql::Commit { chain, .. } | Sql::Rollback { chain, savepoint: None } => {
-                let Some(ended) = self.transaction.take() else { return Ok(tag.to_owned()) };
-                let is_rollback = ended.has_failed || tag == "ROLLBACK";
-                self.session.variables.change(|variables| {
-                    if is_rollback {
-                        *variables = ended.variables;
-                    }
-                    variables.end_transaction();
-                });
-                self.portals.clear();
-                if *chain {
-                    self.begin();
-                }
-                return Ok(if is_rollback { "ROLLBACK" } else { tag }.to_owned());
+            Sql::Rollback { savepoint: Some(_), .. }
+                if let Some(saved) = self.saved_variables.last() =>
+            {
+                self.session.variables.change(|variables| variables.clone_from(saved));
             }
-            Sql::Savepoint { name } => {
-                let savepoints = &mut self.open_transaction(tag)?.savepoints;
-                if savepoints.len() >= SAVEPOINTS_MAX {
-                    let text = format!("a transaction can have {SAVEPOINTS_MAX} savepoints");
-                    return Err(Failure::usage(text).with_sqlstate("54000"));
-                }
-                savepoints.push((normalized(name), variables));
-            }
-            Sql::ReleaseSavepoint { name } => {
-                let transaction = self.open_transaction(tag)?;
-                transaction.savepoints.truncate(transaction.find(name)?);
-            }
-            Sql::Rollback { savepoint: Some(name), .. } => {
-                let transaction = self.open_transaction("ROLLBACK TO SAVEPOINT")?;
-                let index = transaction.find(name)?;
-                transaction.savepoints.truncate(index + 1);
-                transaction.has_failed = false;
-                let saved = transaction.savepoints[index].1.clone();
-                self.session.variables.change(|variables| *variables = saved);
-            }
-            _ => return self.control_session(tag, statement).await,
+            _ => {}
         }
         Ok(tag.to_owned())
-    }
-
-    /// Returns the open transaction, which `command` requires.
-    pub(super) fn open_transaction(&mut self, command: &str) -> Result<&mut Transaction, Failure> {
-        self.transaction.as_mut().ok_or_else(|| {
-            Failure::usage(format!("{command} can only be used in a transaction"))
-                .with_sqlstate("25P01")
-        })
-    }
-
-    fn begin(&mut self) {
-        self.rights_checked = None;
-        let variables = self.session.variables.read(Clone::clone);
-        self.transaction =
-            Some(Transaction { has_failed: false, variables, savepoints: Vec::new() });
     }
 
     async fn control_session(&mut self, tag: &str, statement: &Sql) -> Result<String, Failure> {
@@ -164,7 +107,7 @@ impl Connection {
             }
             Sql::Discard { object_type } => {
                 if *object_type == DiscardObject::ALL {
-                    if self.transaction.is_some() {
+                    if !self.saved_variables.is_empty() {
                         let failure = Failure::usage("DISCARD ALL cannot run in a transaction");
                         return Err(failure.with_sqlstate("25001"));
                     }

@@ -1,7 +1,7 @@
 //! The parts of the protocol that concern databases: point statements, `COPY … FROM STDIN` and implicit transactions.
 
 use axum::body::Bytes;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
@@ -13,7 +13,9 @@ use super::portal::Portal;
 use super::statement::{Command, Prepared, needs_inference, stated_columns, translate};
 use super::{ClientStream, Connection, Stop, body, send};
 use crate::limits::{COPY_MESSAGE_BYTES_MAX, RIGHTS_PAUSE};
-use crate::output::postgres::{Forms, StatedColumn, arrow_type, count, message, oid, type_of};
+use crate::output::postgres::{
+    Forms, StatedColumn, arrow_type, count, message, oid, parameter_type,
+};
 use crate::output::{Format, Printer};
 use crate::server::session::Variables;
 
@@ -141,7 +143,7 @@ impl Connection {
     /// notices a revocation within [`RIGHTS_PAUSE`].
     async fn check_rights(&mut self) -> Result<(), Failure> {
         let is_recent = |checked: Instant| checked.elapsed() < RIGHTS_PAUSE;
-        if self.transaction.is_none() || !self.rights_checked.is_some_and(is_recent) {
+        if self.saved_variables.is_empty() || !self.rights_checked.is_some_and(is_recent) {
             let now = Instant::now();
             (self.user, self.rights_checked) = (self.user.again().await?, Some(now));
         }
@@ -174,7 +176,7 @@ impl Connection {
             .point_parameters(&point.shape, known.collect(), &time_zone, &self.user.rights)
             .await;
         let resolve =
-            |(&oid, column): (&u32, Option<DataType>)| match column.map(|it| type_of(&it).0) {
+            |(&oid, column): (&u32, Option<Field>)| match column.as_ref().map(parameter_type) {
                 column if oid == oid::UNSPECIFIED => column,
                 Some(oid::FLOAT4 | oid::FLOAT8) | None if needs_inference(oid) => None,
                 _ => Some(oid),

@@ -144,8 +144,10 @@ impl Decoder<'_> {
                 if dimensions == 0 { (0, 0) } else { (fields.long()?, fields.long()?) };
             (0..count).map(|_| fields.value()).collect::<Result<_, _>>()?
         } else {
-            let Some(elements) = array_elements(utf8(&bytes)?) else { return Ok(None) };
-            elements
+            let Some(elements) = pyralog_tables::parse_array(utf8(&bytes)?) else {
+                return Ok(None);
+            };
+            elements.into_iter().map(|it| it.map(Bytes::from)).collect::<Vec<_>>()
         };
         let values = elements.into_iter().map(|element| self.decode(element));
         Ok(list(&values.collect::<Result<Vec<_>, _>>()?, data_type))
@@ -198,39 +200,6 @@ fn list(values: &[ScalarValue], data_type: DataType) -> Option<ScalarValue> {
     };
     let values: Option<Vec<_>> = values.iter().map(|it| it.cast_to(&data_type).ok()).collect();
     Some(ScalarValue::List(ScalarValue::new_list(&values?, &data_type, true)))
-}
-
-/// Splits a one-dimensional array literal such as `{1,NULL,"a \"b\""}` into its elements.
-fn array_elements(text: &str) -> Option<Vec<Option<Bytes>>> {
-    let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
-    let mut elements = Vec::new();
-    while !rest.is_empty() {
-        if !elements.is_empty() {
-            rest = rest.strip_prefix(',')?.trim_start();
-        }
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let (mut characters, mut element) = (quoted.chars(), String::new());
-            loop {
-                match characters.next()? {
-                    '"' => break,
-                    '\\' => element.push(characters.next()?),
-                    character => element.push(character),
-                }
-            }
-            rest = characters.as_str().trim_start();
-            elements.push(Some(element.into()));
-        } else {
-            let (element, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
-            if element.is_empty() || element.contains(['{', '}', '"', '\\']) {
-                return None;
-            }
-            let element = element.trim_end();
-            elements
-                .push((!element.eq_ignore_ascii_case("NULL")).then(|| element.to_owned().into()));
-            rest = after;
-        }
-    }
-    Some(elements)
 }
 
 /// Parses a decimal number into the smallest type that holds it exactly. `NaN` and infinities become floats.

@@ -116,7 +116,7 @@ impl Connection {
     /// Handles `Describe` for a prepared statement.
     pub(super) async fn describe_statement(&mut self, name: &str) -> Result<(), Stop> {
         let statement = self.prepared(name)?;
-        self.check_transaction(&statement)?;
+        self.check_transaction(&statement).await?;
         statement.is_described.get_or_init(|| ());
         let types = self.parameter_types(&statement).await?;
         let description = match &statement.command {
@@ -162,7 +162,7 @@ impl Connection {
         {
             return Ok(None);
         }
-        self.check_transaction(&portal.statement)?;
+        self.check_transaction(&portal.statement).await?;
         let (values, codes) = (portal.parameters.clone(), portal.codes.clone());
         Ok(Some(match statement.fixed_columns() {
             Some(columns) => row_description(&columns, &Forms { codes, ..Forms::default() }).into(),
@@ -175,7 +175,7 @@ impl Connection {
         &mut self,
         portal: &mut Portal,
     ) -> Result<Option<Bytes>, Stop> {
-        self.check_transaction(&portal.statement)?;
+        self.check_transaction(&portal.statement).await?;
         Ok(match &portal.statement.command {
             _ if portal.statement.has_rows() => {
                 Some(self.start(portal, true).await?.description.clone())
@@ -188,7 +188,7 @@ impl Connection {
     /// Executes a portal, and suspends it after `rows_max` rows.
     pub(super) async fn execute(&mut self, portal: &mut Portal, rows_max: u64) -> Result<(), Stop> {
         let statement = Arc::clone(&portal.statement);
-        self.check_transaction(&statement)?;
+        self.check_transaction(&statement).await?;
         let tag = match &statement.command {
             Command::Empty => return self.send(|out| message(out, b'I', |_| ())).await,
             Command::Control(tag, sql) => self.control(tag, sql).await?,
@@ -213,7 +213,11 @@ impl Connection {
                 rows => format!("SELECT {rows}"),
             },
             Command::Declare(name) => {
-                self.open_transaction("DECLARE CURSOR")?;
+                if self.saved_variables.is_empty() {
+                    let failure =
+                        Failure::usage("DECLARE CURSOR can only be used in a transaction");
+                    return Err(failure.with_sqlstate("25P01").into());
+                }
                 let types = self.parameter_types(&statement).await?;
                 let query = Arc::new(Prepared::new(statement.sql.clone(), types)?);
                 let mut cursor = Portal::new(query, portal.parameters.clone(), Vec::new());

@@ -348,7 +348,9 @@ impl VisitorMut for Translator<'_> {
                 let name = data_type.to_string();
                 let target = type_named(&name).filter(|_| !name.contains('('));
                 let source = placeholder_index(operand).and_then(|index| self.0.get(index));
-                if target.is_some() && target == source.copied() {
+                if target.is_some_and(|it| !matches!(it, oid::JSON | oid::JSONB))
+                    && target == source.copied()
+                {
                     // The engine's `numeric` and `timestamp` hold fewer values than a parameter can have.
                     *expr = (**operand).clone();
                 } else if target == Some(oid::UUID) {
@@ -384,6 +386,7 @@ fn classify(sql: &mut String) -> Result<(Command, Option<Statement>), Failure> {
         Some(TableStatement::Sql(Statement::Statement(it))) if controls_transaction(&it) => {
             classify_control(*it, sql)?
         }
+        _ if let Some(failure) = pyralog_tables::unsupported_statement(sql) => return Err(failure),
         _ => parse_command(sql).map_or(Ok(Command::Query), |it| classify_control(it, sql))?,
     };
     Ok((command, None))

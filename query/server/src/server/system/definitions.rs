@@ -29,7 +29,7 @@ pub(super) struct Definitions {
     pub(super) texts: BTreeMap<&'static str, Texts>,
     pub(super) table_names: Vec<String>,
     database: String,
-    namespace: i32,
+    pub(super) namespace: i32,
     oids: BTreeMap<String, i32>,
     used_oids: BTreeSet<i32>,
 }
@@ -49,7 +49,8 @@ impl Definitions {
                 this.add_index(table, index, position);
             }
             for (name, check) in &table.checks {
-                this.add_constraint((table, name), "CHECK", &format!("({check})"), json!({}));
+                let row = json!({ "conkey": numbers(table, &table.checked_slots(check)) });
+                this.add_constraint((table, name), "CHECK", &format!("({check})"), row);
                 this.add(
                     "check_constraints",
                     json!({ "constraint_name": name, "check_clause": check }),
@@ -63,6 +64,12 @@ impl Definitions {
             }
         }
         this
+    }
+
+    /// Returns whether logs are listed as foreign tables, which migration tools leave alone. The clients of the default
+    /// database expect them among the ordinary tables.
+    pub(super) fn has_foreign_logs(&self) -> bool {
+        self.database != pyralog_tables::DEFAULT_DATABASE
     }
 
     pub(super) fn add_database(&mut self, name: &str) {
@@ -144,7 +151,7 @@ impl Definitions {
             }
             // The definition does not distinguish `SERIAL` from the identity column that behaves like it.
             Fill::Identity(it) if !it.is_always && (it.start, it.increment) == (1, 1) => {
-                let sequence = quote(&format!("{}_{name}_seq", table.name)).replace('\'', "''");
+                let sequence = quote(&table.sequence_name(slot)).replace('\'', "''");
                 Some(format!("nextval('{sequence}'::regclass)"))
             }
             Fill::Identity(it) => {
@@ -218,6 +225,8 @@ impl Definitions {
 
     fn add_index(&mut self, table: &Table, index: &Index, position: usize) {
         let Some(name) = &index.name else { return };
+        let mut index = index.clone();
+        index.slots.iter_mut().for_each(|slot| *slot = table.indexed_column(*slot));
         let (oid, relation) = (self.index_oid(table, name), self.oid("table", &table.name));
         let (count, numbers) = (index.slots.len(), numbers(table, &index.slots));
         self.add_class(name, oid, json!({ "relkind": "i", "relam": BTREE, "relnatts": count }));

@@ -17,7 +17,7 @@ use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::datasource::MemTable;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility, col, lit,
+    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility, col, lit, when,
 };
 use datafusion::prelude::SessionContext;
 use pyralog_engine::session::CATALOG;
@@ -145,7 +145,20 @@ impl Overlay {
             _ => return Ok(Vec::new()),
         };
         let hidden = self.definitions.table_names.iter().map(lit).collect();
-        rows.filter(col(name_column).in_list(hidden, true))?.collect().await
+        let rows = rows.filter(col(name_column).in_list(hidden, true))?;
+        let (kind, foreign, is_log) = match name {
+            "pg_class" => ("relkind", "f", col("relnamespace").eq(lit(self.definitions.namespace))),
+            "tables" => ("table_type", "FOREIGN", col("table_schema").eq(lit(SCHEMA))),
+            _ => ("", "", col("schemaname").eq(lit(SCHEMA))),
+        };
+        match name {
+            _ if !self.definitions.has_foreign_logs() => Ok(rows),
+            "columns" => Ok(rows),
+            "pg_tables" => rows.filter(!is_log),
+            _ => rows.with_column(kind, when(is_log, lit(foreign)).otherwise(col(kind))?),
+        }?
+        .collect()
+        .await
     }
 
     /// Returns the rows for the database. In `pg_catalog`, a flag or number that a row omits is false or 0.

@@ -33,6 +33,51 @@ const PSQL_TRIGGERS: &str =
     "SELECT tgname, NULL AS definition, tgenabled, tgisinternal, NULL AS parent
     FROM pg_catalog.pg_trigger";
 
+/// Replace the queries with which Django reads the constraints and the indexes of a table, up to the name of the table.
+const DJANGO_CONSTRAINTS: &str = "SELECT c.conname, CAST(k.names AS TEXT[]) AS names, c.contype,
+    parent.relname || '.' || target.attname AS target, NULL AS options FROM pg_catalog.pg_constraint c
+    JOIN pg_catalog.pg_class cl ON c.conrelid = cl.oid
+    LEFT JOIN (SELECT k.oid, array_agg(a.attname ORDER BY array_position(k.conkey, k.number)) AS names
+        FROM (SELECT oid, conrelid, conkey, unnest(conkey) AS number FROM pg_catalog.pg_constraint) k
+        JOIN pg_catalog.pg_attribute a ON a.attrelid = k.conrelid AND a.attnum = k.number GROUP BY k.oid) k ON k.oid = c.oid
+    LEFT JOIN pg_catalog.pg_class parent ON parent.oid = c.confrelid
+    LEFT JOIN pg_catalog.pg_attribute target ON target.attrelid = c.confrelid AND target.attnum = array_element(c.confkey, 1)
+    WHERE cl.relname = ";
+const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER BY array_position(k.indkey, k.number)) AS TEXT[]) AS names,
+    k.indisunique, k.indisprimary, CAST(array_agg('ASC') AS TEXT[]) AS orders, 'btree' AS method, NULL AS definition, NULL AS options
+    FROM (SELECT indexrelid, indrelid, indisunique, indisprimary, indkey, unnest(indkey) AS number FROM pg_catalog.pg_index) k
+    JOIN pg_catalog.pg_class c ON c.oid = k.indrelid JOIN pg_catalog.pg_class i ON i.oid = k.indexrelid
+    LEFT JOIN pg_catalog.pg_attribute a ON a.attrelid = k.indrelid AND a.attnum = k.number
+    WHERE c.relname = ";
+
+/// Fragments of the queries of Sequelize and the JDBC driver, and their equivalents.
+const REPLACEMENTS: [(&str, &str); 10] = [
+    // Sequelize parses the text of these two values.
+    ("ix.indkey AS indkey, array_agg", "array_to_string(ix.indkey, ' ') AS indkey, array_agg"),
+    (
+        "array_agg(a.attname) AS column_names",
+        "concat('{', array_to_string(array_agg(a.attname), ','), '}') AS column_names",
+    ),
+    (
+        "(information_schema._pg_expandarray(i.indkey)).n",
+        "unnest(range(1, CAST(cardinality(i.indkey) AS BIGINT) + 1))",
+    ),
+    ("information_schema._pg_expandarray(i.indkey) AS KEYS", "unnest(i.indkey) AS KEYS"),
+    (
+        "(information_schema._pg_expandarray(con.conkey)).n",
+        "unnest(range(1, CAST(cardinality(con.conkey) AS BIGINT) + 1))",
+    ),
+    ("information_schema._pg_expandarray(con.conkey) AS KEYS", "unnest(con.conkey) AS KEYS"),
+    (
+        "result.table_name, result.pk_name, result.key_seq",
+        "result.TABLE_NAME, result.PK_NAME, result.KEY_SEQ",
+    ),
+    ("(result.KEYS).x", "result.KEYS"),
+    // No index is descending.
+    ("tmp.I_INDOPTION[tmp.ORDINAL_POSITION - 1] & 1::smallint", "0"),
+    ("pg_catalog.generate_series(1, 32) pos(n)", "(SELECT unnest(range(1, 33)) AS n) pos"),
+];
+
 /// Catalog tables that have no row for any column.
 const EMPTY_FOR_COLUMNS: [&str; 2] = ["pg_sequence", "pg_collation"];
 
@@ -47,6 +92,21 @@ pub(super) fn text(sql: &str) -> String {
     if sql.starts_with("SELECT t.tgname, pg_catalog.pg_get_triggerdef(") {
         return PSQL_TRIGGERS.to_owned();
     }
+    let filter = sql
+        .split_once(".relname = ")
+        .and_then(|it| it.1.split_once(" AND pg_catalog.pg_table_is_visible"));
+    match filter {
+        Some((table, _)) if sql.contains("WITH ORDINALITY cols(colid, arridx)") => {
+            return [DJANGO_CONSTRAINTS, table].concat();
+        }
+        Some((table, _)) if sql.contains("WITH ORDINALITY koi(key, option, arridx)") => {
+            return format!(
+                "{DJANGO_INDEXES}{table} GROUP BY i.relname, k.indisunique, k.indisprimary"
+            );
+        }
+        _ => {}
+    }
+    let sql = &REPLACEMENTS.iter().fold(sql.to_owned(), |sql, (from, to)| sql.replace(from, to));
     // The compatibility parser would replace these correlated subqueries with null.
     let sql = &without_column_lookups(sql).unwrap_or_else(|| sql.to_owned());
     // The parser gives `OPERATOR(pg_catalog.=)` neither the meaning nor the precedence of `=`.
@@ -100,12 +160,12 @@ pub(super) fn statement(sql: Sql) -> Statement {
     statement
 }
 
-/// Returns an empty result with the same columns for a query that expands keys as the JDBC driver does, which
-/// `DataFusion` cannot plan.
+/// Returns an empty result with the same columns for a query that expands keys in a form that [`REPLACEMENTS`] lacks,
+/// which `DataFusion` cannot plan.
 fn without_keys(sql: &Sql) -> Option<Statement> {
     let text = sql.to_string();
     let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    if !mentions(&["pg_constraint", "pg_index"]) || !mentions(&["_pg_expandarray", "conkey["]) {
+    if !mentions(&["pg_constraint", "pg_index"]) || !mentions(&["_pg_expandarray"]) {
         return None;
     }
     let Sql::Query(query) = sql else { return None };

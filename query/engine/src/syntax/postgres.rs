@@ -1,0 +1,169 @@
+//! Rewrites the tokens of the `PostgreSQL` syntax that the parser's generic dialect lacks.
+//!
+//! The parts of an `INSERT` that the syntax tree cannot hold become quoted names that start with `$`, as no column's does.
+
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
+
+use super::keyword;
+
+/// The start of the entry in the column list of an `INSERT` that holds the alias of the table.
+pub const INSERT_ALIAS: &str = "$as ";
+/// The entry in the column list of an `INSERT` that stands for `OVERRIDING SYSTEM VALUE`.
+pub const INSERT_OVERRIDING: &str = "$overriding";
+/// The start of a column in a conflict target that holds the SQL of an expression.
+pub const CONFLICT_EXPRESSION: &str = "$expression ";
+/// The start of a column in a conflict target that holds the SQL of the target's `WHERE` clause.
+pub const CONFLICT_PREDICATE: &str = "$where ";
+
+/// Rewrites tokens that have no whitespace among them.
+pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let (mut at, mut is_definition) = (1, false);
+    while at < tokens.len() {
+        match (keyword(&tokens[at - 1]), keyword(&tokens[at])) {
+            (Keyword::INSERT, Keyword::INTO) => drop(insert_target(&mut tokens, at + 1)),
+            (Keyword::ON, Keyword::CONFLICT) => drop(conflict_target(&mut tokens, at + 1)),
+            (
+                Keyword::CREATE | Keyword::TEMP | Keyword::TEMPORARY | Keyword::ALTER,
+                Keyword::TABLE,
+            ) => is_definition = true,
+            (before, Keyword::KEY | Keyword::INDEX) if is_definition => {
+                let is_first = before == Keyword::ADD
+                    || matches!(tokens[at - 1].token, Token::LParen | Token::Comma);
+                if let Token::Word(word) = &mut tokens[at].token
+                    && is_first
+                {
+                    word.keyword = Keyword::NoKeyword;
+                }
+            }
+            _ => key_operator(&mut tokens, at),
+        }
+        at += 1;
+    }
+    tokens
+}
+
+/// Turns a `?` after an operand into one of the operators `?`, `?|` and `?&`.
+fn key_operator(tokens: &mut Vec<TokenWithSpan>, at: usize) {
+    if !matches!(&tokens[at].token, Token::Placeholder(name) if name == "?") {
+        return;
+    }
+    let is_after_operand = matches!(
+        tokens[at - 1].token,
+        Token::Word(_)
+            | Token::RParen
+            | Token::SingleQuotedString(_)
+            | Token::Number(..)
+            | Token::Placeholder(_)
+    );
+    tokens[at].token = match tokens.get(at + 1).map(|it| &it.token) {
+        Some(Token::Pipe) => Token::QuestionPipe,
+        Some(Token::Ampersand) => Token::QuestionAnd,
+        Some(
+            Token::Word(_) | Token::LParen | Token::SingleQuotedString(_) | Token::Placeholder(_),
+        ) if is_after_operand => Token::Question,
+        _ => return,
+    };
+    if tokens[at].token != Token::Question {
+        tokens.remove(at + 1);
+    }
+}
+
+fn is_word(token: Option<&TokenWithSpan>, word: &str) -> bool {
+    matches!(token.map(|it| &it.token), Some(Token::Word(it)) if it.quote_style.is_none() && it.value.eq_ignore_ascii_case(word))
+}
+
+fn marker(prefix: &str, text: &str) -> TokenWithSpan {
+    TokenWithSpan::wrap(Token::make_word(&[prefix, text].concat(), Some('"')))
+}
+
+/// Returns the position of the first token from `start` that is outside parentheses and satisfies a condition.
+fn find(
+    tokens: &[TokenWithSpan],
+    start: usize,
+    matches: impl Fn(&TokenWithSpan) -> bool,
+) -> Option<usize> {
+    let mut depth = 0;
+    (start..tokens.len()).find(|at| {
+        let is_found = depth == 0 && matches(&tokens[*at]);
+        depth += i32::from(tokens[*at].token == Token::LParen)
+            - i32::from(tokens[*at].token == Token::RParen);
+        is_found
+    })
+}
+
+/// Moves the alias and the `OVERRIDING` clause after the table name at `start` into the column list.
+fn insert_target(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Option<()> {
+    let (mut at, mut markers) = (start + 1, Vec::new());
+    while tokens.get(at)?.token == Token::Period {
+        at += 2;
+    }
+    if let [word, TokenWithSpan { token: Token::Word(alias), .. }, next, ..] = &tokens[at..]
+        && keyword(word) == Keyword::AS
+    {
+        let name = if alias.quote_style.is_some() {
+            alias.value.clone()
+        } else {
+            alias.value.to_lowercase()
+        };
+        markers.extend((keyword(next) != Keyword::DEFAULT).then(|| marker(INSERT_ALIAS, &name)));
+        tokens.drain(at..at + 2);
+    }
+    let is_query = ["select", "with", "values"].iter().any(|it| is_word(tokens.get(at + 1), it));
+    let has_list = tokens[at].token == Token::LParen && !is_query;
+    let end = if has_list { find(tokens, at + 1, |it| it.token == Token::RParen)? + 1 } else { at };
+    if ["overriding", "system", "value"]
+        .iter()
+        .zip(end..)
+        .all(|(word, at)| is_word(tokens.get(at), word))
+    {
+        tokens.drain(end..end + 3);
+        markers.push(marker(INSERT_OVERRIDING, ""));
+    }
+    let mut list: Vec<_> =
+        markers.into_iter().flat_map(|it| [TokenWithSpan::wrap(Token::Comma), it]).collect();
+    if !has_list {
+        list.first_mut()?.token = Token::LParen;
+        list.push(TokenWithSpan::wrap(Token::RParen));
+    }
+    let at = end - usize::from(has_list);
+    tokens.splice(at..at, list);
+    Some(())
+}
+
+/// Turns the expressions and the predicate of the conflict target at `open` into columns.
+fn conflict_target(tokens: &mut Vec<TokenWithSpan>, open: usize) -> Option<()> {
+    tokens.get(open).filter(|it| it.token == Token::LParen)?;
+    let close = find(tokens, open + 1, |it| it.token == Token::RParen)?;
+    let action = find(tokens, close + 1, |it| keyword(it) == Keyword::DO)?;
+    let (mut columns, mut start) = (Vec::new(), open + 1);
+    while start < close {
+        let end = find(tokens, start, |it| matches!(it.token, Token::Comma | Token::RParen))?;
+        columns.push(match &tokens[start..end] {
+            [column] => column.clone(),
+            expression => marker(CONFLICT_EXPRESSION, &text(expression)),
+        });
+        start = end + 1;
+    }
+    let has_predicate = keyword(&tokens[close + 1]) == Keyword::WHERE;
+    columns.extend(
+        has_predicate.then(|| marker(CONFLICT_PREDICATE, &text(&tokens[close + 2..action]))),
+    );
+    let list = columns.into_iter().flat_map(|it| [TokenWithSpan::wrap(Token::Comma), it]).skip(1);
+    let end = if has_predicate { action } else { close + 1 };
+    tokens.splice(open + 1..end, list.chain([TokenWithSpan::wrap(Token::RParen)]));
+    Some(())
+}
+
+fn text(tokens: &[TokenWithSpan]) -> String {
+    let words = tokens.iter().map(|it| match &it.token {
+        Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => {
+            format!("'{}'", text.replace('\'', "''"))
+        }
+        Token::Word(Word { value, quote_style: Some(_), .. }) => {
+            format!("\"{}\"", value.replace('"', "\"\""))
+        }
+        other => other.to_string(),
+    });
+    words.collect::<Vec<_>>().join(" ")
+}

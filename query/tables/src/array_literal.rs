@@ -1,0 +1,125 @@
+//! One-dimensional array literals, such as `'{1,NULL,"a b"}'`.
+
+use datafusion::sql::sqlparser::ast::{
+    Array, ArrayElemTypeDef, CastKind, DataType, Expr, Select, SelectItem, TableFactor, Value,
+};
+
+use crate::dialect::literal;
+use crate::error::{Result, fail};
+
+/// Splits an array literal into its elements. Returns `None` if it is malformed.
+#[must_use]
+pub fn parse_array(text: &str) -> Option<Vec<Option<String>>> {
+    let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        if !elements.is_empty() {
+            rest = rest.strip_prefix(',')?.trim_start();
+        }
+        if let Some(quoted) = rest.strip_prefix('"') {
+            let (mut characters, mut element) = (quoted.chars(), String::new());
+            loop {
+                match characters.next()? {
+                    '"' => break,
+                    '\\' => element.push(characters.next()?),
+                    character => element.push(character),
+                }
+            }
+            rest = characters.as_str().trim_start();
+            elements.push(Some(element));
+        } else {
+            let (element, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+            if element.is_empty() || element.contains(['{', '}', '"', '\\']) {
+                return None;
+            }
+            let element = element.trim_end();
+            elements.push((!element.eq_ignore_ascii_case("NULL")).then(|| element.to_owned()));
+            rest = after;
+        }
+    }
+    Some(elements)
+}
+
+/// Splits an array literal like [`parse_array`], or fails as `PostgreSQL` does.
+pub(crate) fn elements(text: &str) -> Result<Vec<Option<String>>> {
+    parse_array(text).ok_or_else(|| fail("22P02", format!("malformed array literal: {text:.100}")))
+}
+
+/// Returns the elements of a literal that is cast to array types, and the element types of these casts from the innermost.
+fn cast_literal(expr: &Expr) -> Option<(Vec<Expr>, Vec<&DataType>)> {
+    match expr {
+        Expr::Nested(inner) => cast_literal(inner),
+        Expr::Cast {
+            expr,
+            data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+            ..
+        } => {
+            let (values, mut types) = cast_literal(expr)?;
+            types.push(element);
+            Some((values, types))
+        }
+        _ => {
+            let elements = parse_array(literal(expr)?.try_as_str()??)?.into_iter();
+            Some((
+                elements
+                    .map(|it| Expr::value(it.map_or(Value::Null, Value::SingleQuotedString)))
+                    .collect(),
+                Vec::new(),
+            ))
+        }
+    }
+}
+
+fn cast(value: Expr, data_type: &DataType) -> Expr {
+    Expr::Cast {
+        kind: CastKind::Cast,
+        expr: Box::new(value),
+        data_type: data_type.clone(),
+        array: false,
+        format: None,
+    }
+}
+
+/// Replaces a literal that is cast to an array type with an array of casts.
+pub(crate) fn adapt(expr: &mut Expr) {
+    let Some((values, types)) = cast_literal(expr).filter(|it| !it.1.is_empty()) else { return };
+    let is_empty = values.is_empty();
+    let elem = values.into_iter().map(|value| types.iter().copied().fold(value, cast)).collect();
+    let array = Expr::Array(Array { elem, named: true });
+    match expr {
+        Expr::Cast { expr: operand, .. } if is_empty => **operand = array,
+        _ if !is_empty => *expr = array,
+        _ => {}
+    }
+}
+
+/// Returns the rows of `SELECT * FROM UNNEST(…)` over array literals, with which Django inserts many rows. `needs_cast` tells
+/// whether the assignment to the column at a position does not already convert a string as a cast to this type would.
+pub(crate) fn unnested_rows(
+    select: &Select,
+    needs_cast: impl Fn(usize, &DataType) -> bool,
+) -> Option<Vec<Vec<Expr>>> {
+    let ([SelectItem::Wildcard(_)], [from]) = (&select.projection[..], &select.from[..]) else {
+        return None;
+    };
+    let TableFactor::UNNEST { array_exprs, with_offset: false, with_ordinality: false, .. } =
+        &from.relation
+    else {
+        return None;
+    };
+    let columns = array_exprs.iter().enumerate().map(|(position, array)| {
+        let (values, types) = cast_literal(array)?;
+        let types = types.iter().copied().skip_while(|it| !needs_cast(position, it));
+        Some(values.into_iter().map(|value| types.clone().fold(value, cast)).collect::<Vec<_>>())
+    });
+    let columns = columns.collect::<Option<Vec<_>>>()?;
+    // Any other clause would make the text longer.
+    if !from.joins.is_empty() || select.to_string() != format!("SELECT * FROM {from}") {
+        return None;
+    }
+    let value = |column: &Vec<Expr>, row: usize| {
+        column.get(row).cloned().unwrap_or_else(|| Expr::value(Value::Null))
+    };
+    let count = columns.iter().map(Vec::len).max().filter(|it| *it > 0)?;
+    Some((0..count).map(|row| columns.iter().map(|it| value(it, row)).collect()).collect())
+}

@@ -1,0 +1,315 @@
+//! Runs changes of rows, and the queries that write: those with changes in or after `WITH`, or with functions of sequences.
+//!
+//! All parts of such a query read the state before the statement. They communicate only through `RETURNING`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::common::{ScalarValue, TableReference};
+use datafusion::datasource::MemTable;
+use datafusion::sql::sqlparser::ast::{Cte, Query, SetExpr, Statement as Sql, With};
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::session::{Description, Session, Sink};
+
+use super::read::{Attached, query_statement};
+use super::{Connection, View};
+use crate::change::{Action, Change, Clauses, assigned_parameters};
+use crate::ddl::Ddl;
+use crate::dialect::table_name;
+use crate::error::{Result, too_large, unsupported};
+use crate::execution::{Execution, Outcome};
+use crate::expression::Planner;
+use crate::limits::RETURNED_BYTES_MAX;
+use crate::sequence::{Restart, Sequences};
+use crate::statement::change_in;
+use crate::writer::{Writer, check_immediate};
+
+/// A change or the final query of a statement.
+struct Part<'a> {
+    /// The `WITH` query that the part is.
+    name: Option<&'a Cte>,
+    /// The `WITH` queries before it that only read.
+    with: Option<With>,
+    body: Body<'a>,
+}
+
+enum Body<'a> {
+    Change(&'a Sql),
+    Query(&'a Query),
+}
+
+/// The rows of a final query, which are sent only after the commit.
+#[derive(Default)]
+struct Collected {
+    schema: Option<SchemaRef>,
+    batches: Vec<RecordBatch>,
+    bytes: usize,
+}
+
+impl Sink for Collected {
+    fn begin(&mut self, schema: &SchemaRef) -> Result<()> {
+        self.schema = Some(Arc::clone(schema));
+        Ok(())
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<()> {
+        self.bytes += rows.get_array_memory_size();
+        self.batches.push(rows.clone());
+        if self.bytes > RETURNED_BYTES_MAX {
+            return Err(too_large(format!(
+                "a query that writes can return {} MiB",
+                RETURNED_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn parts(sql: &Sql) -> Result<Vec<Part<'_>>> {
+    let Sql::Query(query) = sql else {
+        return Ok(vec![Part { name: None, with: None, body: Body::Change(sql) }]);
+    };
+    let (mut parts, mut reads) = (Vec::new(), Vec::new());
+    let with = |reads: &[Cte]| {
+        let with = query.with.as_ref().filter(|_| !reads.is_empty())?;
+        Some(With {
+            with_token: with.with_token.clone(),
+            recursive: with.recursive,
+            cte_tables: reads.to_vec(),
+        })
+    };
+    for cte in query.with.iter().flat_map(|it| &it.cte_tables) {
+        match change_in(&cte.query.body) {
+            Some(_) if cte.query.with.is_some() || !cte.alias.columns.is_empty() => {
+                return Err(unsupported("a column list or a nested WITH for a change in WITH"));
+            }
+            Some(change) => {
+                parts.push(Part {
+                    name: Some(cte),
+                    with: with(&reads),
+                    body: Body::Change(change),
+                });
+            }
+            None => reads.push(cte.clone()),
+        }
+    }
+    let body = change_in(&query.body).map_or(Body::Query(query), Body::Change);
+    parts.push(Part { name: None, with: with(&reads), body });
+    Ok(parts)
+}
+
+impl Part<'_> {
+    /// Puts the preceding `WITH` queries before a query of this part.
+    fn enclose(&self, query: &Query) -> Result<Query> {
+        if query.with.is_none() || matches!(self.body, Body::Query(_)) {
+            return Ok(Query { with: self.with.clone(), ..query.clone() });
+        }
+        let mut outer = *crate::dialect::parse_query("SELECT 1")?;
+        (outer.with, *outer.body) = (self.with.clone(), SetExpr::Query(Box::new(query.clone())));
+        Ok(outer)
+    }
+
+    /// Makes the result of a change available to the later parts.
+    fn publish(
+        &self,
+        session: &Session,
+        results: &mut Attached,
+        rows: Option<(SchemaRef, Vec<RecordBatch>)>,
+    ) -> Result<()> {
+        let (Some(cte), Some((schema, batches))) = (self.name, rows) else { return Ok(()) };
+        results.add(
+            session,
+            TableReference::bare(&*cte.alias.name.value),
+            MemTable::try_new(schema, vec![batches])?,
+        )?;
+        results.enable_json_for_tables();
+        Ok(())
+    }
+}
+
+impl Connection {
+    async fn plan_change(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+        view: &View,
+        planner: &Planner,
+    ) -> Result<Change> {
+        let name = table_name(
+            Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?.table,
+        )?;
+        if !view.transaction.catalog.tables.contains_key(&name) {
+            return Err(self.no_table(session, &name).await);
+        }
+        let types: Vec<_> = session.parameters().iter().map(ScalarValue::data_type).collect();
+        let change = Change::plan(sql, &view.transaction.table(&name)?, planner, &types)?;
+        view.database.authorize(&session.rights().await?, &change.table, change.privileges())?;
+        Ok(change)
+    }
+
+    /// Attaches the functions of sequences, if a statement calls one. Later, the results of its parts are added.
+    async fn begin_parts(
+        session: &mut Session,
+        sql: &Sql,
+        view: &View,
+    ) -> Result<(Attached, SharedCell<Vec<Restart>>)> {
+        let (mut attached, restarts) =
+            (Attached::empty(session), SharedCell::<Vec<Restart>>::default());
+        if crate::statement::uses_sequences(sql) {
+            let sequences = Sequences {
+                view: view.clone(),
+                rights: session.rights().await?,
+                restarts: restarts.clone(),
+            };
+            attached.add_functions(sequences.functions());
+        }
+        Ok((attached, restarts))
+    }
+
+    /// Runs a change, or a query that writes.
+    pub(super) async fn run_parts(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+        view: &mut View,
+        planner: &Planner,
+    ) -> Result<Outcome> {
+        let (mut results, restarts) = Self::begin_parts(session, sql, view).await?;
+        let (parts, mut modified, mut outcome) = (parts(sql)?, BTreeSet::new(), Outcome::default());
+        let before = (parts.len() > 1).then(|| view.clone());
+        view.transaction.constraints.is_statement_open = before.is_some();
+        for part in &parts {
+            outcome = match part.body {
+                Body::Change(sql) => {
+                    let mut change = self.plan_change(session, sql, view, planner).await?;
+                    let reaches_rows = !matches!(&change.action, Action::Insert(_, upsert) if upsert.as_ref().is_none_or(|it| it.assignments.is_empty()));
+                    if reaches_rows && !modified.insert(change.table.name.clone()) {
+                        return Err(unsupported(format!(
+                            "updating or deleting from `{}` twice in one statement",
+                            change.table.name
+                        )));
+                    }
+                    change.query =
+                        change.query.map(|it| part.enclose(&it).map(Box::new)).transpose()?;
+                    self.change(session, (sql, &change), (view, before.as_ref()), planner).await?
+                }
+                Body::Query(query) => {
+                    let (statement, mut rows) =
+                        (self.named(query_statement(&part.enclose(query)?)), Collected::default());
+                    let attached = self
+                        .attach(session, &statement, before.as_ref().unwrap_or(view), None)
+                        .await?;
+                    Box::pin(session.run(&attached.statement, &mut rows)).await?;
+                    let count = Some(rows.batches.iter().map(|it| it.num_rows() as u64).sum());
+                    Outcome {
+                        command: "SELECT",
+                        count,
+                        rows: rows.schema.map(|it| (it, rows.batches)),
+                    }
+                }
+            };
+            part.publish(session, &mut results, outcome.rows.clone())?;
+        }
+        if std::mem::take(&mut view.transaction.constraints.is_statement_open) {
+            check_immediate(&mut view.transaction)?;
+        }
+        for restart in restarts.read(Clone::clone) {
+            Ddl::new(&mut view.transaction, &view.database.storage, planner)?
+                .set_sequence(&restart)?;
+        }
+        Ok(outcome)
+    }
+
+    /// Executes a planned change. Its query reads `before`, if that is given.
+    pub(super) async fn change(
+        &self,
+        session: &mut Session,
+        (sql, change): (&Sql, &Change),
+        (view, before): (&mut View, Option<&View>),
+        planner: &Planner,
+    ) -> Result<Outcome> {
+        let attached = match &change.query {
+            Some(query) => Some(
+                self.attach(
+                    session,
+                    &query_statement(query),
+                    before.unwrap_or(view),
+                    Some(&change.table),
+                )
+                .await?,
+            ),
+            None => None,
+        };
+        let parameters = session.parameters().to_vec();
+        let writer = Writer::new(&mut view.transaction, &view.database.storage, planner);
+        let mut execution = Execution::new(change, writer, &parameters);
+        match sql {
+            Sql::Insert(insert) => {
+                execution.has_column_list = crate::change::columns(insert).next().is_some();
+            }
+            _ if Clauses::of(sql).is_some_and(|it| it.has_other_tables()) => {
+                execution.seen = Some(std::collections::HashSet::new());
+            }
+            _ => {}
+        }
+        match &attached {
+            Some(attached) => Box::pin(session.run(&attached.statement, &mut execution)).await?,
+            None => execution.insert_values()?,
+        }
+        execution.finish()
+    }
+
+    /// Describes a statement that [`Self::run_parts`] runs.
+    pub(super) async fn describe_parts(
+        &self,
+        session: &mut Session,
+        sql: &Sql,
+    ) -> Result<Description> {
+        let Some(view) = self.view(&mut *self.state.lock().await).await? else {
+            let Some(clauses) = Clauses::of(sql) else { return Err(self.missing_database()) };
+            return Err(self.no_table(session, &table_name(clauses.table)?).await);
+        };
+        let planner = self.databases.planner(&session.time_zone().into())?;
+        let (mut results, _) = Self::begin_parts(session, sql, &view).await?;
+        let mut all = Description::new(Arc::new(Schema::empty()));
+        for part in parts(sql)? {
+            let sql = match part.body {
+                Body::Change(sql) => sql,
+                Body::Query(query) => {
+                    let attached = self
+                        .attach(
+                            session,
+                            &self.named(query_statement(&part.enclose(query)?)),
+                            &view,
+                            None,
+                        )
+                        .await?;
+                    all.add_parameters(session.describe(&attached.statement).await?);
+                    all.schema = session.result_schema(&attached.statement).await?;
+                    continue;
+                }
+            };
+            let change = self.plan_change(session, sql, &view, &planner).await?;
+            if let Some(query) = change.query.filter(|_| !session.parameters().is_empty()) {
+                let statement = query_statement(&part.enclose(&query)?);
+                let attached = self.attach(session, &statement, &view, Some(&change.table)).await?;
+                // Some queries can be planned only with their values.
+                session
+                    .describe(&attached.statement)
+                    .await
+                    .into_iter()
+                    .for_each(|it| all.add_parameters(it));
+            }
+            for (number, slot) in assigned_parameters(sql, &change.table)? {
+                let field = change.table.field(slot, &planner.time_zone);
+                all.arguments.insert(format!("${}", number + 1), Some(Arc::new(field)));
+            }
+            let schema = change.returning.map(|it| it.schema);
+            part.publish(session, &mut results, schema.clone().map(|it| (it, Vec::new())))?;
+            all.schema = schema.unwrap_or_else(|| Arc::new(Schema::empty()));
+        }
+        Ok(all)
+    }
+}

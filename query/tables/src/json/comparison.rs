@@ -1,0 +1,218 @@
+//! Makes a plan compare, sort and group `jsonb` values by their keys, instead of by their text.
+//!
+//! The rule runs after type coercion. It rejects every function that is not known to leave such values as they are.
+
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{Column, DFSchema, DataFusionError, Result, ScalarValue};
+use datafusion::functions_aggregate::expr_fn::min;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator,
+    Projection, Subquery, lit, when,
+};
+use datafusion::optimizer::AnalyzerRule;
+use pyralog_engine::error::external;
+
+use super::functions::{self, call};
+use super::{EQUALITY_KEY, JSONB};
+use crate::error::unsupported;
+
+const ORDER_KEY: &str = "$jsonb_order";
+
+/// The functions that neither compare nor change their arguments.
+const NEUTRAL: &str = "coalesce nvl nullable make_array named_struct struct get_field arrow_cast arrow_typeof array_element \
+                       count array_agg any_value first_value last_value nth_value lag lead";
+
+/// The functions that implement the casts which `jsonb` has. Their names are those of the types, with any modifiers.
+const CASTS: &str =
+    "text,character varying,boolean,smallint,integer,bigint,real,double precision,numeric";
+
+#[derive(Debug)]
+pub(super) struct CompareJsonb;
+
+impl AnalyzerRule for CompareJsonb {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        Ok(plan.transform_up_with_subqueries(|node| rewrite(node).map(Transformed::yes))?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "compare_jsonb"
+    }
+}
+
+fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let (inputs, names) = (Inputs(merge_schema(&node.inputs())), NamePreserver::new(&node));
+    let mut rewrite_named = |expr: Expr| {
+        let name = names.save(&expr);
+        let rewritten = expr.transform_up(|it| inputs.rewrite(it).map(Transformed::yes))?;
+        Ok(rewritten.update_data(|it| name.restore(it)))
+    };
+    let rewritten = node.map_expressions(|expr| match expr {
+        Expr::GroupingSet(sets)
+            if sets.distinct_expr().into_iter().any(|it| inputs.is_jsonb(it)) =>
+        {
+            Err(refuse("a grouping set"))
+        }
+        Expr::GroupingSet(_) => expr.map_children(&mut rewrite_named),
+        expr => rewrite_named(expr),
+    });
+    let mut node = rewritten?.data;
+    let has_jsonb = node.schema().fields().iter().any(|it| *it.data_type() == JSONB);
+    match &mut node {
+        LogicalPlan::Sort(sort) => {
+            inputs.use_keys(ORDER_KEY, sort.expr.iter_mut().map(|it| &mut it.expr));
+        }
+        LogicalPlan::Distinct(Distinct::On(it)) => {
+            let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);
+            inputs.use_keys(ORDER_KEY, it.on_expr.iter_mut().chain(sorts));
+        }
+        LogicalPlan::Join(join) => {
+            for (left, right) in &mut join.on {
+                if left.get_type(join.left.schema())? == JSONB {
+                    (*left, *right) = (
+                        call(EQUALITY_KEY, vec![left.clone()]),
+                        call(EQUALITY_KEY, vec![right.clone()]),
+                    );
+                    join.join_constraint = JoinConstraint::On;
+                }
+            }
+        }
+        LogicalPlan::Distinct(Distinct::All(input)) if has_jsonb => {
+            let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
+            return inputs.group(&Aggregate::try_new(Arc::clone(input), columns, Vec::new())?);
+        }
+        LogicalPlan::Aggregate(it) if it.group_expr.iter().any(|it| inputs.is_jsonb(it)) => {
+            return inputs.group(it);
+        }
+        LogicalPlan::RecursiveQuery(it) if it.is_distinct && has_jsonb => {
+            return Err(refuse("a recursive UNION without ALL"));
+        }
+        _ => {}
+    }
+    Ok(node)
+}
+
+fn refuse(feature: &str) -> DataFusionError {
+    external(unsupported(format!("{feature} for jsonb")).hint("cast the value to text"))
+}
+
+/// The columns of the inputs of a node.
+struct Inputs(DFSchema);
+
+impl Inputs {
+    fn is_jsonb(&self, expr: &Expr) -> bool {
+        expr.get_type(&self.0).is_ok_and(|it| it == JSONB)
+    }
+
+    fn use_keys<'e>(&self, key: &str, operands: impl IntoIterator<Item = &'e mut Expr>) {
+        for operand in operands.into_iter().filter(|it| self.is_jsonb(it)) {
+            *operand = call(key, vec![operand.clone().unalias()]);
+        }
+    }
+
+    fn check_call(&self, name: &str, arguments: &[Expr]) -> Result<()> {
+        let is_known = functions::exists(name)
+            || name.starts_with("json_")
+            || CASTS.split(',').any(|it| name.split('(').next() == Some(it))
+            || NEUTRAL.split(' ').any(|it| it == name);
+        if is_known || !arguments.iter().any(|it| self.is_jsonb(it)) {
+            Ok(())
+        } else {
+            Err(refuse(&format!("the function {name}")))
+        }
+    }
+
+    fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
+        use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+        match &mut expr {
+            Expr::Cast(it) if *it.field.data_type() == JSONB && !self.is_jsonb(&it.expr) => {
+                return Ok(call("$jsonb", vec![(*it.expr).clone()]));
+            }
+            Expr::BinaryExpr(it) => match it.op {
+                Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom => {
+                    self.use_keys(EQUALITY_KEY, [&mut *it.left, &mut it.right]);
+                }
+                Lt | LtEq | Gt | GtEq => self.use_keys(ORDER_KEY, [&mut *it.left, &mut it.right]),
+                _ => {}
+            },
+            Expr::Between(it) => {
+                self.use_keys(ORDER_KEY, [&mut *it.expr, &mut it.low, &mut it.high]);
+            }
+            Expr::InList(it) => {
+                self.use_keys(EQUALITY_KEY, it.list.iter_mut().chain([&mut *it.expr]));
+            }
+            Expr::Case(case) => {
+                let values = case.when_then_expr.iter_mut().map(|it| &mut *it.0);
+                self.use_keys(EQUALITY_KEY, values.chain(case.expr.as_deref_mut()));
+            }
+            Expr::InSubquery(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
+            Expr::SetComparison(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
+            Expr::ScalarFunction(it) if it.name() == "nullif" && self.is_jsonb(&it.args[0]) => {
+                let is_equal = self.rewrite(it.args[0].clone().eq(it.args[1].clone()))?;
+                return when(is_equal, lit(ScalarValue::try_from(JSONB)?))
+                    .otherwise(it.args[0].clone());
+            }
+            Expr::ScalarFunction(it) => self.check_call(it.name(), &it.args)?,
+            Expr::AggregateFunction(it) => {
+                let (name, call) = (it.func.name(), &mut it.params);
+                self.check_call(
+                    if call.distinct && name != "count" { "with DISTINCT" } else { name },
+                    &call.args,
+                )?;
+                self.use_keys(EQUALITY_KEY, call.args.iter_mut().filter(|_| name == "count"));
+                self.use_keys(ORDER_KEY, call.order_by.iter_mut().map(|it| &mut it.expr));
+            }
+            Expr::WindowFunction(it) => {
+                let (name, call) = (it.fun.name(), &mut it.params);
+                self.check_call(if call.distinct { "with DISTINCT" } else { name }, &call.args)?;
+                self.use_keys(
+                    ORDER_KEY,
+                    call.partition_by
+                        .iter_mut()
+                        .chain(call.order_by.iter_mut().map(|it| &mut it.expr)),
+                );
+            }
+            _ => {}
+        }
+        Ok(expr)
+    }
+
+    fn compare_with_rows(&self, operand: &mut Expr, rows: &mut Subquery) -> Result<()> {
+        if self.is_jsonb(operand) {
+            self.use_keys(ORDER_KEY, [operand]);
+            let key = call(
+                ORDER_KEY,
+                vec![Expr::Column(rows.subquery.schema().qualified_field(0).into())],
+            );
+            rows.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(
+                vec![key],
+                Arc::clone(&rows.subquery),
+            )?));
+        }
+        Ok(())
+    }
+
+    /// Groups by keys, and returns one of the equal values of each group.
+    fn group(&self, node: &Aggregate) -> Result<LogicalPlan> {
+        let (mut groups, mut aggregates) = (node.group_expr.clone(), node.aggr_expr.clone());
+        let mut outputs: Vec<Expr> = node.schema.columns().into_iter().map(Expr::Column).collect();
+        for (index, group) in groups.iter_mut().enumerate().filter(|it| self.is_jsonb(it.1)) {
+            let (value, name) = (group.clone().unalias(), format!("$group{index}"));
+            *group = call(EQUALITY_KEY, vec![value.clone()]).alias(format!("{name}_key"));
+            aggregates.push(min(value).alias(&name));
+            let (table, field) = node.schema.qualified_field(index);
+            outputs[index] =
+                Expr::Column(Column::from_name(name)).alias_qualified(table.cloned(), field.name());
+        }
+        let grouped = LogicalPlan::Aggregate(Aggregate::try_new(
+            Arc::clone(&node.input),
+            groups,
+            aggregates,
+        )?);
+        Projection::try_new(outputs, Arc::new(grouped)).map(LogicalPlan::Projection)
+    }
+}

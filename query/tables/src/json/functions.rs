@@ -1,0 +1,312 @@
+//! The functions on `json` and `jsonb`. Those whose names start with `$` implement casts, operators and aggregates.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, LargeBinaryArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    TypeSignature, Volatility,
+};
+use pyralog_documents::{Edit, Jsonb, elements, member};
+use pyralog_engine::error::external;
+
+use super::argument::{Argument, quoted};
+use super::{EQUALITY_KEY, JSONB, rejected};
+use crate::column_type::TYPE_KEY;
+use crate::error::{Result, arrow, fail};
+
+/// Computes the bytes of one result, which are cast to the function's type.
+type Kernel = fn(&[Argument<'_>]) -> Result<Option<Vec<u8>>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Output {
+    Json,
+    Jsonb,
+    Text,
+    Boolean,
+    Integer,
+    Bytes,
+}
+
+/// The name, the least number of arguments, the result type and the kernel of each function. The result is null if an argument is
+/// null, unless the function needs no argument.
+const FUNCTIONS: [(&str, usize, Output, Kernel); 33] = [
+    ("$json", 1, Output::Json, |it| text(it[0].document()?)),
+    ("$jsonb", 1, Output::Jsonb, |it| canonical(&it[0].parse()?)),
+    (EQUALITY_KEY, 1, Output::Text, |it| text(it[0].parse()?.equality_key().map_err(rejected)?)),
+    ("$jsonb_order", 1, Output::Bytes, |it| Ok(Some(it[0].parse()?.order_key()))),
+    ("$json_get", 2, Output::Json, |it| get(it, text)),
+    ("$jsonb_get", 2, Output::Jsonb, |it| get(it, text)),
+    ("$json_get_text", 2, Output::Text, |it| get(it, content)),
+    ("$json_path", 2, Output::Json, |it| follow(&it[0], &it[1].texts()?, text)),
+    ("$jsonb_path", 2, Output::Jsonb, |it| follow(&it[0], &it[1].texts()?, text)),
+    ("$json_path_text", 2, Output::Text, |it| follow(&it[0], &it[1].texts()?, content)),
+    ("jsonb_extract_path", 2, Output::Jsonb, |it| extract(it, text)),
+    ("jsonb_extract_path_text", 2, Output::Text, |it| extract(it, content)),
+    ("jsonb_contains", 2, Output::Boolean, |it| shown(&it[0].parse()?.contains(&it[1].parse()?))),
+    ("jsonb_exists", 2, Output::Boolean, |it| shown(&it[0].parse()?.has_key(it[1].text()?))),
+    ("jsonb_exists_any", 2, Output::Boolean, |it| shown(&has_keys(it)?.contains(&true))),
+    ("jsonb_exists_all", 2, Output::Boolean, |it| shown(&!has_keys(it)?.contains(&false))),
+    ("jsonb_concat", 2, Output::Jsonb, |it| canonical(&it[0].parse()?.concat(it[1].parse()?))),
+    ("jsonb_delete", 2, Output::Jsonb, delete),
+    ("jsonb_delete_path", 2, Output::Jsonb, |it| edit(it, Edit::Remove)),
+    ("jsonb_set", 3, Output::Jsonb, set),
+    ("jsonb_strip_nulls", 1, Output::Jsonb, strip_nulls),
+    ("json_typeof", 1, Output::Text, type_name),
+    ("jsonb_typeof", 1, Output::Text, type_name),
+    ("jsonb_array_length", 1, Output::Integer, length),
+    ("to_json", 1, Output::Json, |it| text(it[0].to_json())),
+    ("row_to_json", 1, Output::Json, |it| text(it[0].to_json())),
+    ("to_jsonb", 1, Output::Jsonb, |it| reparsed(&it[0].to_json())),
+    ("json_build_array", 0, Output::Json, |it| text(array(it))),
+    ("jsonb_build_array", 0, Output::Jsonb, |it| reparsed(&array(it))),
+    ("json_build_object", 0, Output::Json, |it| text(object(it, " : ", ", ")?)),
+    ("jsonb_build_object", 0, Output::Jsonb, |it| reparsed(&object(it, ":", ",")?)),
+    ("$json_row", 0, Output::Json, |it| text(object(it, ":", ",")?)),
+    ("$json_agg", 2, Output::Json, aggregate),
+];
+
+pub(super) fn all() -> impl Iterator<Item = ScalarUDF> {
+    (0..FUNCTIONS.len()).map(function)
+}
+
+fn function(index: usize) -> ScalarUDF {
+    let any = vec![TypeSignature::Nullary, TypeSignature::VariadicAny];
+    JsonFunction { index, signature: Signature::one_of(any, Volatility::Immutable) }.into()
+}
+
+pub(super) fn exists(name: &str) -> bool {
+    FUNCTIONS.iter().any(|it| it.0 == name)
+}
+
+pub(super) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
+    function(FUNCTIONS.iter().position(|it| it.0 == name).expect("the function is listed"))
+        .call(arguments)
+}
+
+/// The function at a position of [`FUNCTIONS`].
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct JsonFunction {
+    index: usize,
+    signature: Signature,
+}
+
+impl JsonFunction {
+    fn evaluate(&self, columns: &[ArrayRef], call: &ScalarFunctionArgs) -> Result<ArrayRef> {
+        let (_, arguments_min, _, kernel) = FUNCTIONS[self.index];
+        let results = (0..call.number_rows).map(|row| {
+            // A constant is a column of one row.
+            let read = |(it, field): (_, &FieldRef)| {
+                let column: &ArrayRef = it;
+                Argument::read(field, &**column, row.min(column.len() - 1))
+            };
+            let arguments =
+                columns.iter().zip(&call.arg_fields).map(read).collect::<Result<Vec<_>>>()?;
+            if arguments_min > 0 && arguments.iter().any(Argument::is_null) {
+                Ok(None)
+            } else {
+                kernel(&arguments)
+            }
+        });
+        let results: ArrayRef = Arc::new(results.collect::<Result<LargeBinaryArray>>()?);
+        if call.return_type() == results.data_type() {
+            return Ok(results);
+        }
+        cast(&results, &DataType::LargeUtf8)
+            .and_then(|it| cast(&it, call.return_type()))
+            .map_err(arrow)
+    }
+}
+
+impl ScalarUDFImpl for JsonFunction {
+    fn name(&self) -> &'static str {
+        FUNCTIONS[self.index].0
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> datafusion::common::Result<DataType> {
+        Ok(match FUNCTIONS[self.index].2 {
+            Output::Json | Output::Text => DataType::Utf8,
+            Output::Jsonb => JSONB,
+            Output::Boolean => DataType::Boolean,
+            Output::Integer => DataType::Int32,
+            Output::Bytes => DataType::LargeBinary,
+        })
+    }
+
+    fn return_field_from_args(
+        &self,
+        call: ReturnFieldArgs<'_>,
+    ) -> datafusion::common::Result<FieldRef> {
+        let (name, arguments_min, output, _) = FUNCTIONS[self.index];
+        if call.arg_fields.len() < arguments_min {
+            return Err(external(fail("42883", format!("{name} needs {arguments_min} arguments"))));
+        }
+        let tag = (output == Output::Json).then(|| (TYPE_KEY.to_owned(), "json".to_owned()));
+        Ok(Arc::new(
+            Field::new(name, self.return_type(&[])?, true).with_metadata(tag.into_iter().collect()),
+        ))
+    }
+
+    fn invoke_with_args(
+        &self,
+        call: ScalarFunctionArgs,
+    ) -> datafusion::common::Result<ColumnarValue> {
+        let columns = call.args.iter().map(|it| it.clone().into_array(1));
+        let columns = columns.collect::<datafusion::common::Result<Vec<_>>>()?;
+        self.evaluate(&columns, &call).map(ColumnarValue::Array).map_err(external)
+    }
+}
+
+type Bytes = Result<Option<Vec<u8>>>;
+
+#[expect(clippy::unnecessary_wraps, reason = "it is the result of a kernel")]
+fn text(value: impl Into<String>) -> Bytes {
+    Ok(Some(value.into().into_bytes()))
+}
+
+fn shown(value: &impl ToString) -> Bytes {
+    text(value.to_string())
+}
+
+fn canonical(value: &Jsonb) -> Bytes {
+    text(value.to_text().map_err(rejected)?)
+}
+
+fn reparsed(json: &str) -> Bytes {
+    canonical(&Jsonb::parse(json).map_err(rejected)?)
+}
+
+/// Returns the content of a string, null for a JSON null, and the text of any other value.
+#[expect(clippy::unnecessary_wraps, reason = "it is the result of a kernel")]
+fn content(json: String) -> Bytes {
+    Ok((json != "null").then(|| serde_json::from_str::<String>(&json).unwrap_or(json).into_bytes()))
+}
+
+fn get(arguments: &[Argument<'_>], convert: fn(String) -> Bytes) -> Bytes {
+    let (document, step) = (arguments[0].document()?, arguments[1].text()?);
+    let is_array = document.trim_start().starts_with('[');
+    let found = member(&document, step)
+        .filter(|_| is_array == matches!(arguments[1], Argument::Integer(_)));
+    found.map_or(Ok(None), |it| convert(it.to_owned()))
+}
+
+fn follow(document: &Argument<'_>, path: &[Option<String>], convert: fn(String) -> Bytes) -> Bytes {
+    let document = document.document()?;
+    let found =
+        path.iter().try_fold(document.trim(), |parent, step| member(parent, step.as_ref()?));
+    found.map_or(Ok(None), |it| convert(it.to_owned()))
+}
+
+fn extract(arguments: &[Argument<'_>], convert: fn(String) -> Bytes) -> Bytes {
+    let path = arguments[1..].iter().map(|it| Ok(Some(it.text()?.to_owned())));
+    let document = Argument::Json(arguments[0].parse()?.to_text().map_err(rejected)?.into());
+    follow(&document, &path.collect::<Result<Vec<_>>>()?, convert)
+}
+
+fn has_keys(arguments: &[Argument<'_>]) -> Result<Vec<bool>> {
+    let document = arguments[0].parse()?;
+    Ok(arguments[1].texts()?.iter().flatten().map(|key| document.has_key(key)).collect())
+}
+
+fn delete(arguments: &[Argument<'_>]) -> Bytes {
+    let mut document = arguments[0].parse()?;
+    let deleted = match (&arguments[1], &document) {
+        (Argument::Integer(index), Jsonb::Array(_)) => document.edit(&[index], Edit::Remove),
+        (Argument::Integer(_), _) => {
+            return Err(fail("22023", "only an array has an element with an index"));
+        }
+        (Argument::Json(_), _) => {
+            return Err(fail("42883", "only a key or an index can be subtracted from jsonb"));
+        }
+        (keys @ Argument::List(_), _) => {
+            keys.texts()?.iter().flatten().try_for_each(|key| document.remove_key(key))
+        }
+        (key, _) => document.remove_key(key.text()?),
+    };
+    deleted.map_err(rejected).and_then(|()| canonical(&document))
+}
+
+fn set(arguments: &[Argument<'_>]) -> Bytes {
+    let creates = match arguments.get(3).map(Argument::text).transpose()? {
+        None | Some("true" | "t") => true,
+        Some("false" | "f") => false,
+        Some(other) => {
+            return Err(fail("22P02", format!("invalid input for type boolean: {other:?}")));
+        }
+    };
+    edit(arguments, if creates { Edit::Set } else { Edit::Replace }(arguments[2].parse()?))
+}
+
+fn edit(arguments: &[Argument<'_>], edit: Edit) -> Bytes {
+    let (mut document, path) = (arguments[0].parse()?, arguments[1].texts()?);
+    if !matches!(document, Jsonb::Array(_) | Jsonb::Object(_)) {
+        return Err(fail("22023", "a scalar has no path to change"));
+    }
+    let path: Option<Vec<&str>> = path.iter().map(Option::as_deref).collect();
+    document
+        .edit(&path.ok_or_else(|| fail("22004", "a path cannot contain null"))?, edit)
+        .map_err(rejected)?;
+    canonical(&document)
+}
+
+fn strip_nulls(arguments: &[Argument<'_>]) -> Bytes {
+    let mut document = arguments[0].parse()?;
+    document.strip_nulls();
+    canonical(&document)
+}
+
+fn type_name(arguments: &[Argument<'_>]) -> Bytes {
+    text(match arguments[0].document()?.trim_start().bytes().next() {
+        Some(b'{') => "object",
+        Some(b'[') => "array",
+        Some(b'"') => "string",
+        Some(b'n') => "null",
+        Some(b't' | b'f') => "boolean",
+        _ => "number",
+    })
+}
+
+fn length(arguments: &[Argument<'_>]) -> Bytes {
+    let document = arguments[0].document()?;
+    shown(&elements(&document).ok_or_else(|| fail("22023", "only an array has a length"))?.len())
+}
+
+fn array(items: &[Argument<'_>]) -> String {
+    format!("[{}]", items.iter().map(Argument::to_json).collect::<Vec<_>>().join(", "))
+}
+
+fn object(arguments: &[Argument<'_>], colon: &str, comma: &str) -> Result<String> {
+    let members = arguments.chunks(2).map(|pair| match pair {
+        [key, value] => Ok([&quoted(key.text()?), colon, &value.to_json()].concat()),
+        _ => Err(fail("22023", "an object needs an even number of arguments")),
+    });
+    Ok(format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(comma)))
+}
+
+/// Joins a list of JSON texts. The second argument is `all`, `distinct`, or `sorted` for `DISTINCT` without `ORDER BY`.
+fn aggregate(arguments: &[Argument<'_>]) -> Bytes {
+    let (mut items, mode) = (arguments[0].texts()?, arguments[1].text()?);
+    if mode != "all" {
+        let key = |item: &Option<String>| {
+            let parsed = item.as_deref().map(Jsonb::parse).transpose().map_err(rejected)?;
+            Result::Ok((item.is_none(), parsed.as_ref().map(Jsonb::order_key)))
+        };
+        let mut keyed =
+            items.into_iter().map(|it| Ok((key(&it)?, it))).collect::<Result<Vec<_>>>()?;
+        let mut seen = BTreeSet::new();
+        keyed.retain(|it| seen.insert(it.0.clone()));
+        if mode == "sorted" {
+            keyed.sort();
+        }
+        items = keyed.into_iter().map(|it| it.1).collect();
+    }
+    let items: Vec<_> = items.iter().map(|it| it.as_deref().unwrap_or("null")).collect();
+    text(format!("[{}]", items.join(", ")))
+}

@@ -1,0 +1,156 @@
+//! Plans the operators whose meaning depends on whether an operand is `json` or `jsonb`.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
+use pyralog_engine::error::external;
+
+use super::functions::call;
+use super::syntax::{KEEP_TYPE, ROW};
+use super::{JSONB, is_json};
+use crate::error::fail;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operand {
+    Json,
+    Jsonb,
+    /// A string or null that can stand for a document.
+    Untyped,
+    List,
+    Other,
+}
+
+#[derive(Debug)]
+pub(super) struct JsonOperators;
+
+impl Operand {
+    fn of(expr: &Expr, schema: &DFSchema) -> Self {
+        // The engine's own operators return no JSON, and the type of a long chain of operators is costly to find.
+        if matches!(expr, Expr::BinaryExpr(_)) {
+            return Self::Other;
+        }
+        let Ok((_, field)) = expr.to_field(schema) else { return Self::Untyped };
+        match field.data_type() {
+            &JSONB => Self::Jsonb,
+            _ if is_json(&field) => Self::Json,
+            DataType::Null => Self::Untyped,
+            DataType::Utf8 if is_constant(expr) => Self::Untyped,
+            DataType::List(_) => Self::List,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// Returns whether an expression has no column. In an expression over single rows, parameters are columns named `$1` and so on.
+fn is_constant(expr: &Expr) -> bool {
+    expr.column_refs().iter().all(|it| it.name.starts_with('$'))
+}
+
+impl ExprPlanner for JsonOperators {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        use Operand::{Json, Jsonb, List, Other};
+        if matches!(expr.op, Op::And | Op::Or) {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let kinds = [&expr.left, &expr.right].map(|it| Operand::of(it, schema));
+        let is_comparison =
+            matches!(expr.op, Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq);
+        let RawBinaryExpr { op, left, right } = expr;
+        // In the dialect for logs, a key that starts with `$` is a path.
+        let is_path = right
+            .as_literal()
+            .and_then(|it| it.try_as_str()?)
+            .is_some_and(|it| it.starts_with("$."));
+        let (function, arguments) = match (&op, kinds) {
+            (Op::Custom(name), _) if name == ROW => {
+                return Ok(PlannerResult::Planned(row(left, schema)));
+            }
+            (Op::Custom(name), _) if name == KEEP_TYPE => {
+                return Ok(PlannerResult::Planned(keep_type(left, schema)));
+            }
+            (Op::Arrow, [Jsonb, _]) => ("$jsonb_get", [left, right]),
+            (Op::Arrow, [Json, _]) if !is_path => ("$json_get", [left, right]),
+            (Op::LongArrow, [kind @ (Json | Jsonb), _]) if kind == Jsonb || !is_path => {
+                ("$json_get_text", [left, right])
+            }
+            (Op::HashArrow, [Jsonb, _]) => ("$jsonb_path", [left, right]),
+            (Op::HashArrow, _) => ("$json_path", [left, right]),
+            (Op::HashLongArrow, _) => ("$json_path_text", [left, right]),
+            (Op::HashMinus, _) => ("jsonb_delete_path", [left, right]),
+            (Op::Question, _) => ("jsonb_exists", [left, right]),
+            (Op::QuestionPipe, _) => ("jsonb_exists_any", [left, right]),
+            (Op::QuestionAnd, _) => ("jsonb_exists_all", [left, right]),
+            (Op::Minus, [Jsonb, _]) => ("jsonb_delete", [left, right]),
+            _ if !kinds.contains(&Json) && !kinds.contains(&Jsonb) => {
+                return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
+            }
+            (Op::AtArrow, _) => ("jsonb_contains", [typed(left), typed(right)]),
+            (Op::ArrowAt, _) => ("jsonb_contains", [typed(right), typed(left)]),
+            _ if (is_comparison || op == Op::StringConcat)
+                && kinds.iter().any(|it| matches!(it, Json | List | Other)) =>
+            {
+                let failure = fail(
+                    "42883",
+                    format!(
+                        "the operator {op} cannot combine json with anything, or jsonb with another type"
+                    ),
+                );
+                return Err(external(failure.hint("cast both operands to jsonb or to text")));
+            }
+            (Op::StringConcat, _) => ("jsonb_concat", [typed(left), typed(right)]),
+            (Op::AtQuestion | Op::AtAt, _) => {
+                return Err(external(crate::error::unsupported(format!("the operator {op}"))));
+            }
+            _ => return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right })),
+        };
+        Ok(PlannerResult::Planned(call(function, arguments.into())))
+    }
+}
+
+/// Gives a parameter without a type the type `jsonb`.
+fn typed(mut expr: Expr) -> Expr {
+    if let Expr::Placeholder(parameter) = &mut expr {
+        parameter.field.get_or_insert_with(|| Arc::new(Field::new("", JSONB, true)));
+    }
+    expr
+}
+
+/// Returns an object of a table's columns, if the expression is the table's name and not that of a column.
+fn row(expr: Expr, schema: &DFSchema) -> Expr {
+    let Some(name) = expr.try_as_col().filter(|it| !schema.has_column(it)).map(|it| &it.name)
+    else {
+        return expr;
+    };
+    let columns = schema.iter().filter(|(table, field)| {
+        table.is_some_and(|it| it.table().eq_ignore_ascii_case(name))
+            && !field.name().starts_with('$')
+    });
+    let members: Vec<_> =
+        columns.flat_map(|it| [lit(it.1.name()), Expr::Column(it.into())]).collect();
+    if members.is_empty() { expr } else { call("$json_row", members) }
+}
+
+/// Restores the type `json` of an expression that returns one of its operands.
+fn keep_type(expr: Expr, schema: &DFSchema) -> Expr {
+    let results: Vec<&Expr> = match &expr {
+        Expr::Case(case) => {
+            case.when_then_expr.iter().map(|it| &*it.1).chain(case.else_expr.as_deref()).collect()
+        }
+        Expr::ScalarFunction(call) => call.args.iter().collect(),
+        Expr::WindowFunction(call) => call.params.args.iter().collect(),
+        _ => Vec::new(),
+    };
+    if results.iter().any(|it| Operand::of(it, schema) == Operand::Json) {
+        call("$json", vec![expr])
+    } else {
+        expr
+    }
+}

@@ -1,0 +1,203 @@
+//! Rewrites the JSON syntax that the engine lacks or reads differently.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator as Op, DataType, DuplicateTreatment, Expr, Function, FunctionArg,
+    FunctionArgExpr, FunctionArguments, Ident, Value, VisitMut as _, VisitorMut,
+};
+use pyralog_engine::statement::{call, visit};
+
+use super::functions;
+use crate::dialect::{last_name, literal};
+
+/// An operator that marks its left operand as a name that may stand for a whole row. Only the planner knows.
+pub(super) const ROW: &str = "$row";
+/// An operator that marks its left operand as an expression that is `json` if one of its results is.
+pub(super) const KEEP_TYPE: &str = "$keep_type";
+
+/// Returns whether a statement has a cast, an operator or a function that needs [`super::extend`].
+pub(crate) fn uses_json(statement: &mut Statement) -> bool {
+    struct Search(bool);
+    impl VisitorMut for Search {
+        type Break = ();
+
+        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            self.0 |= match expr {
+                Expr::Cast { data_type, .. } => {
+                    matches!(data_type, DataType::JSON | DataType::JSONB)
+                }
+                Expr::Function(function) => {
+                    let name = last_name(&function.name);
+                    functions::exists(&name) || matches!(&*name, "json_agg" | "jsonb_agg")
+                }
+                Expr::BinaryOp { op: Op::Custom(name), .. } => name == KEEP_TYPE,
+                Expr::BinaryOp { op, .. } => matches!(
+                    op,
+                    Op::HashArrow
+                        | Op::HashLongArrow
+                        | Op::HashMinus
+                        | Op::Question
+                        | Op::QuestionAnd
+                        | Op::QuestionPipe
+                ),
+                _ => false,
+            };
+            ControlFlow::Continue(())
+        }
+    }
+    let mut search = Search(false);
+    visit(statement, &mut search);
+    search.0
+}
+
+pub(crate) fn adapt(statement: &mut Statement) {
+    visit(statement, &mut Adapter);
+}
+
+/// Returns an expression in the form that [`adapt`] gives it.
+pub(crate) fn adapted(expr: &Expr) -> Expr {
+    let mut expr = expr.clone();
+    let flow = expr.visit(&mut Adapter);
+    debug_assert!(flow.is_continue());
+    expr
+}
+
+struct Adapter;
+
+impl VisitorMut for Adapter {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        crate::array_literal::adapt(expr);
+        if is_chained(expr) {
+            regroup(expr);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match expr {
+            Expr::Cast {
+                expr: operand,
+                data_type: data_type @ (DataType::JSON | DataType::JSONB),
+                ..
+            } => {
+                *expr = call(
+                    if *data_type == DataType::JSON { "$json" } else { "$jsonb" },
+                    vec![take(operand)],
+                );
+            }
+            Expr::Case { .. } => mark(expr, KEEP_TYPE),
+            Expr::Function(function) => match &*last_name(&function.name) {
+                "coalesce" | "lag" | "lead" | "first_value" | "last_value" | "nth_value" => {
+                    mark(expr, KEEP_TYPE);
+                }
+                "json_agg" => *expr = aggregate(function),
+                "jsonb_agg" => *expr = call("$jsonb", vec![aggregate(function)]),
+                name if functions::exists(name) => {
+                    if name.contains("to_json") || name.contains("_build_") {
+                        arguments(function).for_each(mark_row);
+                    }
+                    function.name = Ident::new(name).into();
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn take(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+fn binary(left: Expr, op: Op, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
+}
+
+fn mark(expr: &mut Expr, operator: &str) {
+    *expr = binary(take(expr), Op::Custom(operator.to_owned()), Expr::value(Value::Null));
+}
+
+fn mark_row(expr: &mut Expr) {
+    if matches!(expr, Expr::Identifier(_)) {
+        mark(expr, ROW);
+    }
+}
+
+fn arguments(function: &mut Function) -> impl Iterator<Item = &mut Expr> {
+    let list = if let FunctionArguments::List(list) = &mut function.args {
+        &mut list.args[..]
+    } else {
+        &mut []
+    };
+    list.iter_mut().filter_map(|argument| match argument {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
+        _ => None,
+    })
+}
+
+/// Expresses `json_agg` with `array_agg`, which supports `ORDER BY`, `FILTER` and windows.
+fn aggregate(function: &mut Function) -> Expr {
+    for argument in arguments(function) {
+        mark_row(argument);
+        *argument = call("to_json", vec![take(argument)]);
+    }
+    let mut mode = "all";
+    if let FunctionArguments::List(list) = &mut function.args
+        && list.duplicate_treatment.take() == Some(DuplicateTreatment::Distinct)
+    {
+        mode = if list.clauses.is_empty() { "sorted" } else { "distinct" };
+    }
+    function.name = Ident::new("array_agg").into();
+    call(
+        "$json_agg",
+        vec![
+            Expr::Function(function.clone()),
+            Expr::value(Value::SingleQuotedString(mode.to_owned())),
+        ],
+    )
+}
+
+/// Returns whether an expression is part of a chain that the engine's parser may have grouped differently from `PostgreSQL`.
+/// `'a' || doc ->> 'b'` keeps the engine's grouping, because it is an error in that of `PostgreSQL`.
+fn is_chained(expr: &Expr) -> bool {
+    fn starts_with_literal(expr: &Expr) -> bool {
+        match expr {
+            Expr::BinaryOp { left, .. } => starts_with_literal(left),
+            other => literal(other).is_some(),
+        }
+    }
+    match expr {
+        Expr::BinaryOp { op: Op::LongArrow | Op::HashLongArrow, .. } => starts_with_literal(expr),
+        Expr::BinaryOp { op, .. } => matches!(
+            op,
+            Op::Plus | Op::Minus | Op::StringConcat | Op::Arrow | Op::HashArrow | Op::HashMinus
+        ),
+        _ => false,
+    }
+}
+
+/// Groups a chain as `PostgreSQL` does: `+` and `-` first, and then the other operators from left to right.
+fn regroup(expr: &mut Expr) {
+    fn flatten(expr: Expr, before: Op, terms: &mut Vec<(Op, Expr)>) {
+        let is_chained = is_chained(&expr);
+        match (expr, terms.last_mut()) {
+            (Expr::BinaryOp { left, op, right }, _) if is_chained => {
+                flatten(*left, before, terms);
+                flatten(*right, op, terms);
+            }
+            (operand, Some((_, sum))) if matches!(before, Op::Plus | Op::Minus) => {
+                *sum = binary(take(sum), before, operand);
+            }
+            (operand, _) => terms.push((before, operand)),
+        }
+    }
+    let mut terms = Vec::new();
+    flatten(take(expr), Op::StringConcat, &mut terms);
+    let (_, first) = terms.remove(0);
+    *expr = terms.into_iter().fold(first, |left, (op, right)| binary(left, op, right));
+}
