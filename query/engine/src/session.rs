@@ -45,7 +45,7 @@ use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename};
+use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
 use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
