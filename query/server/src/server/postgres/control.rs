@@ -76,7 +76,7 @@ impl Connection {
         match statement {
             Sql::StartTransaction { modes, .. } => self.show_modes(modes, false)?,
             Sql::Set(Set::SetTransaction { modes, session, .. }) => {
-                self.show_modes(modes, *session)?
+                self.show_modes(modes, *session)?;
             }
             Sql::Rollback { savepoint: Some(_), .. }
                 if let Some(saved) = self.saved_variables.last() =>
