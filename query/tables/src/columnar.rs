@@ -37,8 +37,7 @@ use crate::catalog::Model;
 use crate::cell::{Bytes, StorageId};
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
-    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_GROUP_ROWS,
-    COLUMNAR_ROWS_MIN,
+    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_ROWS_MIN,
 };
 use crate::provider::{ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
@@ -199,11 +198,17 @@ impl Columnar {
             fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
         let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties()))
             .map_err(storage)?;
+        let mut group_bytes = 0;
         while let Some(batch) = batches.try_next().await? {
             rows += batch.num_rows() as u64;
             writer.write(&batch).map_err(storage)?;
-            if writer.in_progress_size() > COLUMNAR_GROUP_BYTES {
+            // The writer knows only the compressed size, but a scan needs memory for the decoded rows.
+            for column in batch.columns() {
+                group_bytes += column.to_data().get_slice_memory_size().map_err(arrow)?;
+            }
+            if group_bytes >= COLUMNAR_GROUP_BYTES {
                 writer.flush().map_err(storage)?;
+                group_bytes = 0;
             }
         }
         let written = writer.into_inner().map_err(storage)?;
@@ -242,7 +247,7 @@ fn properties() -> WriterProperties {
     let key = || column_name(None).into();
     WriterProperties::builder()
         .set_compression(Compression::LZ4_RAW)
-        .set_max_row_group_row_count(Some(COLUMNAR_GROUP_ROWS))
+        .set_max_row_group_row_count(None)
         .set_column_compression(key(), Compression::UNCOMPRESSED)
         .set_column_dictionary_enabled(key(), false)
         .set_column_statistics_enabled(key(), EnabledStatistics::None)

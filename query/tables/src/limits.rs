@@ -117,11 +117,9 @@ pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
 /// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 
-/// Rows of a row group of a Parquet file, which is the unit that a scan skips or assigns to a thread.
-pub const COLUMNAR_GROUP_ROWS: usize = 262_144;
-
-/// Bytes after which a row group ends. The writer holds it in memory.
-pub const COLUMNAR_GROUP_BYTES: usize = 64 << 20;
+/// Decoded bytes after which a row group of a Parquet file ends. The writer and each thread of a scan hold a group in memory.
+/// A file can have 32,767 groups, or about 256 GiB.
+pub const COLUMNAR_GROUP_BYTES: usize = 8 << 20;
 
 /// The memory limit of a query, divided by the size of a database's block cache. The default limit gives 128 MiB.
 pub const BLOCK_CACHE_DIVISOR: u64 = 8;
