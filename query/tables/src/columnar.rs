@@ -67,6 +67,40 @@ pub(crate) struct MaskedFile {
     changed: Arc<HashSet<Box<[u8]>>>,
 }
 
+/// A Bloom filter with one hash, over the last eight bytes of keys. It spares most rows of a scan the lookup in a hash set.
+struct KeyFilter {
+    words: Vec<u64>,
+    /// The shift that reduces a hash to the number of a bit.
+    shift: u32,
+}
+
+impl KeyFilter {
+    fn new(keys: &HashSet<Box<[u8]>>) -> Self {
+        let words = vec![0; keys.len().next_power_of_two()];
+        let mut filter = Self { shift: 58 - words.len().ilog2(), words };
+        for key in keys {
+            let (word, bit) = filter.position(key);
+            filter.words[word] |= bit;
+        }
+        filter
+    }
+
+    #[inline]
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let (word, bit) = self.position(key);
+        self.words[word] & bit != 0
+    }
+
+    #[inline]
+    fn position(&self, key: &[u8]) -> (usize, u64) {
+        let short = || key.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
+        let end = key.last_chunk().copied().map_or_else(short, u64::from_be_bytes);
+        // Fibonacci hashing: the factor is 2^64 divided by the golden ratio.
+        let number = end.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> self.shift;
+        (usize::try_from(number / 64).unwrap_or(0), 1 << (number % 64))
+    }
+}
+
 impl Drop for ColumnarFile {
     fn drop(&mut self) {
         if *self.is_obsolete.get_mut() {
@@ -299,10 +333,11 @@ impl MaskedFile {
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);
         if !self.changed.is_empty() {
             let changed = Arc::clone(&self.changed);
+            let filter = KeyFilter::new(&changed);
             let is_current = move |arguments: &[ColumnarValue]| {
                 let keys = ColumnarValue::values_to_arrays(arguments)?;
                 let mask = BooleanArray::from_unary(keys[0].as_binary::<i32>(), |key| {
-                    !changed.contains(key)
+                    !(filter.may_contain(key) && changed.contains(key))
                 });
                 Ok(ColumnarValue::Array(Arc::new(mask)))
             };
