@@ -111,6 +111,27 @@ fn keys_and_indexes_are_added_to_loaded_tables() {
 }
 
 #[test]
+fn a_primary_key_that_is_added_after_a_large_load_notices_every_exception() {
+    let shop = Shop::new("");
+    let load = |id: &str| {
+        format!(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (id INT, text TEXT); \
+                 INSERT INTO t SELECT {id}, repeat('x', 1000) FROM generate_series(1, 8000)"
+        )
+    };
+    let (add, change) = ("ALTER TABLE t ADD PRIMARY KEY (id)", "UPDATE t SET id = 5 WHERE id = 6");
+    let ascending = load("value");
+    for sql in [
+        format!("{}; {add}", load("CASE value WHEN 8000 THEN 5 ELSE value END")),
+        format!("{ascending}; {change}; {add}"),
+        format!("{ascending}; BEGIN; {change}; {add}"),
+    ] {
+        assert!(shop.run(&sql).unwrap_err().contains("(id)=(5)"), "{sql}");
+    }
+    shop.check(&format!("{add}; SELECT id FROM t WHERE id = 6"), "id\n6\n");
+}
+
+#[test]
 fn a_load_that_is_killed_is_never_partly_visible() {
     let mut shop = Shop::new(SCHEMA);
     let start = |shop: &Shop| {

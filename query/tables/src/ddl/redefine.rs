@@ -67,7 +67,14 @@ impl Ddl<'_> {
     /// Returns whether every row is stored under the values of these columns. That is so if a table without a primary key was
     /// loaded with the values 1, 2, 3 and so on, which equal its row ids.
     fn has_keys_of(&self, table: &Arc<Table>, slots: &[usize]) -> Result<bool> {
-        let mut cells = Vec::new();
+        let (id, mut cells) = (table.primary().id, Vec::new());
+        if let [slot] = slots
+            && !self.transaction.has_changed(id)
+            && self.transaction.snapshot.is_key_column(id, *slot)?
+        {
+            Access::all(table).guard(self.transaction);
+            return Ok(true);
+        }
         for entry in Access::all(table).read(self.transaction, table, Isolation::Serializable) {
             let (key, row) = entry?;
             cells.clear();

@@ -2,6 +2,9 @@
 //!
 //! The changes, their undo entries and the store's progress become visible atomically. Keys above the highest existing key of
 //! a table or index need no reads, and share one undo entry.
+//!
+//! A load into an empty table also records a *key column*, if one column equals the key in every row. `ADD PRIMARY KEY` on that
+//! column then needs no scan.
 
 use std::sync::Arc;
 
@@ -11,7 +14,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::run::{self, RunWriter, SpillFile};
 use super::store::{Progress, Snapshot, undo_key};
 use super::tree::TreeVersion;
-use crate::cell::{Bytes, StorageId};
+use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, storage};
 use crate::limits::{RUN_BLOCK_BYTES, STAGED_BYTES_MAX};
 
@@ -67,6 +70,7 @@ pub(super) fn ingest(
     // The undo entries sort after all changes, so they wait in a run.
     let mut undo = UndoWriter::new(RunWriter::new(&SpillFile::create(&version.tree)?));
     let (mut current, mut highest, mut is_above) = (None, Bytes::empty(), false);
+    let mut key_columns = Vec::<KeyColumn>::new();
     version.tree.ingest(|put| {
         for block in blocks {
             for (key, value) in run::entries(&block?) {
@@ -74,7 +78,17 @@ pub(super) fn ingest(
                 if current.replace(id) != Some(id) {
                     undo.flush()?;
                     (highest, is_above) = (version.key_bound(id)?, false);
+                    let is_empty = highest.len() == StorageId::BYTES;
+                    let slot = cell::cells(value).position(|it| *it == key[StorageId::BYTES..]);
+                    key_columns.extend(slot.filter(|_| is_empty).map(|slot| KeyColumn {
+                        id,
+                        slot,
+                        offset,
+                    }));
                 }
+                key_columns.pop_if(|it| {
+                    it.id == id && *cell::cell(value, it.slot) != key[StorageId::BYTES..]
+                });
                 if !is_above {
                     is_above = *key > *highest;
                     if is_above {
@@ -92,8 +106,36 @@ pub(super) fn ingest(
             run::entries(&block?).try_for_each(|(key, value)| put(key, value))?;
         }
         let Some(progress) = progress() else { return Ok(false) };
-        put(&StorageId::PROGRESS.key(), &progress.encode()).map(|()| true)
+        put(&StorageId::PROGRESS.key(), &progress.encode())?;
+        for KeyColumn { id, slot, offset } in key_columns {
+            put(&key_column_key(id, slot), &offset.to_be_bytes())?;
+        }
+        Ok(true)
     })
+}
+
+/// A column that equals the key in all rows that were loaded into an empty table.
+struct KeyColumn {
+    id: StorageId,
+    slot: usize,
+    /// The offset of the load's undo entry.
+    offset: u64,
+}
+
+/// Returns the local key that records a [`KeyColumn`]. It sorts after the progress.
+fn key_column_key(id: StorageId, slot: usize) -> Vec<u8> {
+    let mut key = StorageId::PROGRESS.key();
+    id.push(&mut key);
+    cell::at(key, slot as u64)
+}
+
+impl Snapshot {
+    /// Returns whether a column is known to equal the key in every row of a table.
+    pub(crate) fn is_key_column(&self, id: StorageId, slot: usize) -> Result<bool> {
+        let Some(offset) = self.get(&key_column_key(id, slot))? else { return Ok(false) };
+        let offset = cell::position(&offset);
+        Ok(offset >= self.horizon && self.undo(id, offset + 1).next().is_none())
+    }
 }
 
 /// Groups previous values into undo entries.
