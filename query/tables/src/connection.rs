@@ -19,9 +19,11 @@ use crate::catalog::Catalog;
 use crate::databases::{DEFAULT_DATABASE, Databases, OpenDatabase, log_name, unknown_database};
 use crate::error::{Result, arrow, fail};
 use crate::execution::Outcome;
+use crate::shared_read::Arrival;
 use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 use control::{Modes, OpenTransaction};
+pub use run_point::PointRequest;
 pub use write::CopyInput;
 
 /// The kind of client, which determines the meaning of names and statements that are not those of a database.
@@ -199,6 +201,11 @@ impl Connection {
     /// Returns the state of the open transaction, and takes its snapshot if it has none. Outside a transaction, returns a new
     /// snapshot.
     async fn view(&self, state: &mut State) -> Result<Option<View>> {
+        self.view_after(state, Arrival::now()).await
+    }
+
+    /// Returns a state like [`Self::view`], for a statement that has arrived earlier.
+    async fn view_after(&self, state: &mut State, arrival: Arrival) -> Result<Option<View>> {
         if let Some(view) = state.open.as_ref().map(OpenTransaction::usable).transpose()?.flatten()
         {
             return Ok(Some(view.clone()));
@@ -206,7 +213,7 @@ impl Connection {
         let (isolation, mut may_reopen) = (state.modes().isolation, true);
         loop {
             let Some(database) = self.database(state).await? else { return Ok(None) };
-            match database.storage.begin(isolation).await {
+            match database.storage.begin_after(arrival, isolation).await {
                 Err(failure)
                     if self.databases.close_if_gone(&database, &failure)
                         && std::mem::take(&mut may_reopen) => {}

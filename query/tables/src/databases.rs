@@ -23,6 +23,7 @@ use crate::error::{Result, fail};
 use crate::expression::Planner;
 use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
 use crate::point::PlanCache;
+use crate::shared_read::SharedRead;
 use crate::storage::{Database, StoreOptions};
 
 /// The database that a query server uses unless a client names another. The first `CREATE TABLE` creates it.
@@ -52,6 +53,8 @@ pub(crate) struct OpenDatabase {
     pub(crate) storage: Database,
     pub(crate) columnar: Columnar,
     pub(crate) plans: PlanCache,
+    /// Groups point reads, so that they share their requests to the log server.
+    pub(crate) prefetches: SharedRead,
     /// Commits share this lock. A statement that keeps failing with conflicts holds it alone while it runs.
     pub(crate) gate: Arc<RwLock<()>>,
     /// The position in the outbox before which all events have been relayed.
@@ -142,6 +145,12 @@ impl Databases {
         self.settings.cache.clone().unwrap_or_else(temporary).join("databases")
     }
 
+    /// Returns whether this process has any database open.
+    #[must_use]
+    pub fn has_open(&self) -> bool {
+        self.open.read(|open| !open.is_empty())
+    }
+
     pub(crate) fn opened(&self, name: &str) -> Option<Arc<OpenDatabase>> {
         self.open.read(|open| open.get(name).cloned())
     }
@@ -178,8 +187,16 @@ impl Databases {
         let folder = &storage.follower.folder;
         let columnar = Columnar::open((!folder.is_encrypted).then(|| folder.path.join("columns")));
         let (plans, gate, relayed) = Default::default();
-        let database =
-            Arc::new(OpenDatabase { name: name.clone(), storage, columnar, plans, gate, relayed });
+        let prefetches = SharedRead::gathering();
+        let database = Arc::new(OpenDatabase {
+            name: name.clone(),
+            storage,
+            columnar,
+            plans,
+            prefetches,
+            gate,
+            relayed,
+        });
         self.open.change(|open| drop(open.insert(name, Arc::clone(&database))));
         Ok(Some(database))
     }

@@ -43,12 +43,12 @@ mod writer;
 
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TYPE_KEY, parse_bytea};
-pub use connection::{Connection, CopyInput, Interface};
+pub use connection::{Connection, CopyInput, Interface, PointRequest};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;
 pub use execution::Outcome;
 pub use point::Shape;
-pub use shared_read::SharedRead;
+pub use shared_read::{Arrival, SharedRead};
 pub use statement::{Command, Statement, controls_transaction, parse};
 pub use storage::Isolation;

@@ -77,6 +77,9 @@ pub const PENDING_REFERENCES_MAX: usize = 4_000_000;
 /// Rows that a point statement reads on the connection's thread, in about a millisecond.
 pub const POINT_ROWS_MAX: usize = 1024;
 
+/// Times that a point read yields under load before it sends its requests. With 16 clients, more do not raise the rate.
+pub const GATHER_YIELDS: u32 = 16;
+
 /// Key ranges of one index scan, such as the elements of an `IN` list.
 pub const SCAN_RANGES_MAX: usize = 65_536;
 

@@ -26,7 +26,7 @@ use pyralog_engine::failure::refused;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::session::{ServerAccount, rights};
 use pyralog_engine::settings::Settings;
-use pyralog_tables::SharedRead;
+use pyralog_tables::{Arrival, SharedRead};
 use tokio::runtime::Handle;
 
 type Key = [u8; blake3::OUT_LEN];
@@ -42,7 +42,8 @@ pub(crate) struct Login {
     pub(crate) client: Client,
     /// Empty if the log server had no accounts.
     account: String,
-    rights: SharedRead<Option<Arc<Rights>>>,
+    rights: SharedCell<Option<Arc<Rights>>>,
+    reads: SharedRead,
     pub(crate) catalog: Catalog,
 }
 
@@ -73,7 +74,8 @@ impl Login {
         Arc::new(Self {
             client,
             account,
-            rights: SharedRead::default(),
+            rights: SharedCell::default(),
+            reads: SharedRead::default(),
             catalog: Catalog::default(),
         })
     }
@@ -83,16 +85,21 @@ impl Login {
     /// # Errors
     /// Fails if the login has ended, or if the log server is unavailable.
     pub(crate) async fn rights(&self) -> Result<Arc<Rights>, Failure> {
-        let read = async |known: &mut Option<_>| {
-            rights(&self.client).await.map(|it| *known = Some(Arc::new(it)))
+        self.rights_after(Arrival::now()).await
+    }
+
+    /// Returns rights that include every change before `arrival`.
+    ///
+    /// # Errors
+    /// As [`Login::rights`].
+    pub(crate) async fn rights_after(&self, arrival: Arrival) -> Result<Arc<Rights>, Failure> {
+        let read = || async {
+            let current = Arc::new(rights(&self.client).await?);
+            self.rights.change(|known| *known = Some(current));
+            Ok(())
         };
-        let rights = self
-            .rights
-            .current(read)
-            .await
-            .map_err(refused)?
-            .clone()
-            .expect("a read has succeeded");
+        self.reads.update(arrival, read).await.map_err(refused)?;
+        let rights = self.rights.read(Clone::clone).expect("a read has succeeded");
         // The first account was created or the last one was removed, so the client's connections have different identities.
         if rights.account != self.account {
             let text = "the accounts have changed: log in again";

@@ -10,6 +10,7 @@ use axum::response::Response;
 use pyralog_client::{Client, ErrorCode, ErrorReply, Grant, Permission, Rights, Scope};
 use pyralog_http::credentials;
 use pyralog_http::tls::Peer;
+use pyralog_tables::Arrival;
 use tokio::time::sleep;
 
 use super::system::System;
@@ -81,7 +82,15 @@ impl User {
     /// # Errors
     /// As [`User::admit`].
     pub(super) async fn again(&self) -> Result<Self, Failure> {
-        Self { rights: self.login.rights().await?, ..self.clone() }.checked()
+        self.again_after(Arrival::now()).await
+    }
+
+    /// Returns this user with rights that include every change before `arrival`.
+    ///
+    /// # Errors
+    /// As [`User::admit`].
+    pub(super) async fn again_after(&self, arrival: Arrival) -> Result<Self, Failure> {
+        Self { rights: self.login.rights_after(arrival).await?, ..self.clone() }.checked()
     }
 
     /// Resolves when the login has ended or has lost a permission. A long-running query must then stop, because the log server

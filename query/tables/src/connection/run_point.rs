@@ -14,8 +14,23 @@ use crate::error::Result;
 use crate::execution::{Execution, Outcome};
 use crate::expression::{Inputs, Planner};
 use crate::point::{PointPlan, Shape};
+use crate::shared_read::Arrival;
 use crate::storage::Isolation;
 use crate::writer::Writer;
+
+/// A statement that may be a point statement.
+pub struct PointRequest<'a> {
+    /// The statement.
+    pub shape: &'a Shape,
+    /// The values of its own parameters.
+    pub parameters: &'a [ScalarValue],
+    /// The time zone of the connection.
+    pub time_zone: &'a Arc<str>,
+    /// The rights of the user.
+    pub rights: &'a Rights,
+    /// A point after the statement was received. It sees the commits that were acknowledged before.
+    pub arrival: Arrival,
+}
 
 /// A point statement with the values of all its parameters.
 struct PointCall<'a> {
@@ -68,17 +83,29 @@ impl Connection {
         Some(fields)
     }
 
+    /// Requests the snapshot for a point read at the same time as `rights`, so that the read waits for one round trip. Concurrent
+    /// reads share both requests. The caller must still obtain both results, which then usually needs no request.
+    pub async fn prefetch<F: Future>(
+        &self,
+        shape: &Shape,
+        arrival: Arrival,
+        rights: impl FnOnce() -> F,
+    ) {
+        let state = self.state.lock().await;
+        let has_snapshot = state.open.as_ref().is_some_and(|open| open.view.is_some());
+        let name = state.database.as_ref().filter(|_| !has_snapshot && !shape.is_change());
+        let Some(database) = name.and_then(|name| self.databases.opened(name)) else { return };
+        let both =
+            || async { tokio::join!(rights(), database.storage.follower.snapshot()).1.map(drop) };
+        database.prefetches.update(arrival, both).await.ok(); // The statement repeats a failed request.
+    }
+
     /// Runs a statement on the calling task. Returns `None`, without any effect, if it needs the engine.
     ///
     /// # Errors
     /// Fails like [`Connection::run`].
-    pub async fn run_point(
-        &self,
-        shape: &Shape,
-        parameters: &[ScalarValue],
-        time_zone: &Arc<str>,
-        rights: &Rights,
-    ) -> Result<Option<Outcome>> {
+    pub async fn run_point(&self, request: PointRequest<'_>) -> Result<Option<Outcome>> {
+        let PointRequest { shape, parameters, time_zone, rights, arrival } = request;
         let state = &mut *self.state.lock().await;
         if self.known_table(state, &shape.table).is_none() {
             return Ok(None);
@@ -90,7 +117,7 @@ impl Connection {
             rights,
         };
         if !shape.is_change() {
-            let Some(view) = self.view(state).await? else { return Ok(None) };
+            let Some(view) = self.view_after(state, arrival).await? else { return Ok(None) };
             return call.select(&view, state);
         }
         let mut attempts = Attempts::new(self, state);

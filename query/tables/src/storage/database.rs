@@ -20,7 +20,7 @@ use super::tree::Cipher;
 use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, conflict, fail, is_conflict, storage};
 use crate::limits::{APPEND_BYTES_MAX, SEQUENCE_BLOCK_MAX, WAITING_COMMITS_MAX};
-use crate::shared_read::SharedRead;
+use crate::shared_read::{Arrival, SharedRead};
 
 /// A database that this process has open.
 pub(crate) struct Database {
@@ -36,7 +36,8 @@ pub(crate) struct Follower {
     pub(crate) log: String,
     pub(crate) folder: Arc<StoreFolder>,
     pub(super) transport: StateLog,
-    pub(super) store: SharedRead<Store>,
+    pub(super) store: Mutex<Store>,
+    reads: SharedRead,
     latest: SharedCell<Option<Arc<Snapshot>>>,
     pub(super) strays: Strays,
     /// The transactions of this process that are being committed, by number.
@@ -47,13 +48,21 @@ impl Follower {
     /// Returns a snapshot that includes every commit that was acknowledged before the call. Concurrent calls share a read of
     /// the log.
     pub(crate) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
-        let read = async |store: &mut Store| loop {
-            match Box::pin(self.catch_up(store)).await? {
-                Some(end) => return self.publish(store, end),
-                None => store.reset()?,
+        self.snapshot_after(Arrival::now()).await
+    }
+
+    /// Returns a snapshot that includes every commit that was acknowledged before `arrival`.
+    async fn snapshot_after(&self, arrival: Arrival) -> Result<Arc<Snapshot>> {
+        let read = || async {
+            let store = &mut *self.store.lock().await;
+            loop {
+                match self.catch_up(store).await? {
+                    Some(end) => return self.publish(store, end),
+                    None => store.reset()?,
+                }
             }
         };
-        self.store.current(read).await.map(|_| self.latest())
+        self.reads.update(arrival, read).await.map(|()| self.latest())
     }
 
     /// Applies the records that this process has appended at `first`, which saves reading them back.
@@ -162,7 +171,8 @@ impl Database {
             log,
             folder: Arc::clone(&store.folder),
             transport,
-            store: SharedRead::new(store),
+            store: Mutex::new(store),
+            reads: SharedRead::default(),
             latest: SharedCell::default(),
             strays: Strays::default(),
             committing: watch::Sender::default(),
@@ -182,7 +192,16 @@ impl Database {
 
     /// Begins a transaction that sees every acknowledged commit.
     pub(crate) async fn begin(&self, isolation: Isolation) -> Result<Transaction> {
-        let snapshot = self.follower.snapshot().await?;
+        self.begin_after(Arrival::now(), isolation).await
+    }
+
+    /// Begins a transaction that sees every commit that was acknowledged before `arrival`.
+    pub(crate) async fn begin_after(
+        &self,
+        arrival: Arrival,
+        isolation: Isolation,
+    ) -> Result<Transaction> {
+        let snapshot = self.follower.snapshot_after(arrival).await?;
         Ok(Transaction::new(snapshot, isolation, self.follower.client.now().get()))
     }
 

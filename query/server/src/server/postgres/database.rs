@@ -5,7 +5,9 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
-use pyralog_tables::{Command as DatabaseCommand, CopyFrom, CopyInput, Shape, Statement};
+use pyralog_tables::{
+    Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, PointRequest, Shape, Statement,
+};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::time::Instant;
 
@@ -139,11 +141,11 @@ impl Connection {
 
     /// Fetches the user's rights, unless the open transaction has done so recently. Like a running query, a transaction
     /// notices a revocation within [`RIGHTS_PAUSE`].
-    async fn check_rights(&mut self) -> Result<(), Failure> {
+    async fn check_rights(&mut self, arrival: Arrival) -> Result<(), Failure> {
         let is_recent = |checked: Instant| checked.elapsed() < RIGHTS_PAUSE;
         if self.transaction.is_none() || !self.rights_checked.is_some_and(is_recent) {
             let now = Instant::now();
-            (self.user, self.rights_checked) = (self.user.again().await?, Some(now));
+            (self.user, self.rights_checked) = (self.user.again_after(arrival).await?, Some(now));
         }
         Ok(())
     }
@@ -164,7 +166,7 @@ impl Connection {
         if !self.is_point(&point).await {
             return Ok(None);
         }
-        self.check_rights().await?;
+        self.check_rights(Arrival::now()).await?;
         let time_zone = self.session.variables.read(Variables::time_zone);
         let known = types.iter().map(|&oid| {
             if oid == oid::UNSPECIFIED { DataType::Null } else { arrow_type(oid, &time_zone) }
@@ -196,10 +198,17 @@ impl Connection {
         if !self.is_point(point).await {
             return Ok(None);
         }
-        self.check_rights().await?;
+        let (arrival, user) = (Arrival::now(), &self.user);
+        self.tables().prefetch(&point.shape, arrival, || user.again()).await;
+        self.check_rights(arrival).await?;
         let forms = self.forms(codes.to_vec(), &point.columns);
-        let run =
-            self.tables().run_point(&point.shape, values, &forms.time_zone, &self.user.rights);
+        let run = self.tables().run_point(PointRequest {
+            shape: &point.shape,
+            parameters: values,
+            time_zone: &forms.time_zone,
+            rights: &self.user.rights,
+            arrival,
+        });
         let Some(outcome) = Box::pin(run).await? else { return Ok(None) };
         let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms });
         let rows_max = self.user.shared.settings.rows;

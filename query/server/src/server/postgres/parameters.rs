@@ -68,6 +68,9 @@ impl Decoder<'_> {
     fn text(self, text: &str, data_type: &DataType) -> Option<ScalarValue> {
         let trimmed = text.trim();
         let text = match self.oid {
+            // Arrow's cast would build two arrays for each value.
+            oid::INT4 => return trimmed.parse::<i32>().ok().map(Into::into),
+            oid::INT8 => return trimmed.parse::<i64>().ok().map(Into::into),
             oid::NUMERIC => return decimal(trimmed),
             oid::BYTEA => {
                 return pyralog_tables::parse_bytea(text).map(|it| ScalarValue::Binary(Some(it)));
