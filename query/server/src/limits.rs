@@ -90,8 +90,12 @@ pub const PRODUCERS_MAX: usize = 64;
 /// The shortest interval between two metrics reports.
 pub const METRICS_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// Queries that wait in the queue for a running query to end.
+/// Analytical queries that wait in the queue for a running query to end.
 pub const WAITING_MAX: usize = 64;
+
+/// The time after which a short read without output starts again as an analytical query. A join of small tables can take
+/// hours, whereas a short statement takes milliseconds even on a busy host.
+pub const SHORT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The default number of concurrent queries. The memory limit applies to each of them.
 pub const QUERIES_DEFAULT: usize = 4;

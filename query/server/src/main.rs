@@ -18,7 +18,7 @@ use pyralog_engine::bridge::on_terminate;
 use pyralog_engine::limits::STACK_BYTES;
 use pyralog_engine::remove_encrypted_files;
 use pyralog_query::output::{Format, Printer, plain};
-use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, prql};
+use pyralog_query::{Bridge, Failure, Listening, Runtimes, Session, Settings, Status, prql};
 use pyralog_tables::{Statement, parse};
 use terminal_size::{Width, terminal_size_of};
 
@@ -95,12 +95,15 @@ fn lower_priority() {
 /// Serves queries and the console until Ctrl-C or SIGTERM.
 fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
     let server = args.http.settings()?;
-    let mut connections = tokio::runtime::Builder::new_multi_thread();
-    connections.worker_threads(settings.threads).thread_stack_size(STACK_BYTES);
-    let connections =
-        connections.thread_name("connection").enable_all().build().map_err(no_threads)?;
+    let runtime = |name: &str| {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(settings.threads).thread_stack_size(STACK_BYTES);
+        builder.thread_name(name).enable_all().build().map_err(no_threads)
+    };
+    let (connections, short) = (runtime("connection")?, runtime("short")?);
     lower_priority();
     let (bridge, is_json) = (bridge(&settings)?, args.json);
+    let runtimes = Runtimes { analytical: bridge.handle(), short: short.handle().clone() };
     let (certificate, name) = (server.certificates.current(), server.names.first().cloned());
     let listening = move |Listening { console, postgres }: Listening| {
         let scheme =
@@ -118,12 +121,12 @@ fn serve(args: &Args, settings: Settings) -> Result<(), Failure> {
             }
         }
     };
-    let serving =
-        connections.spawn(pyralog_query::serve(settings, server, bridge.handle(), listening));
+    let serving = connections.spawn(pyralog_query::serve(settings, server, runtimes, listening));
     let ended = bridge.run_last(async {
         serving.await.map_err(|error| Failure::new(Status::Failure, error.to_string()))?
     });
     connections.shutdown_background();
+    short.shutdown_background();
     match ended {
         Err(failure) if failure.status() == Status::Interrupted => Ok(()),
         ended => ended,

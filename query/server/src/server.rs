@@ -119,6 +119,15 @@ impl ServerSettings {
     }
 }
 
+/// The runtimes for statements that need a query plan. Their tasks can occupy a thread for long, so connections do not share them.
+#[derive(Clone, Debug)]
+pub struct Runtimes {
+    /// Runs analytical queries and background work, at low priority.
+    pub analytical: Handle,
+    /// Runs short statements on tables, at normal priority.
+    pub short: Handle,
+}
+
 /// The state that requests share.
 struct Shared {
     settings: Settings,
@@ -131,8 +140,7 @@ struct Shared {
     cache: QueryCache,
     databases: Arc<Databases>,
     queue: Queue,
-    /// The runtime for planned queries, which has a low priority.
-    queries: Handle,
+    runtimes: Runtimes,
     /// Limits the number of WebSocket connections.
     sockets: Arc<Semaphore>,
 }
@@ -183,14 +191,14 @@ pub struct Listening {
 }
 
 /// Opens the listeners, reports their addresses to `listening`, and serves requests until the future is dropped.
-/// Connections, point statements and commits run on the current runtime. Planned queries and background work run on `queries`.
+/// Connections, point statements and commits run on the current runtime.
 ///
 /// # Errors
 /// Fails if an address cannot be bound, or if it is reachable from other hosts without TLS.
 pub async fn serve(
     settings: Settings,
     server: ServerSettings,
-    queries: Handle,
+    runtimes: Runtimes,
     listening: impl FnOnce(Listening),
 ) -> Result<(), Failure> {
     let (listener, console) = match server.listen {
@@ -208,7 +216,7 @@ pub async fn serve(
     let settings = Settings { files: false, ..settings };
     let logins = Logins::new(settings.clone(), server.trust)?;
     let databases = Databases::new(settings.clone(), Arc::clone(&logins) as _, Handle::current());
-    queries.spawn(Arc::clone(&databases).maintain(|name, failure| {
+    runtimes.analytical.spawn(Arc::clone(&databases).maintain(|name, failure| {
         eprintln!("warning: cannot maintain the database {name}: {failure}");
     }));
     let shared = Arc::new(Shared {
@@ -220,12 +228,12 @@ pub async fn serve(
         bytes: server.bytes,
         certificates: server.certificates.clone(),
         postgres_scram: server.postgres_scram,
-        queries: queries.clone(),
+        runtimes,
         queue: Queue::new(server.queries),
         sockets: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
     });
     let refreshed = Arc::clone(&shared);
-    queries.spawn(async {
+    shared.runtimes.analytical.spawn(async {
         spawn_blocking(move || Handle::current().block_on(refresh(&refreshed)));
     });
     if let Some((listener, _)) = postgres {

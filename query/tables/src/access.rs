@@ -8,7 +8,7 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::DataType;
 
 use crate::catalog::Table;
-use crate::cell::{self, AFTER, KeyRange};
+use crate::cell::{self, AFTER, Bytes, KeyRange};
 use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, storage};
 use crate::limits::SCAN_RANGES_MAX;
@@ -171,16 +171,28 @@ impl Access {
         }
     }
 
-    /// Returns the key and the encoding of each row, without recording the read.
-    pub(crate) fn peek(&self, transaction: &Transaction, table: &Arc<Table>) -> Entries {
+    /// Returns whether the access has more than `count` entries. It does not record the read.
+    pub(crate) fn exceeds(&self, transaction: &Transaction, count: u64) -> bool {
+        self.entries(transaction).nth(usize::try_from(count).unwrap_or(usize::MAX)).is_some()
+    }
+
+    fn entries(
+        &self,
+        transaction: &Transaction,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes)>> + use<> {
         let (view, are_keys) = (transaction.clone(), self.are_keys);
-        let entries = self.ranges.clone().into_iter().flat_map(move |range| -> Entries {
+        self.ranges.clone().into_iter().flat_map(move |range| -> Entries {
             if !are_keys {
                 return view.peek_range(range);
             }
             let entry = view.peek(&range.start).map(|value| Some((range.start.into(), value?)));
             Box::new(entry.transpose().into_iter())
-        });
+        })
+    }
+
+    /// Returns the key and the encoding of each row, without recording the read.
+    pub(crate) fn peek(&self, transaction: &Transaction, table: &Arc<Table>) -> Entries {
+        let entries = self.entries(transaction);
         let rows: Entries = if self.index == 0 {
             Box::new(entries)
         } else {

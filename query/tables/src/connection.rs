@@ -5,6 +5,7 @@ mod control;
 mod read;
 mod run_point;
 mod schema;
+mod short;
 mod write;
 
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 use control::{Modes, OpenTransaction};
 pub use run_point::PointRequest;
+pub(crate) use short::not_short;
+pub use short::{ShortMode, is_not_short};
 pub use write::CopyInput;
 
 /// The kind of client, which determines the meaning of names and statements that are not those of a database.

@@ -43,7 +43,7 @@ mod writer;
 
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TYPE_KEY, parse_bytea};
-pub use connection::{Connection, CopyInput, Interface, PointRequest};
+pub use connection::{Connection, CopyInput, Interface, PointRequest, ShortMode, is_not_short};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;

@@ -80,6 +80,9 @@ pub const POINT_ROWS_MAX: usize = 1024;
 /// Times that a point read yields under load before it sends its requests. With 16 clients, more do not raise the rate.
 pub const GATHER_YIELDS: u32 = 16;
 
+/// Rows of each scan of a short statement. Reading them takes a few milliseconds.
+pub const SHORT_ROWS_MAX: u64 = 10_000;
+
 /// Key ranges of one index scan, such as the elements of an `IN` list.
 pub const SCAN_RANGES_MAX: usize = 65_536;
 
@@ -193,5 +196,6 @@ pub const MIGRATION_STEPS_MAX: usize = 100;
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
+const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

@@ -8,25 +8,30 @@ use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, Like, Operator, TableProviderFilterPushDown, TableType,
 };
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
+};
+use datafusion::prelude::SessionConfig;
 use pyralog_engine::error::external;
 
 use crate::access::{Access, Bound, Bounds, equal_cell};
 use crate::catalog::Table;
 use crate::cell::{self, AFTER, Bytes};
 use crate::column_type::ColumnType;
+use crate::connection::{ShortMode, not_short};
 use crate::databases::OpenDatabase;
 use crate::error::{Result, arrow};
 use crate::expression::Planner;
-use crate::limits::COLUMNAR_ROWS_MIN;
+use crate::limits::{COLUMNAR_ROWS_MIN, SHORT_ROWS_MAX};
 use crate::rows;
 use crate::storage::{Entries, Isolation, Transaction};
 
@@ -55,6 +60,13 @@ pub(crate) struct ScanOutput {
 struct RowStream {
     output: ScanOutput,
     rows: Box<dyn Fn() -> Entries + Send + Sync>,
+}
+
+/// The plan of a [`RowStream`].
+#[derive(Debug)]
+struct RowsExec {
+    label: String,
+    inner: StreamingTableExec,
 }
 
 impl fmt::Debug for TableScan {
@@ -88,7 +100,7 @@ impl TableProvider for TableScan {
 
     async fn scan(
         &self,
-        _: &dyn Session,
+        session: &dyn Session,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
         _: Option<usize>,
@@ -98,7 +110,7 @@ impl TableProvider for TableScan {
             let slots = indexes.iter().map(|index| output.slots[*index]).collect();
             output = ScanOutput { slots, schema: Arc::new(output.schema.project(indexes)?) };
         }
-        self.plan(&output, filters).map_err(external)
+        self.plan(&output, filters, session.config()).map_err(external)
     }
 }
 
@@ -117,7 +129,12 @@ impl TableScan {
         ScanOutput { schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), slots }
     }
 
-    fn plan(&self, output: &ScanOutput, filters: &[Expr]) -> Result<Arc<dyn ExecutionPlan>> {
+    fn plan(
+        &self,
+        output: &ScanOutput,
+        filters: &[Expr],
+        config: &SessionConfig,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
         let Self { database, transaction, table, .. } = self;
         let mut bounds = Bounds::default();
         for (slot, bound) in
@@ -126,10 +143,15 @@ impl TableScan {
             bounds.narrow(slot, bound);
         }
         let access = bounds.access(table);
-        let rows_min = usize::try_from(COLUMNAR_ROWS_MIN).unwrap_or(usize::MAX);
-        let is_wide = |access: &Access| access.peek(transaction, table).nth(rows_min).is_some();
-        if database.columnar.has_file(table.primary().id)
-            && access.as_ref().is_none_or(is_wide)
+        let mode = config.get_extension::<ShortMode>().map(|it| *it);
+        let (is_whole, label) = (access.is_none(), self.label(access.as_ref()));
+        let access = access.unwrap_or_else(|| Access::all(table));
+        if mode == Some(ShortMode::Execute) && access.exceeds(transaction, SHORT_ROWS_MAX) {
+            return Err(not_short());
+        }
+        if mode.is_none()
+            && database.columnar.has_file(table.primary().id)
+            && (is_whole || access.exceeds(transaction, COLUMNAR_ROWS_MIN))
             && let Some(file) = database.columnar.find(self)?
         {
             if transaction.isolation == Isolation::Serializable {
@@ -137,7 +159,8 @@ impl TableScan {
             }
             let (stored, view) = (file.scan(output)?, transaction.clone());
             // The stream owns the file, which therefore outlives the plan.
-            let changed = output.stream(move || {
+            let label = format!("ChangedRowsExec: table={}", table.name);
+            let changed = output.stream(label, 1, move || {
                 let (view, keys) = (view.clone(), file.changed_keys());
                 Box::new(keys.into_iter().filter_map(move |key| {
                     view.peek(&key).map(|row| Some((key, row?))).transpose()
@@ -145,9 +168,11 @@ impl TableScan {
             })?;
             return Ok(UnionExec::try_new(vec![stored, changed])?);
         }
-        let (scan, is_whole) = (self.clone(), access.is_none());
-        let access = access.unwrap_or_else(|| Access::all(table));
-        output.stream(move || {
+        let scan = self.clone();
+        // For fewer partitions than threads, the optimizer adds a repartitioning step. That buffers thousands of rows for each
+        // thread, however wide they are, and saves little because reading the tree takes most of the time.
+        let partitions = if is_whole && mode.is_none() { config.target_partitions() } else { 1 };
+        output.stream(label, partitions, move || {
             let (scan, rows) = (
                 scan.clone(),
                 access.read(&scan.transaction, &scan.table, scan.transaction.isolation),
@@ -159,6 +184,17 @@ impl TableScan {
                 row
             }))
         })
+    }
+
+    /// Returns the line of `EXPLAIN` for an access, or for a scan of the whole table.
+    fn label(&self, access: Option<&Access>) -> String {
+        let table = &self.table;
+        let Some(index) = access.map(|it| &table.indexes[it.index]) else {
+            return format!("TableScanExec: table={}", table.name);
+        };
+        let columns: Vec<_> = index.slots.iter().map(|slot| table.label(*slot)).collect();
+        let name = index.name.as_deref().unwrap_or("internal");
+        format!("IndexScanExec: table={}, index={name} ({})", table.name, columns.join(", "))
     }
 
     /// Returns the bound that a condition puts on a column or an indexed expression.
@@ -259,19 +295,23 @@ impl TableScan {
 }
 
 impl ScanOutput {
-    /// Returns a plan that decodes the rows that `rows` returns.
-    pub(crate) fn stream(
+    /// Returns a plan that decodes `rows` into the first of its partitions. `EXPLAIN` shows it as `label`.
+    fn stream(
         &self,
+        label: String,
+        partitions: usize,
         rows: impl Fn() -> Entries + Send + Sync + 'static,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(StreamingTableExec::try_new(
+        let empty = (1..partitions).map(|_| self.partition(|| Box::new(std::iter::empty())));
+        let inner = StreamingTableExec::try_new(
             Arc::clone(&self.schema),
-            vec![self.partition(rows)],
+            [self.partition(rows)].into_iter().chain(empty).collect(),
             None,
             [],
             false,
             None,
-        )?))
+        )?;
+        Ok(Arc::new(RowsExec { label, inner }))
     }
 
     pub(crate) fn partition(
@@ -293,6 +333,48 @@ impl ScanOutput {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
             .map_err(arrow)
+    }
+}
+
+impl DisplayAs for RowsExec {
+    fn fmt_as(&self, _: DisplayFormatType, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.label)
+    }
+}
+
+impl ExecutionPlan for RowsExec {
+    fn name(&self) -> &'static str {
+        "RowsExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.inner.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> datafusion::common::Result<TreeNodeRecursion>,
+    ) -> datafusion::common::Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> datafusion::common::Result<SendableRecordBatchStream> {
+        self.inner.execute(partition, context)
     }
 }
 

@@ -8,19 +8,20 @@ use datafusion::arrow::datatypes::Schema;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
-use pyralog_tables::{Command, Statement as TableStatement};
+use pyralog_tables::{Command, ShortMode, Statement as TableStatement, is_not_short};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::queue::{Permit, Slot};
+use super::Runtimes;
+use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
 use super::system::System;
 use super::user::User;
 use crate::arguments::{placeholders, prepare_json};
-use crate::limits::SILENCE_MAX;
+use crate::limits::{HELD_BYTES, SHORT_TIME_MAX, SILENCE_MAX};
 use crate::output::postgres::{Forms, oid, row_description, type_of};
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::bounded;
@@ -31,6 +32,7 @@ use pyralog_engine::session::{SchemaProbe, Session, Sink as _, parse};
 pub(super) type Part = Result<Bytes, Failure>;
 
 /// A statement that is ready to run.
+#[derive(Clone)]
 pub(super) struct Query {
     /// The text that the list of running queries shows.
     pub(super) sql: String,
@@ -47,6 +49,7 @@ pub(super) struct Query {
 }
 
 /// The output that a query produces.
+#[derive(Clone)]
 pub(super) enum Output {
     Result(Format),
     /// The result in the `PostgreSQL` protocol.
@@ -59,6 +62,8 @@ pub(super) enum Output {
 
 /// A query that has started. Dropping it cancels the query.
 pub(super) struct RunningQuery {
+    /// A part that has been received, but not returned.
+    first: Option<Part>,
     parts: mpsc::Receiver<Part>,
     _slot: Slot,
 }
@@ -66,7 +71,10 @@ pub(super) struct RunningQuery {
 impl RunningQuery {
     /// Returns the next part of the output, or `None` at its end. A call that is dropped loses no part.
     pub(super) async fn next(&mut self) -> Option<Part> {
-        self.parts.recv().await
+        match self.first.take() {
+            None => self.parts.recv().await,
+            first => first,
+        }
     }
 }
 
@@ -105,23 +113,80 @@ impl Query {
         Ok(Self { sql, statement, command, parameters, system: None, session, cancel_key: None })
     }
 
-    /// Waits until the query may run, and starts it.
+    /// Waits until the query may run, and starts it. A statement on tables is first tried as a short one.
     ///
     /// # Errors
     /// Fails if the queue is full, or if the query is cancelled while it waits.
     pub(super) async fn start(self, user: &User, output: Output) -> Result<RunningQuery, Failure> {
+        let (class, is_write) = match self.for_tables() {
+            None => (Class::Control, false),
+            Some(statement) => (self.class(user, &statement).await, statement.is_write()),
+        };
+        if class != Class::Short {
+            return self.start_as(class, user, output).await;
+        }
+        let mut running = self.clone().start_as(class, user, output.clone()).await?;
+        let is_short = tokio::select! {
+            first = running.parts.recv() => {
+                running.first = first;
+                match &running.first {
+                    Some(Err(failure)) => !is_not_short(failure),
+                    // With a longer result, a slow client would keep other short statements waiting.
+                    Some(Ok(part)) => is_write || part.len() < HELD_BYTES,
+                    None => true,
+                }
+            }
+            // A write cannot start again, because it may be committing.
+            () = sleep(SHORT_TIME_MAX), if !is_write => false,
+        };
+        if is_short {
+            return Ok(running);
+        }
+        drop(running);
+        self.start_as(Class::Analytical, user, output).await
+    }
+
+    fn for_tables(&self) -> Option<TableStatement> {
+        let statement = self.statement.clone().map(TableStatement::Sql);
+        statement.or_else(|| self.command.clone().map(TableStatement::Command))
+    }
+
+    /// Returns the class in which a statement is tried first.
+    async fn class(&self, user: &User, statement: &TableStatement) -> Class {
+        if statement.is_transaction_control() {
+            return Class::Control;
+        }
+        let is_on_tables = (statement.is_write() || user.shared.databases.has_open())
+            && self.system.is_none()
+            && self.statement.as_ref().and_then(view_command).is_none();
+        // A view may hide a table.
+        if is_on_tables && !self.session.has_views().await {
+            Class::Short
+        } else {
+            Class::Analytical
+        }
+    }
+
+    async fn start_as(
+        self,
+        class: Class,
+        user: &User,
+        output: Output,
+    ) -> Result<RunningQuery, Failure> {
         let (shared, account) = (&user.shared, &user.rights.account);
-        let (slot, permit) = shared.queue.enter(account, &self.sql, self.cancel_key).await?;
+        let (slot, permit) = shared.queue.enter(class, account, &self.sql, self.cancel_key).await?;
         let (sender, parts) = mpsc::channel(1);
         let (user, pipe) = (user.clone(), Pipe { parts: sender, room: shared.bytes });
+        let Runtimes { analytical, short } = &shared.runtimes;
         // A new thread inherits the priority of the one that starts it.
-        shared.queries.spawn(async {
+        (if class == Class::Analytical { analytical } else { short }).spawn(async {
             spawn_blocking(move || self.run(&user, output, permit, pipe));
         });
-        Ok(RunningQuery { parts, _slot: slot })
+        Ok(RunningQuery { first: None, parts, _slot: slot })
     }
 
     fn run(self, user: &User, output: Output, permit: Permit, mut pipe: Pipe) {
+        let is_short = permit.class == Class::Short;
         let statement_timeout = self.session.variables.read(Variables::statement_timeout);
         let stopped = async {
             tokio::select! {
@@ -132,12 +197,17 @@ impl Query {
                 }
             }
         };
-        let (tables, is_write) = (
-            self.session.tables(&user.shared).clone(),
-            self.command.clone().is_some_and(|it| TableStatement::Command(it).is_write())
-                || self.statement.clone().is_some_and(|it| TableStatement::Sql(it).is_write()),
-        );
-        let query = self.execute(user, output, &mut pipe);
+        let (tables, statement) = (self.session.tables(&user.shared).clone(), self.for_tables());
+        let is_write = statement.as_ref().is_some_and(TableStatement::is_write);
+        let query = async {
+            let mut mode = None;
+            if let Some(statement) = statement.filter(|_| is_short) {
+                tables.check_short(&statement).await?;
+                let is_executed = matches!(output, Output::Result(_) | Output::Rows(_));
+                mode = Some(if is_executed { ShortMode::Execute } else { ShortMode::Describe });
+            }
+            Box::pin(self.execute(user, output, mode, &mut pipe)).await
+        };
         if let Err(mut failure) =
             Handle::current().block_on(bounded(user.shared.settings.time, stopped, query))
         {
@@ -156,6 +226,7 @@ impl Query {
         mut self,
         user: &User,
         output: Output,
+        mode: Option<ShortMode>,
         pipe: &mut Pipe,
     ) -> Result<(), Failure> {
         let mut session = match (&self.system, &self.statement) {
@@ -168,6 +239,9 @@ impl Query {
             self.session.apply_to(&mut session, statement).await?;
         }
         pyralog_tables::install(&session)?;
+        if let Some(mode) = mode {
+            mode.apply_to(&session);
+        }
         session.bind(std::mem::take(&mut self.parameters));
         let tables = self.session.tables(&user.shared);
         let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());

@@ -1,4 +1,4 @@
-//! The queue of running and waiting queries.
+//! The queue of running and waiting queries. Each [`Class`] has its own limits, so a query waits only for others of its class.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::limits::WAITING_MAX;
+use crate::limits::{CONNECTIONS_MAX, WAITING_MAX};
 use pyralog_engine::failure::{Failure, Status};
 
 /// The number of characters of a query that the list shows.
@@ -18,7 +18,26 @@ const SHOWN_MAX: usize = 1000;
 /// All queries, by number.
 type Entries = BTreeMap<u64, Entry>;
 
+/// The expected cost of a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// The statement may read logs or many rows. It runs at low priority.
+    Analytical,
+    /// The statement reads few rows, and only from tables.
+    Short,
+    /// The statement controls a transaction or a session, and has no plan.
+    Control,
+}
+
+/// The limits of a [`Class`].
+struct Capacity {
+    running_max: usize,
+    waiting_max: usize,
+    permits: Arc<Semaphore>,
+}
+
 struct Entry {
+    class: Class,
     sql: String,
     account: String,
     /// See [`stop_with`](Queue::stop_with).
@@ -38,8 +57,8 @@ impl Entry {
 }
 
 pub(super) struct Queue {
-    running_max: usize,
-    permits: Arc<Semaphore>,
+    /// The limits of the classes, in the order of their declaration.
+    capacities: [Capacity; 3],
     entries: Arc<watch::Sender<Entries>>,
     /// Number of the next query.
     next: AtomicU64,
@@ -59,7 +78,8 @@ impl Drop for Slot {
 
 /// The permission to run one of the concurrent queries.
 pub(super) struct Permit {
-    _permit: OwnedSemaphorePermit,
+    pub(super) class: Class,
+    _held: OwnedSemaphorePermit,
     stopped: oneshot::Receiver<Failure>,
 }
 
@@ -72,12 +92,20 @@ impl Permit {
 }
 
 impl Queue {
-    /// Creates a queue that runs up to `running_max` queries concurrently.
+    /// Creates a queue that runs up to `running_max` analytical queries and as many short statements concurrently.
     pub(super) fn new(running_max: usize) -> Self {
         let entries = Arc::new(watch::Sender::new(Entries::new()));
-        Self {
+        let capacity = |running_max, waiting_max| Capacity {
             running_max,
+            waiting_max,
             permits: Arc::new(Semaphore::new(running_max)),
+        };
+        Self {
+            capacities: [
+                capacity(running_max, WAITING_MAX),
+                capacity(running_max, CONNECTIONS_MAX),
+                capacity(CONNECTIONS_MAX, CONNECTIONS_MAX),
+            ],
             entries,
             next: AtomicU64::new(1),
         }
@@ -89,35 +117,37 @@ impl Queue {
     /// Fails if the queue is full, or if the query is cancelled while it waits.
     pub(super) async fn enter(
         &self,
+        class: Class,
         account: &str,
         sql: &str,
         key: Option<u64>,
     ) -> Result<(Slot, Permit), Failure> {
+        let Capacity { running_max, waiting_max, permits } = &self.capacities[class as usize];
         let (stop, mut stopped) = oneshot::channel();
         let (sql, account, submitted) = (sql.to_owned(), account.to_owned(), Instant::now());
-        let mut entry = Some(Entry { sql, account, key, submitted, is_running: false, stop });
+        let mut entry =
+            Some(Entry { class, sql, account, key, submitted, is_running: false, stop });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.entries.send_modify(|entries| {
-            if entries.len() < self.running_max + WAITING_MAX {
+            if entries.values().filter(|it| it.class == class).count() < running_max + waiting_max {
                 entries.extend(entry.take().map(|entry| (number, entry)));
             }
         });
         if entry.is_some() {
             let text = format!(
-                "{} queries are running and {WAITING_MAX} are waiting: try again, or raise query.max_queries",
-                self.running_max
+                "{running_max} queries are running and {waiting_max} are waiting: try again, or raise query.max_queries"
             );
             return Err(Failure::new(Status::Unavailable, text).with_sqlstate("53000"));
         }
         let slot = Slot { number, entries: Arc::clone(&self.entries) };
         let permit = tokio::select! {
-            permit = Arc::clone(&self.permits).acquire_owned() => permit.expect("the semaphore is never closed"),
+            permit = Arc::clone(permits).acquire_owned() => permit.expect("the semaphore is never closed"),
             failure = &mut stopped => return Err(failure.expect("only `stop` removes the entry of a live slot")),
         };
         self.entries.send_modify(|entries| {
             entries.entry(number).and_modify(|entry| entry.is_running = true);
         });
-        Ok((slot, Permit { _permit: permit, stopped }))
+        Ok((slot, Permit { class, _held: permit, stopped }))
     }
 
     /// Cancels a query. Returns `false` if the account can see no query with this number.

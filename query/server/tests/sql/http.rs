@@ -88,7 +88,7 @@ impl Program {
     }
 
     /// Sends a request. The response ends when the connection closes.
-    fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
+    pub(crate) fn send(&self, request: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
         let length = body.len();
@@ -133,7 +133,8 @@ fn queries_have_a_lower_priority_than_the_log_server() {
         let fields = stats.iter().filter_map(|stat| Some(stat.split_once(name)?.1));
         fields.map(|fields| fields.split(' ').nth(16).unwrap().parse().unwrap()).collect()
     };
-    let (queries, connections) = (nices("(query) "), nices("(connection) "));
+    let (queries, connections) =
+        (nices("(query) "), [nices("(connection) "), nices("(short) ")].concat());
     let own = rustix::process::getpriority_process(None).unwrap();
     assert!(!queries.is_empty() && queries.iter().all(|nice| *nice >= 15), "{stats:?}");
     assert!(!connections.is_empty() && connections.iter().all(|nice| *nice == own), "{stats:?}");

@@ -24,3 +24,4 @@ mod rewrites;
 mod rpc;
 mod schemas;
 mod server;
+mod short;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::Instant;
 
-use super::{Connection, State, View};
+use super::{Connection, State, View, is_not_short};
 use crate::cell::StorageId;
 use crate::error::{Result, fail, is_conflict};
 use crate::limits::{RETRY_TIME_MAX, SHARED_ATTEMPTS_MAX};
@@ -52,7 +52,8 @@ impl<'a> Attempts<'a> {
     /// Ends an attempt. Returns `None` if the statement must run again.
     pub(super) async fn end<T>(&mut self, view: View, result: Result<T>) -> Result<Option<T>> {
         if let Some(open) = &mut self.state.open {
-            (open.view, open.has_failed) = (Some(view), result.is_err());
+            open.has_failed = result.as_ref().is_err_and(|failure| !is_not_short(failure));
+            open.view = Some(view);
             return result.map(Some);
         }
         let gate = Arc::clone(&view.database.gate);
