@@ -17,6 +17,7 @@ use pyralog_auth::tls::Certificate;
 use pyralog_engine::bridge::on_terminate;
 use pyralog_engine::limits::STACK_BYTES;
 use pyralog_engine::remove_encrypted_files;
+use pyralog_query::limits::MEMORY_DEFAULT;
 use pyralog_query::output::{Format, Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Runtimes, Session, Settings, Status, prql};
 use pyralog_tables::{Statement, parse};
@@ -56,6 +57,10 @@ fn run_and_report() -> ExitCode {
 fn run(args: &Args) -> Result<(), (Failure, String)> {
     let without_sql = |failure| (failure, String::new());
     let settings = args.settings().map_err(without_sql)?;
+    if settings.memory < MEMORY_DEFAULT {
+        // Partly used huge pages add 50 to 200 MiB of resident memory. If the call fails, they stay in use.
+        rustix::thread::disable_transparent_huge_pages(true).ok();
+    }
     let code = if args.http.serve { 0 } else { TERMINATED };
     let handled = on_terminate(move || {
         remove_encrypted_files();

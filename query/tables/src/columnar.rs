@@ -37,7 +37,8 @@ use crate::catalog::Model;
 use crate::cell::{Bytes, StorageId};
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
-    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_ROWS_MIN,
+    BATCH_ROWS, COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES,
+    COLUMNAR_ROWS_MIN, SCAN_BATCH_BYTES,
 };
 use crate::provider::{ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
@@ -325,9 +326,12 @@ impl MaskedFile {
         file.object_meta.location =
             object_store::path::Path::from_filesystem_path(path).map_err(storage)?;
         let rows = Precision::Inexact(usize::try_from(self.file.rows).unwrap_or(usize::MAX));
+        let batch_rows = self.file.rows * SCAN_BATCH_BYTES as u64 / file.object_meta.size.max(1);
+        let batch_rows = usize::try_from(batch_rows).unwrap_or(usize::MAX).clamp(1, 2 * BATCH_ROWS);
         let source = Arc::new(ParquetSource::new(Arc::clone(&schema)));
-        let config =
-            FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source).with_file(file);
+        let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
+            .with_file(file)
+            .with_batch_size(Some(batch_rows));
         let config =
             config.with_statistics(Statistics::new_unknown(&schema).with_num_rows(rows)).build();
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);

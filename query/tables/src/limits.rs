@@ -92,6 +92,9 @@ pub const BATCH_ROWS: usize = 4096;
 /// Bytes after which a batch of rows ends.
 pub const BATCH_BYTES: usize = 4 << 20;
 
+/// Bytes after which a batch of a scan ends. Each operator holds a few, and the allocator keeps freed ones for a second.
+pub const SCAN_BATCH_BYTES: usize = 512 << 10;
+
 /// Bytes of a `RETURNING` result, which is held until the statement has succeeded.
 pub const RETURNED_BYTES_MAX: usize = 256 << 20;
 

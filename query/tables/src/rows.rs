@@ -13,7 +13,7 @@ use datafusion::arrow::datatypes::{
 
 use crate::cell::{self, Bytes, NULL};
 use crate::error::{Result, arrow};
-use crate::limits::{BATCH_BYTES, BATCH_ROWS};
+use crate::limits::{BATCH_ROWS, SCAN_BATCH_BYTES};
 
 /// The cells of one column.
 pub(crate) struct Cells {
@@ -198,7 +198,7 @@ pub(crate) fn batches(
 ) -> impl Iterator<Item = Result<(Vec<Bytes>, Vec<Bytes>)>> {
     std::iter::from_fn(move || {
         let (mut keys, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while rows.len() < BATCH_ROWS && bytes < BATCH_BYTES {
+        while rows.len() < BATCH_ROWS && bytes < SCAN_BATCH_BYTES {
             match entries.next() {
                 Some(Ok((key, row))) => {
                     bytes += row.len();
