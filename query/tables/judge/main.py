@@ -38,6 +38,7 @@ def main() -> int:
         ("clients", 16, "speed: pgbench's clients"),
         ("seconds", 20, "speed: the duration of a pgbench run"),
         ("rows", 10_000_000, "speed: the rows to load and scan"),
+        ("wide-rows", 3_000_000, "speed: the rows of the step `memory`"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=text)
     parser.add_argument("--steps", nargs="+", choices=speed.STEPS, default=speed.STEPS, help="speed: what to measure")

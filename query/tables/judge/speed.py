@@ -1,5 +1,6 @@
 """Measures both systems in one run, with fsync. A ratio above 1 means that Pyralog is faster."""
 
+import random
 import re
 import subprocess
 from argparse import Namespace
@@ -9,10 +10,12 @@ from itertools import islice
 from pathlib import Path
 from time import perf_counter
 
-from servers import System, postgres_program
+from servers import Process, System, postgres_program, wait
 
 # The steps `transactions` and `reads` need `init`. The steps `scan` and `changed` need `copy`.
-STEPS = ["init", "transactions", "reads", "copy", "shuffled", "scan", "changed"]
+STEPS = ["init", "transactions", "reads", "copy", "shuffled", "scan", "changed", "memory"]
+MEMORY_MIB = 256
+WIDE_ROW_BYTES = 900
 SCAN = "SELECT category, count(*), sum(amount) FROM t GROUP BY category ORDER BY category"
 
 
@@ -27,6 +30,61 @@ def seconds(step: Callable[[], object]) -> float:
     started = perf_counter()
     step()
     return perf_counter() - started
+
+
+def peak_mib(server: Process) -> int:
+    status = Path(f"/proc/{server.child.pid}/status").read_text()
+    return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10
+
+
+def memory(system: System, rows: int) -> int:
+    """Print the peak memory of operations on a table of wide rows, and return how many of them exceed the limit."""
+    server, other = system.query_servers
+    # The other server would follow the load, and keep a second copy.
+    other.stop()
+    server.command += ["--max-memory", f"{MEMORY_MIB}MiB"]
+    server.restart()
+
+    def execute(sql: str) -> None:
+        with system.connect() as connection:
+            connection.execute(sql)
+
+    def load() -> None:
+        source = random.Random(1)
+        with system.connect() as connection, connection.cursor().copy("COPY wide FROM STDIN") as copy:
+            for key in range(rows):
+                copy.write(f"{key}\t{key * 7919 % rows}\t{source.randbytes(WIDE_ROW_BYTES // 2).hex()}\n")
+
+    def rebuild() -> None:
+        server.restart_without_cache()
+        execute("SELECT code FROM wide WHERE k = 1")
+
+    def scan() -> None:
+        with system.connect() as connection:
+            totals = connection.execute("SELECT count(*), sum(length(body)) FROM wide").fetchall()
+            assert totals == [(rows, rows * WIDE_ROW_BYTES)], totals
+
+    def first_scan() -> None:
+        scan()
+        for _ in wait("the Parquet file"):
+            if any(file.name.endswith(f"-{rows}.parquet") for file in server.directory.glob("cache/**/columns/*")):
+                break
+
+    execute("CREATE TABLE wide (k bigint PRIMARY KEY, code bigint, body text)")
+    operations: dict[str, Callable[[], None]] = {
+        "COPY": load,
+        "CREATE INDEX": lambda: execute("CREATE INDEX ON wide (code)"),
+        "rebuild from the log": rebuild,
+        "first scan": first_scan,
+        "later scan": scan,
+    }
+    excesses = 0
+    for name, operation in operations.items():
+        # This resets the peak to the current size.
+        Path(f"/proc/{server.child.pid}/clear_refs").write_text("5")
+        print(f"{name:24} {seconds(operation):6.1f} s, peak resident memory {(peak := peak_mib(server))} MiB")
+        excesses += peak > MEMORY_MIB
+    return excesses
 
 
 def judge(ours: System, theirs: System, options: Namespace) -> int:
@@ -75,11 +133,10 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
         "scan": ("grouped scan, rows/s", lambda it: scan(it, "ANALYZE t")),
         "changed": ("0.1 % changed, rows/s", lambda it: scan(it, *changes)),
     }
-    for name, step in map(steps.__getitem__, options.steps):
+    for name, step in (steps[it] for it in options.steps if it != "memory"):
         found, expected = step(ours), step(theirs)
         print(f"{name:24} Pyralog {found:12,.0f}  PostgreSQL {expected:12,.0f}  ratio {found / expected:.2f}")
     for server in ours.query_servers[:1]:
-        status = Path(f"/proc/{server.child.pid}/status").read_text()
-        print("peak resident memory of the query server:", int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10, "MiB")
+        print("peak resident memory of the query server:", peak_mib(server), "MiB")
     assert results[::2] == results[1::2], "the grouped scans returned different rows"
-    return 0
+    return memory(ours, options.wide_rows) if "memory" in options.steps and ours.query_servers else 0
