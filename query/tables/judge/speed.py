@@ -39,9 +39,7 @@ def peak_mib(server: Process) -> int:
 
 def memory(system: System, rows: int) -> int:
     """Print the peak memory of operations on a table of wide rows, and return how many of them exceed the limit."""
-    server, other = system.query_servers
-    # The other server would follow the load, and keep a second copy.
-    other.stop()
+    server = system.query_servers[0]
     server.command += ["--max-memory", f"{MEMORY_MIB}MiB"]
     server.restart()
 
@@ -89,6 +87,9 @@ def memory(system: System, rows: int) -> int:
 
 def judge(ours: System, theirs: System, options: Namespace) -> int:
     results = []
+    # An idle query server also applies every load to its own copy, which would take CPU time from the next step.
+    for idle in ours.query_servers[1:]:
+        idle.stop()
 
     def initialize(system: System) -> float:
         return float(options.scale) * 100_000 / seconds(lambda: pgbench(system, "-i", "-q", "-s", str(options.scale)))
