@@ -127,8 +127,8 @@ pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 
 /// Decoded bytes after which a row group of a Parquet file ends. The writer and each thread of a scan hold a group in memory.
-/// A file can have 32,767 groups, or about 256 GiB.
-pub const COLUMNAR_GROUP_BYTES: usize = 8 << 20;
+/// A file can have 32,767 groups, or about 128 GiB.
+pub const COLUMNAR_GROUP_BYTES: usize = 4 << 20;
 
 /// The memory limit of a query, divided by the size of a database's block cache. The default limit gives 128 MiB.
 pub const BLOCK_CACHE_DIVISOR: u64 = 8;
