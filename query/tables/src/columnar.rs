@@ -37,8 +37,8 @@ use crate::catalog::Model;
 use crate::cell::{Bytes, StorageId};
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
-    COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES, COLUMNAR_GROUP_ROWS,
-    COLUMNAR_ROWS_MIN,
+    BATCH_ROWS, COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES,
+    COLUMNAR_ROWS_MIN, SCAN_BATCH_BYTES,
 };
 use crate::provider::{ScanOutput, TableScan};
 use crate::storage::{Isolation, Snapshot, Transaction};
@@ -66,6 +66,40 @@ struct ColumnarFile {
 pub(crate) struct MaskedFile {
     file: Arc<ColumnarFile>,
     changed: Arc<HashSet<Box<[u8]>>>,
+}
+
+/// A Bloom filter with one hash, over the last eight bytes of keys. It spares most rows of a scan the lookup in a hash set.
+struct KeyFilter {
+    words: Vec<u64>,
+    /// The shift that reduces a hash to the number of a bit.
+    shift: u32,
+}
+
+impl KeyFilter {
+    fn new(keys: &HashSet<Box<[u8]>>) -> Self {
+        let words = vec![0; keys.len().next_power_of_two()];
+        let mut filter = Self { shift: 58 - words.len().ilog2(), words };
+        for key in keys {
+            let (word, bit) = filter.position(key);
+            filter.words[word] |= bit;
+        }
+        filter
+    }
+
+    #[inline]
+    fn may_contain(&self, key: &[u8]) -> bool {
+        let (word, bit) = self.position(key);
+        self.words[word] & bit != 0
+    }
+
+    #[inline]
+    fn position(&self, key: &[u8]) -> (usize, u64) {
+        let short = || key.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
+        let end = key.last_chunk().copied().map_or_else(short, u64::from_be_bytes);
+        // Fibonacci hashing: the factor is 2^64 divided by the golden ratio.
+        let number = end.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> self.shift;
+        (usize::try_from(number / 64).unwrap_or(0), 1 << (number % 64))
+    }
 }
 
 impl Drop for ColumnarFile {
@@ -199,11 +233,17 @@ impl Columnar {
             fs::create_dir_all(folder).and_then(|()| File::create(&part)).map_err(storage)?;
         let mut writer = ArrowWriter::try_new(file, Arc::clone(&output.schema), Some(properties()))
             .map_err(storage)?;
+        let mut group_bytes = 0;
         while let Some(batch) = batches.try_next().await? {
             rows += batch.num_rows() as u64;
             writer.write(&batch).map_err(storage)?;
-            if writer.in_progress_size() > COLUMNAR_GROUP_BYTES {
+            // The writer knows only the compressed size, but a scan needs memory for the decoded rows.
+            for column in batch.columns() {
+                group_bytes += column.to_data().get_slice_memory_size().map_err(arrow)?;
+            }
+            if group_bytes >= COLUMNAR_GROUP_BYTES {
                 writer.flush().map_err(storage)?;
+                group_bytes = 0;
             }
         }
         let written = writer.into_inner().map_err(storage)?;
@@ -242,7 +282,7 @@ fn properties() -> WriterProperties {
     let key = || column_name(None).into();
     WriterProperties::builder()
         .set_compression(Compression::LZ4_RAW)
-        .set_max_row_group_row_count(Some(COLUMNAR_GROUP_ROWS))
+        .set_max_row_group_row_count(None)
         .set_column_compression(key(), Compression::UNCOMPRESSED)
         .set_column_dictionary_enabled(key(), false)
         .set_column_statistics_enabled(key(), EnabledStatistics::None)
@@ -286,18 +326,22 @@ impl MaskedFile {
         file.object_meta.location =
             object_store::path::Path::from_filesystem_path(path).map_err(storage)?;
         let rows = Precision::Inexact(usize::try_from(self.file.rows).unwrap_or(usize::MAX));
+        let batch_rows = self.file.rows * SCAN_BATCH_BYTES as u64 / file.object_meta.size.max(1);
+        let batch_rows = usize::try_from(batch_rows).unwrap_or(usize::MAX).clamp(1, 2 * BATCH_ROWS);
         let source = Arc::new(ParquetSource::new(Arc::clone(&schema)));
-        let config =
-            FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source).with_file(file);
+        let config = FileScanConfigBuilder::new(ObjectStoreUrl::local_filesystem(), source)
+            .with_file(file)
+            .with_batch_size(Some(batch_rows));
         let config =
             config.with_statistics(Statistics::new_unknown(&schema).with_num_rows(rows)).build();
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(config);
         if !self.changed.is_empty() {
             let changed = Arc::clone(&self.changed);
+            let filter = KeyFilter::new(&changed);
             let is_current = move |arguments: &[ColumnarValue]| {
                 let keys = ColumnarValue::values_to_arrays(arguments)?;
                 let mask = BooleanArray::from_unary(keys[0].as_binary::<i32>(), |key| {
-                    !changed.contains(key)
+                    !(filter.may_contain(key) && changed.contains(key))
                 });
                 Ok(ColumnarValue::Array(Arc::new(mask)))
             };

@@ -49,7 +49,9 @@ mod writer;
 pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TYPE_KEY, is_plain_numeric, parse_bytea};
-pub use connection::{Connection, CopyInput, Interface, TransactionStatus};
+pub use connection::{
+    Connection, CopyInput, Interface, PointRequest, ShortMode, TransactionStatus, is_not_short,
+};
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;
@@ -57,7 +59,7 @@ pub use execution::Outcome;
 pub use json::{JSONB, enable_json};
 pub use point::Shape;
 pub use scalar::interval::format as format_interval;
-pub use shared_read::SharedRead;
+pub use shared_read::{Arrival, SharedRead};
 pub use statement::{
     Alteration, Command, IdentityChange, Statement, controls_transaction, parse,
     unsupported_statement,

@@ -77,6 +77,12 @@ pub const PENDING_REFERENCES_MAX: usize = 4_000_000;
 /// Rows that a point statement reads on the connection's thread, in about a millisecond.
 pub const POINT_ROWS_MAX: usize = 1024;
 
+/// Times that a point read yields under load before it sends its requests. With 16 clients, more do not raise the rate.
+pub const GATHER_YIELDS: u32 = 16;
+
+/// Rows of each scan of a short statement. Reading them takes a few milliseconds.
+pub const SHORT_ROWS_MAX: u64 = 10_000;
+
 /// Key ranges of one index scan, such as the elements of an `IN` list.
 pub const SCAN_RANGES_MAX: usize = 65_536;
 
@@ -85,6 +91,9 @@ pub const BATCH_ROWS: usize = 4096;
 
 /// Bytes after which a batch of rows ends.
 pub const BATCH_BYTES: usize = 4 << 20;
+
+/// Bytes after which a batch of a scan ends. Each operator holds a few, and the allocator keeps freed ones for a second.
+pub const SCAN_BATCH_BYTES: usize = 512 << 10;
 
 /// Bytes of a `RETURNING` result, which is held until the statement has succeeded.
 pub const RETURNED_BYTES_MAX: usize = 256 << 20;
@@ -117,11 +126,9 @@ pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
 /// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 
-/// Rows of a row group of a Parquet file, which is the unit that a scan skips or assigns to a thread.
-pub const COLUMNAR_GROUP_ROWS: usize = 262_144;
-
-/// Bytes after which a row group ends. The writer holds it in memory.
-pub const COLUMNAR_GROUP_BYTES: usize = 64 << 20;
+/// Decoded bytes after which a row group of a Parquet file ends. The writer and each thread of a scan hold a group in memory.
+/// A file can have 32,767 groups, or about 128 GiB.
+pub const COLUMNAR_GROUP_BYTES: usize = 4 << 20;
 
 /// The memory limit of a query, divided by the size of a database's block cache. The default limit gives 128 MiB.
 pub const BLOCK_CACHE_DIVISOR: u64 = 8;
@@ -201,5 +208,6 @@ pub const MIGRATION_STEPS_MAX: usize = 100;
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
+const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
