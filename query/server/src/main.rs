@@ -54,6 +54,7 @@ fn run_and_report() -> ExitCode {
 }
 
 /// Runs the statements. A failure is returned together with the SQL text that it refers to.
+#[expect(clippy::result_large_err, reason = "it returns once per process")]
 fn run(args: &Args) -> Result<(), (Failure, String)> {
     let without_sql = |failure| (failure, String::new());
     let settings = args.settings().map_err(without_sql)?;
