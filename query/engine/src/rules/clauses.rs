@@ -5,9 +5,10 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::sql::sqlparser::ast::{
-    Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowDefinition,
-    NamedWindowExpr, Query, Select, SetExpr, TableFactor, Value, Visit, VisitorMut, WindowSpec,
-    WindowType, visit_expressions, visit_relations,
+    Distinct, Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause,
+    NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
+    SetExpr, TableFactor, Value, Visit, VisitorMut, WindowSpec, WindowType, visit_expressions,
+    visit_relations,
 };
 
 type Flow = ControlFlow<DataFusionError>;
@@ -33,6 +34,7 @@ impl VisitorMut for CheckClauses {
         ])?;
         fetch_as_limit(query)?;
         check_volatile_tables(query)?;
+        order_by_position(query);
         // `ORDER BY` can name the windows of the query's `SELECT`.
         self.windows.push(match &*query.body {
             SetExpr::Select(select) => select.named_window.clone(),
@@ -120,6 +122,30 @@ fn fetch_as_limit(query: &mut Query) -> Flow {
     };
     *limit = quantity.or_else(|| Some(Expr::value(Value::Number("1".to_owned(), false))));
     Continue(())
+}
+
+/// Replaces each sort key of `SELECT DISTINCT` that repeats a selected expression with its position. The planner does not
+/// find an expression that has an alias.
+fn order_by_position(query: &mut Query) {
+    let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(keys), .. })) =
+        (&*query.body, &mut query.order_by)
+    else {
+        return;
+    };
+    if select.distinct != Some(Distinct::Distinct) {
+        return;
+    }
+    for key in keys.iter_mut().filter(|it| !matches!(it.expr, Expr::Identifier(_) | Expr::Value(_)))
+    {
+        // The positions after `*` are unknown.
+        let mut selected = select.projection.iter().map_while(|item| match item {
+            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+            _ => None,
+        });
+        if let Some(at) = selected.position(|it| *it == key.expr) {
+            key.expr = Expr::value(Value::Number((at + 1).to_string(), false));
+        }
+    }
 }
 
 /// Copies the partitioning and the order into a window that extends a named one, as in `OVER (w ORDER BY id)`.
