@@ -210,6 +210,13 @@ impl Connection {
         }))
     }
 
+    /// Returns whether the connection has selected a database that exists and is not the default one.
+    pub async fn has_own_database(&self) -> bool {
+        let name = self.state.lock().await.database.clone();
+        let Some(name) = name.filter(|it| it != DEFAULT_DATABASE) else { return false };
+        matches!(self.databases.find(&name).await, Ok(Some(_)))
+    }
+
     /// Opens the selected database. Returns `None` if there is none, or if it is the default database and does not exist yet.
     async fn database(&self, state: &mut State) -> Result<Option<Arc<OpenDatabase>>> {
         loop {

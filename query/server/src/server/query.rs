@@ -242,8 +242,11 @@ impl Query {
         if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
             pyralog_tables::enable_json(&session, statement);
         }
+        let tables = self.session.tables(&user.shared);
+        // In the default database, a query without tables keeps the types that it has had in all releases.
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
             && session.referenced(statement)?.is_empty()
+            && tables.has_own_database().await
         {
             pyralog_tables::POSTGRES_TYPES.enable(session.context());
         }
@@ -251,7 +254,6 @@ impl Query {
             mode.apply_to(&session);
         }
         session.bind(std::mem::take(&mut self.parameters));
-        let tables = self.session.tables(&user.shared);
         let unwritable = |error: io::Error| Failure::new(Status::Failure, error.to_string());
         let (format, forms) = match (output, &self.statement) {
             (Output::Result(format), _) => (format, Forms::default()),

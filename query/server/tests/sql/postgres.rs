@@ -32,6 +32,14 @@ const LINES: [&str; 3] =
     [r#"{"a":1,"b":"x","c":2.5,"d":true,"e":{"f":[1]}}"#, r#"{"a":2,"b":"y","c":3}"#, r#"{"a":3}"#];
 
 #[test]
+fn a_literal_stays_a_double_in_the_default_database() {
+    connected(&LINES, async |client| {
+        let statement = client.prepare("SELECT 0.1").await.unwrap();
+        assert_eq!(statement.columns()[0].type_(), &Type::FLOAT8);
+    });
+}
+
+#[test]
 fn parameters_and_results_use_the_binary_format() {
     connected(&LINES, async |client| {
         let sql = "SELECT a, b, c, d, e, _partition, _time > '2020-01-01' AS is_new FROM access WHERE a >= $1 AND b <> $2 LIMIT $3";
