@@ -18,13 +18,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::Schema;
+use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::Result;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
 };
+use datafusion::datasource::{TableProvider, ViewTable, provider_as_source};
 use datafusion::execution::SessionState;
 use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::logical_expr::{LogicalPlanBuilder, cast, ident};
 use datafusion::sql::parser::Statement;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -113,7 +115,10 @@ impl Files {
     ///
     /// # Errors
     /// Fails if the schema of the files cannot be read.
-    pub(crate) async fn binary_table(&self, state: &SessionState) -> Result<Option<ListingTable>> {
+    pub(crate) async fn binary_table(
+        &self,
+        state: &SessionState,
+    ) -> Result<Option<Arc<dyn TableProvider>>> {
         let names = || self.locations.iter().map(ToString::to_string);
         let Some(binary) = names().find(|name| BINARY.contains(&&*extension(name))) else {
             return Ok(None);
@@ -139,11 +144,11 @@ impl Files {
             let inferred = with_options(&options)?.infer_schema(state).await;
             schema = inferred.ok().and_then(|it| it.file_schema).map(|it| only_classes(&it));
         }
-        ListingTable::try_new(match schema {
+        let table = ListingTable::try_new(match schema {
             Some(schema) => config.with_schema(Arc::new(schema)),
             None => config.infer_schema(state).await?,
-        })
-        .map(Some)
+        })?;
+        without_large_text(Arc::new(table)).map(Some)
     }
 
     /// Infers the schema with up to `streams` tasks, each of which reads at most `records_max` records.
@@ -181,6 +186,20 @@ impl Files {
 fn only_classes(schema: &Schema) -> Schema {
     let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
     Schema::new(fields.collect::<Vec<_>>())
+}
+
+/// Replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
+fn without_large_text(table: Arc<dyn TableProvider>) -> Result<Arc<dyn TableProvider>> {
+    let schema = table.schema();
+    if schema.fields().iter().all(|it| *it.data_type() != DataType::LargeUtf8) {
+        return Ok(table);
+    }
+    let columns = schema.fields().iter().map(|field| match field.data_type() {
+        DataType::LargeUtf8 => cast(ident(field.name()), DataType::Utf8View).alias(field.name()),
+        _ => ident(field.name()),
+    });
+    let scan = LogicalPlanBuilder::scan("file", provider_as_source(table), None)?;
+    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
 #[async_trait]

@@ -21,6 +21,7 @@ mod subquery;
 mod sum;
 #[cfg(test)]
 mod tests;
+mod text;
 mod unnest;
 mod using;
 mod zones;
@@ -48,6 +49,7 @@ pub(crate) use parameters::mixed_operands;
 pub use rows::ExpandRowComparisons;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
+pub(crate) use text::AggregateAsText;
 
 /// Rewrites the syntax that the planner would misread.
 ///

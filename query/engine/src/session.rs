@@ -172,6 +172,7 @@ impl Session {
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
+        state.expr_planners().get_or_insert_default().push(Arc::new(rules::AggregateAsText));
         let functions = json_functions::all()
             .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
             .chain(crate::parsers::functions());

@@ -25,7 +25,10 @@ pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
 }
 
 /// Like [`visit`], but returns the value with which the visitor breaks.
-pub(crate) fn try_visit<V: VisitorMut>(
+///
+/// # Errors
+/// Fails if the visitor breaks.
+pub fn try_visit<V: VisitorMut>(
     statement: &mut Statement,
     visitor: &mut V,
 ) -> Result<(), V::Break> {

@@ -31,6 +31,7 @@ mod feed;
 mod json;
 mod lookup;
 mod maintenance;
+mod names;
 mod point;
 mod provider;
 mod rewrite;

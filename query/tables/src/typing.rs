@@ -112,7 +112,10 @@ impl VisitorMut for Marker<'_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if self.table_functions == 0
+        // The engine's function returns one list instead of rows.
+        if matches!(expr, Expr::Function(it) if last_name(&it.name) == "generate_series") {
+            *expr = call("unnest", vec![take(expr)]);
+        } else if self.table_functions == 0
             && let Some(request) = self.request(expr)
         {
             self.wrap(expr, &request);

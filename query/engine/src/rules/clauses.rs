@@ -5,10 +5,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::sql::sqlparser::ast::{
-    Distinct, Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause,
-    NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
-    SetExpr, TableFactor, Value, Visit, VisitorMut, WindowSpec, WindowType, visit_expressions,
-    visit_relations,
+    Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowDefinition,
+    NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr, TableFactor, Value,
+    Visit, VisitorMut, WindowSpec, WindowType, visit_expressions, visit_relations,
 };
 
 type Flow = ControlFlow<DataFusionError>;
@@ -124,17 +123,14 @@ fn fetch_as_limit(query: &mut Query) -> Flow {
     Continue(())
 }
 
-/// Replaces each sort key of `SELECT DISTINCT` that repeats a selected expression with its position. The planner does not
-/// find an expression that has an alias.
+/// Replaces each sort key that repeats a selected expression with its position. The planner does not find an expression that
+/// has an alias, and would resolve the names in it as aliases.
 fn order_by_position(query: &mut Query) {
     let (SetExpr::Select(select), Some(OrderBy { kind: OrderByKind::Expressions(keys), .. })) =
         (&*query.body, &mut query.order_by)
     else {
         return;
     };
-    if select.distinct != Some(Distinct::Distinct) {
-        return;
-    }
     for key in keys.iter_mut().filter(|it| !matches!(it.expr, Expr::Identifier(_) | Expr::Value(_)))
     {
         // The positions after `*` are unknown.

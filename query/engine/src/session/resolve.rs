@@ -78,7 +78,7 @@ impl Session {
             Files::find(name, statement, &self.context.runtime_env(), self.warnings.clone())
                 .await?;
         if let Some(table) = files.binary_table(&self.context.state()).await? {
-            return Ok(ResolvedTable::Binary(Arc::new(table)));
+            return Ok(ResolvedTable::Binary(table));
         }
         Ok(ResolvedTable::Files(files, RecordSchema::default()))
     }

@@ -61,6 +61,18 @@ impl Shop {
 }
 
 #[test]
+fn queries_that_the_engine_would_misread_are_rejected() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, n NUMERIC(8, 2))");
+    for (query, cause) in [
+        ("SELECT -id AS id FROM t ORDER BY id + 0", "both a column and a result"),
+        ("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t", "RANGE offset"),
+    ] {
+        let failure = shop.run(query).unwrap_err().to_string();
+        assert!(failure.contains(cause), "{failure}");
+    }
+}
+
+#[test]
 fn commits_survive_the_loss_of_the_cache_and_rollbacks_leave_nothing() {
     let mut shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, amount NUMERIC(20, 2)); INSERT INTO t VALUES (1, 0.1), (2, 5)",

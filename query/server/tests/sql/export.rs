@@ -64,6 +64,16 @@ fn the_statistics_of_parquet_hide_no_nan() {
 }
 
 #[test]
+fn large_strings_of_a_file_are_ordinary_text() {
+    let mut local = Local::new();
+    for file in ["@/a.arrow", "@/a.parquet"] {
+        local.csv(&format!("COPY (SELECT arrow_cast('a', 'LargeUtf8') AS s) TO '{file}'"));
+        let found = local.csv(&format!("SELECT s, arrow_typeof(s) AS t FROM '{file}'"));
+        assert_eq!(found, "s,t\na,Utf8View\n", "{file}");
+    }
+}
+
+#[test]
 fn a_failed_copy_leaves_the_target_unchanged() {
     let mut local = Local::new();
     for (target, options) in [

@@ -32,10 +32,15 @@ const LINES: [&str; 3] =
     [r#"{"a":1,"b":"x","c":2.5,"d":true,"e":{"f":[1]}}"#, r#"{"a":2,"b":"y","c":3}"#, r#"{"a":3}"#];
 
 #[test]
-fn a_literal_stays_a_double_in_the_default_database() {
+fn results_keep_their_released_types_in_the_default_database() {
     connected(&LINES, async |client| {
-        let statement = client.prepare("SELECT 0.1").await.unwrap();
-        assert_eq!(statement.columns()[0].type_(), &Type::FLOAT8);
+        for (sql, expected) in [
+            ("SELECT 0.1", Type::FLOAT8),
+            ("SELECT string_agg(b, ',') FROM access", Type::TEXT),
+            ("SELECT string_agg(b, ',') OVER () FROM access", Type::TEXT),
+        ] {
+            assert_eq!(client.prepare(sql).await.unwrap().columns()[0].type_(), &expected, "{sql}");
+        }
     });
 }
 

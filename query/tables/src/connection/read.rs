@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
-use datafusion::common::TableReference;
+use datafusion::common::{ScalarValue, TableReference};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, create_udf};
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Statement as Sql, Visit as _, Visitor, VisitorMut,
+    Expr, Query, Statement as Sql, Visit as _, Visitor, VisitorMut, visit_expressions,
 };
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
@@ -19,13 +19,13 @@ use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
 use super::{Connection, View};
 use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::{Clauses, TARGET};
-use crate::dialect::{adapt, has_tables};
+use crate::dialect::{adapt, has_tables, last_name};
 use crate::error::{Result, fail};
 use crate::provider::TableScan;
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
-use crate::{array_literal, json, select, sequence};
+use crate::{array_literal, json, names, select, sequence};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
 pub(super) struct Attached {
@@ -165,6 +165,32 @@ pub(super) fn query_statement(query: &Query) -> EngineStatement {
     EngineStatement::Statement(Box::new(Sql::Query(Box::new(query.clone()))))
 }
 
+/// The names of the function that returns the time of the transaction.
+const CLOCK: [&str; 3] = ["now", "current_timestamp", "transaction_timestamp"];
+
+fn reads_clock(statement: &EngineStatement) -> bool {
+    let EngineStatement::Statement(sql) = statement else { return false };
+    let found = visit_expressions(sql, |expr| match expr {
+        Expr::Function(call)
+            if let name = last_name(&call.name)
+                && (CLOCK.contains(&&*name) || name.starts_with("localtime")) =>
+        {
+            std::ops::ControlFlow::Break(())
+        }
+        _ => std::ops::ControlFlow::Continue(()),
+    });
+    found.is_break()
+}
+
+/// Returns a `now()` that has the same value in all statements of a transaction.
+fn clock(time_us: i64, time_zone: &str) -> ScalarUDF {
+    let time = ScalarValue::TimestampMicrosecond(Some(time_us), Some(time_zone.into()));
+    let result = time.data_type();
+    let constant = Arc::new(move |_: &[ColumnarValue]| Ok(time.clone().into()));
+    create_udf(CLOCK[0], Vec::new(), result, Volatility::Stable, constant)
+        .with_aliases(CLOCK[1..].iter().copied())
+}
+
 /// Returns whether a query has `FOR UPDATE` or `FOR SHARE`.
 fn is_locking(statement: &EngineStatement) -> bool {
     struct Locks;
@@ -235,7 +261,10 @@ impl Connection {
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
         let references = session.referenced(statement)?;
         let needs_view = !references.iter().all(|name| session.has_table(name))
-            || lists_tables(statement, &references);
+            || lists_tables(statement, &references)
+            || state.open.is_some()
+                && state.database.as_deref() != Some(crate::DEFAULT_DATABASE)
+                && reads_clock(statement);
         let view = if needs_view { self.view(state).await? } else { None };
         let Some(mut view) = view else {
             let attached = Attached::new(session, statement);
@@ -260,8 +289,12 @@ impl Connection {
     ) -> Result<Attached> {
         let (rights, planner) =
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
-        let (mut attached, named) =
-            (Attached::new(session, statement), session.referenced(statement)?);
+        let mut attached = Attached::new(session, statement);
+        names::resolve(&mut attached.statement, &view.transaction.catalog)?;
+        let named = session.referenced(&attached.statement)?;
+        if reads_clock(statement) {
+            attached.add_functions(vec![clock(view.transaction.time_us, &session.time_zone())]);
+        }
         let mut references = named.clone();
         if lists_tables(statement, &named) {
             references.extend(view.visible(&rights).tables.into_keys().map(TableReference::bare));

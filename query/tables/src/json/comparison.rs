@@ -129,6 +129,9 @@ impl Inputs {
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
         use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
         match &mut expr {
+            // The engine computes a sorted `string_agg(DISTINCT …)` in this way, and casts it to text afterwards.
+            Expr::Cast(it) if matches!(&*it.expr, Expr::ScalarFunction(it) if it.name() == "array_to_string") =>
+                {}
             Expr::Cast(it) if *it.field.data_type() == JSONB && !self.is_jsonb(&it.expr) => {
                 return Ok(call("$jsonb", vec![(*it.expr).clone()]));
             }

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array};
-use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
+use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array, StringArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::functions_aggregate::count::count_udaf;
-use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, Operator, lit, when};
+use datafusion::logical_expr::{
+    AggregateUDF, Expr, ExprSchemable as _, Operator, WindowFrameBound, lit, when,
+};
 
 use super::coercion::{Operand, Typer, text};
 use super::operation::SUMMAND;
@@ -53,15 +56,21 @@ impl Typer<'_> {
                 let is_typed = text(name) == Some(&value.get_type(self.schema)?.to_string());
                 is_typed.then(|| value.clone())
             }
+            ("regexp_replace", [_, _, replacement, ..]) => {
+                *replacement = self.replacement(replacement.clone())?;
+                None
+            }
+            ("date_bin", [_, time, origin])
+                if let Some(to) = self.type_of(time).filter(|it| it.is_moment()) =>
+            {
+                *origin = self.coerce(origin.clone(), to)?;
+                None
+            }
             ("now", []) => return self.coerce(expr, TimestampTz),
             ("uuid", []) => return self.coerce(expr, Uuid),
             (uuid::CAST, [value]) => Some(self.cast(value.clone(), Uuid)?),
             ("character_length" | "octet_length", [value]) if first == Some(Bytea) => {
-                Some(self.call(("length", Integer), vec![value.clone()], |values| {
-                    let lengths =
-                        values[0].as_binary::<i32>().iter().map(|it| it?.len().try_into().ok());
-                    Ok(Arc::new(lengths.collect::<Int32Array>()))
-                }))
+                Some(self.byte_length(value.clone()))
             }
             ("date_part", arguments) => {
                 self.extract(arguments)?.map(|it| self.cast(it, Double)).transpose()?
@@ -89,6 +98,21 @@ impl Typer<'_> {
         Ok(replaced.unwrap_or(expr))
     }
 
+    fn byte_length(&self, bytes: Expr) -> Expr {
+        self.call(("length", Integer), vec![bytes], |values| {
+            let lengths = values[0].as_binary::<i32>().iter().map(|it| it?.len().try_into().ok());
+            Ok(Arc::new(lengths.collect::<Int32Array>()))
+        })
+    }
+
+    fn replacement(&self, text: Expr) -> Result<Expr> {
+        Ok(self.call(("replacement", Text), vec![self.coerce(text, Text)?], |values| {
+            let texts = cast(&values[0], &DataType::Utf8)?;
+            let texts = texts.as_string::<i32>().iter().map(|it| it.map(regex_replacement));
+            Ok(cast(&texts.collect::<StringArray>(), values[0].data_type())?)
+        }))
+    }
+
     /// Converts a value to the text in which a client receives it.
     fn print(&self, value: &mut Expr) -> Result<()> {
         match self.type_of(value) {
@@ -103,6 +127,7 @@ impl Typer<'_> {
 
     /// Makes `sum` and `avg` of exact numbers exact, and keeps the type of a UUID.
     pub(super) fn aggregate(&self, mut expr: Expr) -> Result<Expr> {
+        self.check_frame(&expr)?;
         let (name, arguments) = match &mut expr {
             Expr::AggregateFunction(it) => (it.func.name().to_owned(), &mut it.params.args),
             Expr::WindowFunction(it) => (it.fun.name().to_owned(), &mut it.params.args),
@@ -143,6 +168,25 @@ impl Typer<'_> {
         }
         let selects = ["min", "max", "first_value", "last_value", "nth_value", "lag", "lead"];
         self.tagged(expr, selects.contains(&&*name).then_some(column_type))
+    }
+
+    /// Rejects an offset of a `RANGE` frame that the engine would round to the scale of the sort key.
+    fn check_frame(&self, expr: &Expr) -> Result<()> {
+        let Expr::WindowFunction(call) = expr else { return Ok(()) };
+        let (frame, key) = (&call.params.window_frame, call.params.order_by.first());
+        let Some(Numeric(_, scale)) = key.and_then(|it| self.type_of(&it.expr)) else {
+            return Ok(());
+        };
+        for bound in [&frame.start_bound, &frame.end_bound] {
+            if let WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) = bound
+                && let Some((_, fraction)) = offset.to_string().split_once('.')
+                && i32::try_from(fraction.trim_end_matches('0').len())
+                    .is_ok_and(|it| it > scale.into())
+            {
+                return Err(unsupported("a RANGE offset with more digits than the sort key"));
+            }
+        }
+        Ok(())
     }
 
     fn round(&self, name: &str, value: &Expr, places: Option<&Expr>) -> Result<Option<Expr>> {
@@ -342,6 +386,23 @@ impl Typer<'_> {
             to.of_micros(&(Arc::new(times.collect::<Result<Int64Array>>()?) as _), &session)
         }))
     }
+}
+
+/// Translates the replacement of `regexp_replace` into the syntax of the `regex` crate.
+fn regex_replacement(text: &str) -> String {
+    let (mut replacement, mut letters) = (String::new(), text.chars().peekable());
+    while let Some(letter) = letters.next() {
+        let escaped = letters.next_if(|it| letter == '\\' && matches!(it, '1'..='9' | '&' | '\\'));
+        match (letter, escaped) {
+            (_, Some('&')) => replacement.push_str("${0}"),
+            (_, Some(group @ '1'..='9')) => replacement.extend(['$', '{', group, '}']),
+            // No group has this name. It keeps the engine from reading a digit after the backslash as a group.
+            ('\\', _) => replacement.push_str("\\${none}"),
+            ('$', _) => replacement.push_str("$$"),
+            _ => replacement.push(letter),
+        }
+    }
+    replacement
 }
 
 fn logarithm(number: f64, function: fn(f64) -> f64) -> Result<f64> {
