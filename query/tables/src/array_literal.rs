@@ -93,7 +93,7 @@ pub(crate) fn adapt(expr: &mut Expr) {
     }
 }
 
-/// Returns the rows of `SELECT * FROM UNNEST(…)` over array literals, with which Django inserts many rows. `needs_cast` tells
+/// Returns the rows of `SELECT * FROM UNNEST(…)` over array literals, with which Django inserts many rows. `needs_cast` returns
 /// whether the assignment to the column at a position does not already convert a string as a cast to this type would.
 pub(crate) fn unnested_rows(
     select: &Select,

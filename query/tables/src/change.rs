@@ -18,6 +18,7 @@ use pyralog_engine::statement::{
 use crate::array_literal::unnested_rows;
 use crate::catalog::{Fill, Identity, Privilege, Table};
 use crate::column_type::ColumnType;
+use crate::compared::compared_parameters;
 use crate::dialect::{
     contains, has_subquery, last_name, literal, name, parameter, parse_expression, parse_query,
     quoted,
@@ -523,7 +524,7 @@ fn conflict_slots(scope: Scope<'_>, element: &Ident) -> Result<(Vec<usize>, bool
 
 /// Returns the parameters that a change assigns directly to a column, each with the column's slot.
 pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize, usize)>> {
-    let mut pairs = Vec::new();
+    let (mut pairs, mut condition) = (Vec::new(), None);
     if let Sql::Update(update) = sql {
         pairs = assigned(table, &update.assignments)?;
     } else if let Sql::Insert(insert) = sql {
@@ -549,8 +550,14 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
         })) = &insert.on
         {
             pairs.extend(assigned(table, &update.assignments)?);
+            condition = update.selection.as_ref();
         }
     }
+    let alias = Clauses::of(sql).map(|it| it.alias).unwrap_or_default();
+    // The select list of `INSERT … SELECT` has the columns of other tables.
+    let is_own = !matches!(sql, Sql::Insert(it) if it.source.as_ref().is_some_and(|it| it.body.as_select().is_some()));
+    let own = pairs.iter().map(|it| it.1).filter(|_| is_own).chain(condition);
+    let compared: Vec<_> = own.flat_map(|it| compared_parameters(it, table, &alias)).collect();
     let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
         // As in `SET n = n + $1`.
         Expr::BinaryOp { left, right, .. }
@@ -560,5 +567,5 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
         }
         _ => vec![(slot, expr)],
     });
-    Ok(operands.filter_map(|(slot, expr)| Some((parameter(expr)?, slot))).collect())
+    Ok(operands.filter_map(|(slot, expr)| Some((parameter(expr)?, slot))).chain(compared).collect())
 }

@@ -19,6 +19,7 @@ mod cell;
 mod change;
 mod column_type;
 mod columnar;
+mod compared;
 mod connection;
 mod copy;
 mod databases;

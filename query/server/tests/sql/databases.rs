@@ -67,7 +67,7 @@ fn queries_that_the_engine_would_misread_are_rejected() {
         ("SELECT -id AS id FROM t ORDER BY id + 0", "both a column and a result"),
         ("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t", "RANGE offset"),
     ] {
-        let failure = shop.run(query).unwrap_err().to_string();
+        let failure = shop.run(query).unwrap_err();
         assert!(failure.contains(cause), "{failure}");
     }
 }

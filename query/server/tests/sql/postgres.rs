@@ -4,6 +4,7 @@ use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use pyralog_shard::DataConfig;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Column, NoTls, SimpleQueryMessage};
 
@@ -12,7 +13,8 @@ use crate::server::Served;
 
 /// Runs `test` with a connection to a server that has these records.
 fn connected(lines: &[&str], test: impl AsyncFnOnce(&Client)) {
-    let served = Served::start();
+    let data = tempfile::tempdir().unwrap();
+    let served = Served::start_with(DataConfig::Dir(data.path().join("data")));
     served.fill("access", 1, lines.iter().copied());
     let mut program = Program::start(&served, &["--postgres", "127.0.0.1:0"]);
     let address = program.postgres();
@@ -40,6 +42,23 @@ fn results_keep_their_released_types_in_the_default_database() {
             ("SELECT string_agg(b, ',') OVER () FROM access", Type::TEXT),
         ] {
             assert_eq!(client.prepare(sql).await.unwrap().columns()[0].type_(), &expected, "{sql}");
+        }
+    });
+}
+
+#[test]
+fn a_parameter_of_a_change_has_the_type_of_the_column_that_it_is_compared_with() {
+    connected(&LINES, async |client| {
+        client.batch_execute("CREATE TABLE t (id INT PRIMARY KEY, n BIGINT)").await.unwrap();
+        for sql in [
+            "UPDATE t SET n = CASE WHEN id = $1 THEN coalesce($2, n) END",
+            "INSERT INTO t VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET n = 1 WHERE t.n > $2",
+        ] {
+            assert_eq!(
+                client.prepare(sql).await.unwrap().params(),
+                [Type::INT4, Type::INT8],
+                "{sql}"
+            );
         }
     });
 }
