@@ -42,7 +42,7 @@ impl ColumnType {
             || (source, self) == (Boolean, Integer)
     }
 
-    /// Converts values of a type for which [`Self::has_cast_from`] holds.
+    /// Converts values of a type for which `has_cast_from` holds.
     ///
     /// # Errors
     /// Fails if a value is invalid or out of range.
