@@ -242,6 +242,11 @@ impl Catalog {
         self.tables.get(name).or_else(|| self.tables.get(&name.to_lowercase()))
     }
 
+    /// Returns the ids of all tables and indexes.
+    pub(crate) fn storage_ids(&self) -> impl Iterator<Item = StorageId> {
+        self.tables.values().flat_map(|table| &table.indexes).map(|index| index.id)
+    }
+
     /// Returns the foreign keys that refer to a table, each as its table and its position there.
     pub(crate) fn references_to(&self, parent: &str) -> Vec<(Arc<Table>, usize)> {
         let keys = self.tables.values().flat_map(|child| {

@@ -3,6 +3,7 @@
 mod attempts;
 mod compound;
 mod control;
+mod online;
 mod read;
 mod run_point;
 mod schema;

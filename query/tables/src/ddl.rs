@@ -2,6 +2,7 @@
 
 mod alter;
 mod alteration;
+pub(crate) mod backfill;
 mod category;
 mod define;
 pub(crate) mod migrate;
@@ -18,13 +19,14 @@ use datafusion::sql::sqlparser::ast::{
 use pyralog_engine::bridge::wait_for;
 
 use crate::catalog::{Column, Fill, Index, Model, Privilege, Table};
-use crate::cell::{Bytes, StorageId};
+use crate::cell::StorageId;
 use crate::column_type::ColumnType;
 use crate::dialect::{checked, last_name, parse_expression, table_name};
 use crate::error::{Result, fail, storage, too_large, unsupported};
 use crate::expression::Planner;
 use crate::feed;
 use crate::limits::TABLES_MAX;
+use crate::maintenance::Garbage;
 use crate::storage::{Database, Transaction};
 use crate::writer::{Writer, check_deferred};
 
@@ -87,9 +89,7 @@ impl<'a> Ddl<'a> {
 
     /// Leaves the keys of a table or index to the background cleaning.
     fn discard(&mut self, id: StorageId) -> Result<()> {
-        let mut key = StorageId::GARBAGE.key();
-        id.push(&mut key);
-        self.transaction.put(&key, Bytes::from(id.key()))
+        Garbage::Dropped.mark(self.transaction, id)
     }
 
     fn tables<'n>(

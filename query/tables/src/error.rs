@@ -64,3 +64,8 @@ impl Violation for Failure {
         if constraint.is_empty() { failure } else { failure.with_field(b'n', constraint) }
     }
 }
+
+/// Reports an uncertain auxiliary commit as an ordinary failure, because the user's own transaction is not in doubt.
+pub(crate) fn not_committed(failure: Failure) -> Failure {
+    if failure.sqlstate() == Some("08007") { failure.with_sqlstate("08006") } else { failure }
+}

@@ -61,7 +61,7 @@ pub(crate) struct Inputs<'a> {
 }
 
 /// A planned expression.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Expression {
     inputs: Vec<Input>,
     /// The computation and the schema of its inputs, or `None` if the result is the only input.

@@ -205,9 +205,20 @@ pub const COUNTEREXAMPLES_MAX: usize = 1000;
 /// Steps of a migration. Each can rewrite a table.
 pub const MIGRATION_STEPS_MAX: usize = 100;
 
+/// Bytes of each commit in which a change of definitions stages its rows. Other writers wait for it for some milliseconds.
+pub const STAGING_BYTES: u64 = 1 << 20;
+
+/// Changed rows in a round of catching up, up to which the cutover follows. It blocks writers for about as many.
+pub const CUTOVER_CHANGES_MAX: u64 = 1000;
+
+/// Rounds of catching up, after which the cutover follows even if the writers are faster.
+pub const CATCH_UP_ROUNDS_MAX: usize = 8;
+
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
+const _: () =
+    assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

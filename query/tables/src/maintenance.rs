@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::access::Access;
 use crate::catalog::Model;
-use crate::cell::StorageId;
+use crate::cell::{NULL, StorageId};
 use crate::databases::{Databases, LOG_PREFIX, OpenDatabase};
 use crate::error::{Result, is_conflict};
 use crate::feed;
@@ -22,6 +22,36 @@ enum DroppedTables {
     All,
     /// Those that were dropped before the history began. Deleting a key earlier frees no space, because it moves to the history.
     Expired,
+}
+
+/// The marker of a table or index that no definition names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Garbage {
+    Dropped,
+    /// A change of definitions is still filling it.
+    Staged,
+}
+
+impl Garbage {
+    pub(crate) fn key(id: StorageId) -> Vec<u8> {
+        [StorageId::GARBAGE.key(), id.key()].concat()
+    }
+
+    /// Stores the marker. Its value is the id, followed by a null if the id is staged.
+    pub(crate) fn mark(self, transaction: &mut Transaction, id: StorageId) -> Result<()> {
+        let suffix = if self == Self::Staged { NULL } else { &[] };
+        transaction.put(&Self::key(id), [&id.key(), suffix].concat().into())
+    }
+
+    /// Returns the marker of an id. The commit fails if it changes.
+    pub(crate) fn read(transaction: &Transaction, id: StorageId) -> Result<Option<Self>> {
+        transaction.guard_key(&Self::key(id));
+        Ok(transaction.peek(&Self::key(id))?.map(|value| Self::of(&value)))
+    }
+
+    fn of(value: &[u8]) -> Self {
+        if value.len() > StorageId::BYTES { Self::Staged } else { Self::Dropped }
+    }
 }
 
 impl Databases {
@@ -135,9 +165,16 @@ impl Databases {
         storage.follower.flush().await?;
         let recent =
             latest.changes(StorageId::GARBAGE, horizon).collect::<Result<BTreeSet<_>>>()?;
-        for (marker, id) in latest.scan(StorageId::GARBAGE.range()).collect::<Result<Vec<_>>>()? {
-            if dropped == DroppedTables::All || !recent.contains(&marker) {
-                database.delete_keys(&latest, &marker, StorageId::of(&id)).await?;
+        for (marker, value) in
+            latest.scan(StorageId::GARBAGE.range()).collect::<Result<Vec<_>>>()?
+        {
+            let (id, is_expired) = (StorageId::of(&value), !recent.contains(&marker));
+            match (Garbage::of(&value), id) {
+                (Garbage::Staged, Some(id)) if is_expired => database.abandon(id).await?,
+                (Garbage::Dropped, _) if is_expired || dropped == DroppedTables::All => {
+                    database.delete_keys(&latest, &marker, id).await?;
+                }
+                _ => {}
             }
         }
         for table in latest.catalog.tables.values().filter(|table| table.model == Model::Keyspace) {
@@ -164,6 +201,15 @@ impl Databases {
 }
 
 impl OpenDatabase {
+    /// Leaves a staged table or index to the sweeps. Its cutover has then either happened, or fails.
+    pub(crate) async fn abandon(&self, id: StorageId) -> Result<()> {
+        let mut transaction = self.storage.begin(Isolation::Snapshot).await?;
+        if Garbage::read(&transaction, id)? == Some(Garbage::Staged) {
+            Garbage::Dropped.mark(&mut transaction, id)?;
+        }
+        self.storage.commit(transaction).await
+    }
+
     /// Deletes the keys of a dropped table or index, and then its marker.
     async fn delete_keys(
         &self,

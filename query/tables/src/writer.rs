@@ -327,7 +327,7 @@ impl<'a> Writer<'a> {
             if self.transaction.constraints.defers(&reference) {
                 Arc::make_mut(&mut self.transaction.deferred).push(reference);
             } else {
-                check(self.transaction, &reference)?;
+                check_reference(self.transaction, &reference)?;
             }
         }
         Ok(())
@@ -375,7 +375,7 @@ impl<'a> Writer<'a> {
 pub(crate) fn check_deferred(transaction: &mut Transaction) -> Result<()> {
     std::mem::take(&mut transaction.deferred)
         .iter()
-        .try_for_each(|reference| check(transaction, reference))
+        .try_for_each(|reference| check_reference(transaction, reference))
 }
 
 /// Checks the waiting foreign keys that are no longer deferred.
@@ -383,10 +383,11 @@ pub(crate) fn check_immediate(transaction: &mut Transaction) -> Result<()> {
     let (later, now): (Vec<_>, Vec<_>) =
         transaction.deferred.iter().cloned().partition(|it| transaction.constraints.defers(it));
     transaction.deferred = Arc::new(later);
-    now.iter().try_for_each(|reference| check(transaction, reference))
+    now.iter().try_for_each(|reference| check_reference(transaction, reference))
 }
 
-fn check(transaction: &Transaction, reference: &Reference) -> Result<()> {
+/// Checks that a parent row exists, or that no row refers to it.
+pub(crate) fn check_reference(transaction: &Transaction, reference: &Reference) -> Result<()> {
     let foreign = &reference.child.foreign_keys[reference.key];
     if has_parent(transaction, foreign, &reference.cells)?
         || referencing_rows(transaction, reference).next().transpose()?.is_none()

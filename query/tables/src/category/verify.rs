@@ -13,7 +13,7 @@ use crate::access::Access;
 use crate::catalog::{Catalog, Model, Table};
 use crate::cell::{self, Bytes, NULL};
 use crate::error::{Result, fail, storage};
-use crate::storage::{Isolation, Transaction};
+use crate::storage::{Isolation, Snapshot, Transaction};
 
 /// A row that violates a rule.
 pub(crate) struct Counterexample {
@@ -26,6 +26,8 @@ pub(crate) struct Counterexample {
 struct Verifier<'a> {
     transaction: &'a Transaction,
     category: &'a Category,
+    /// The state in which the rules are known to hold.
+    since: &'a Snapshot,
 }
 
 /// The result of following a path from a row.
@@ -40,6 +42,15 @@ enum PathEnd<'a> {
 
 /// Checks the changes of a transaction against the enforced categories.
 pub(crate) fn enforce(transaction: &Transaction) -> Result<()> {
+    enforce_from(transaction, None)
+}
+
+/// Checks the changes of a transaction and of those after `since`, in which the transaction's categories have been checked.
+pub(crate) fn enforce_since(transaction: &Transaction, since: &Snapshot) -> Result<()> {
+    enforce_from(transaction, Some(since))
+}
+
+fn enforce_from(transaction: &Transaction, checked: Option<&Snapshot>) -> Result<()> {
     let (catalog, before) = (&transaction.catalog, &transaction.snapshot.catalog);
     for category in catalog.categories.values().filter(|it| it.is_enforced) {
         let is_new = !Arc::ptr_eq(catalog, before) && !category.is_unchanged(before, catalog);
@@ -49,13 +60,14 @@ pub(crate) fn enforce(transaction: &Transaction) -> Result<()> {
         if !is_new && !category.objects.iter().any(is_changed) {
             continue;
         }
-        let verifier = Verifier { transaction, category };
+        let verifier =
+            Verifier { transaction, category, since: checked.unwrap_or(&transaction.snapshot) };
         pyralog_engine::bridge::run_blocking(|| {
             for name in &category.objects {
                 transaction.table(name)?;
             }
             category.rules(catalog)?.iter().try_for_each(|rule| {
-                if !is_new {
+                if !is_new || checked.is_some() {
                     return verifier.check_changes(rule);
                 }
                 rows(transaction, rule).try_for_each(|row| verifier.require(rule, &row?))
@@ -71,8 +83,10 @@ pub(crate) fn counterexamples(
     category: &Category,
     limit: usize,
 ) -> Result<Vec<Counterexample>> {
-    let (verifier, rules) =
-        (Verifier { transaction, category }, category.rules(&transaction.catalog)?);
+    let (verifier, rules) = (
+        Verifier { transaction, category, since: &transaction.snapshot },
+        category.rules(&transaction.catalog)?,
+    );
     let found = rules.iter().flat_map(|rule| {
         let checked = rows(transaction, rule).map(|row| verifier.check(rule, &row?));
         checked.filter_map(Result::transpose).take(limit)
@@ -130,14 +144,14 @@ impl Verifier<'_> {
         mut slots: Vec<usize>,
         visit: impl Fn(Option<&Bytes>, Option<&Bytes>) -> Result<()>,
     ) -> Result<()> {
-        if !self.transaction.has_changed(table.primary().id) {
+        let (id, has_others) =
+            (table.primary().id, self.since.offset < self.transaction.snapshot.offset);
+        if !has_others && !self.transaction.has_changed(id) {
             return Ok(());
         }
         slots.extend((table.model == Model::Keyspace).then_some(Table::EXPIRY_SLOT));
-        for change in self.transaction.changes(table.primary().id) {
-            let (key, new) = change?;
-            let (old, new) =
-                (self.transaction.snapshot.get(&key)?, Some(new).filter(|it| !it.is_empty()));
+        for change in self.transaction.changes_since(id, self.since) {
+            let (_, [old, new]) = change?;
             let is_same = old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| {
                 slots.iter().all(|slot| cell::cell(old, *slot) == cell::cell(new, *slot))
             });

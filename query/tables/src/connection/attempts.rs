@@ -5,9 +5,10 @@ use std::sync::Arc;
 use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::Instant;
 
-use super::{Connection, State, View, is_not_short};
+use super::{Connection, State, View, is_not_short, online};
 use crate::cell::StorageId;
 use crate::error::{Result, fail, is_conflict};
+use crate::expression::Planner;
 use crate::limits::{RETRY_TIME_MAX, SHARED_ATTEMPTS_MAX};
 use crate::writer::check_deferred;
 
@@ -19,6 +20,8 @@ pub(super) struct Attempts<'a> {
     conflicts: u32,
     /// Whether the statement's input can be read only once.
     pub(super) is_single: bool,
+    /// The planner of a statement that only changes definitions, and can therefore run online.
+    pub(super) definitions: Option<Arc<Planner>>,
     /// Keeps the other writers of this process from committing.
     exclusive: Option<OwnedRwLockWriteGuard<()>>,
 }
@@ -31,6 +34,7 @@ impl<'a> Attempts<'a> {
             began: Instant::now(),
             conflicts: 0,
             is_single: false,
+            definitions: None,
             exclusive: None,
         }
     }
@@ -57,7 +61,11 @@ impl<'a> Attempts<'a> {
             return result.map(Some);
         }
         let gate = Arc::clone(&view.database.gate);
+        let planner = self.definitions.as_ref().filter(|_| online::is_possible(&view.transaction));
         let result = match result {
+            Ok(outcome) if let Some(planner) = planner => {
+                Box::pin(online::commit(view, planner)).await.map(|()| outcome)
+            }
             Ok(outcome) if view.transaction.has_changes() => {
                 let _shared = if self.exclusive.is_none() { Some(gate.read().await) } else { None };
                 self.connection.commit(view).await.map(|()| outcome)

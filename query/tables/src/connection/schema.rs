@@ -64,6 +64,7 @@ impl Connection {
                 let planner = self.databases.planner(&session.time_zone().into())?;
                 let state = &mut *self.state.lock().await;
                 let mut attempts = Attempts::new(self, state);
+                attempts.definitions = Some(Arc::clone(&planner));
                 loop {
                     let mut view =
                         attempts.begin().await?.ok_or_else(|| self.missing_database())?;

@@ -101,6 +101,8 @@ impl Connection {
             self.prepare_creation(session, state, create).await?;
         }
         let mut attempts = Attempts::new(self, state);
+        attempts.definitions =
+            matches!(**sql, Sql::AlterTable(_) | Sql::CreateIndex(_)).then(|| Arc::clone(&planner));
         loop {
             let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
             let result = Box::pin(self.attempt(session, sql, &mut view, (&planner, &rights))).await;

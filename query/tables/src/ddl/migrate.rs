@@ -16,11 +16,11 @@ use crate::catalog::{Fill, Table};
 use crate::category::report::Rows;
 use crate::category::syntax::MigrationRequest;
 use crate::category::verify::describe;
-use crate::cell::{self, Bytes, NULL};
+use crate::cell::{self, NULL};
 use crate::column_type::ColumnType;
 use crate::dialect::{checked, parse_expression, quoted};
 use crate::error::{Result, fail, too_large, unsupported};
-use crate::expression::{Inputs, Scope};
+use crate::expression::{Inputs, Planner, Scope};
 use crate::limits::{MIGRATION_STEPS_MAX, MIGRATIONS_KEPT};
 use crate::rows::{Cells, batches};
 use crate::storage::Isolation;
@@ -172,80 +172,21 @@ impl Ddl<'_> {
 
     /// Returns what a step would lose.
     fn loss(&mut self, step: &Step, table: &Arc<Table>) -> Result<Option<String>> {
-        let planner = self.planner;
-        let (scope, zone) = (
-            Scope { planner, tables: &[(&table.name, table)], parameters: &[] },
-            &planner.time_zone,
-        );
-        let (row, problem) = match step {
+        match step {
             Step::DropTable { .. } => return Ok(Some("it deletes the rows".to_owned())),
             Step::DropColumn { .. } => return Ok(Some("it deletes the values".to_owned())),
-            Step::RemoveAddedColumn { column, .. } => {
-                let (slot, rules) = (table.slot(column)?, table.rules(planner)?);
-                let row = self.first_difference(table, slot, |inputs| {
-                    let Some(fill) = &rules.fills[slot] else { return Ok(None) };
-                    Ok(Some(Cells::of(
-                        &table.columns[slot].column_type.assign(fill.evaluate(inputs)?, zone)?,
-                    )))
-                });
-                (row?, "has a value other than the default")
-            }
-            Step::Cast { column, to, .. } => {
-                let slot = table.slot(column)?;
-                let (old, new, values) =
-                    (table.columns[slot].column_type, column_type(to)?, scope.column(slot));
-                let row = self.first_difference(table, slot, |inputs| {
-                    let converted = new.assign(values.evaluate(inputs)?, zone)?;
-                    if let Ok(restored) = old.assign(Arc::clone(&converted), zone) {
-                        return Ok(Some(Cells::of(&restored)));
-                    }
-                    // One value that cannot be converted back fails its whole batch.
-                    let singles = (0..converted.len())
-                        .map(|row| old.assign(converted.slice(row, 1), zone).ok());
-                    Ok(Some(Cells::collect(singles, |out, it| out.extend(Cells::of(&it).get(0)))))
-                });
-                (row?, "has a value that casting back does not restore")
-            }
-            Step::Merge(parts) => {
-                let mut row = None;
-                for (name, restored) in parts.names.iter().zip(parts.split(&parts.merged())) {
-                    let restored = scope.plan(&parse_expression(&restored)?)?;
-                    let cells = |inputs: Inputs<'_>| {
-                        Ok(Some(Cells::of(
-                            &ColumnType::Text.assign(restored.evaluate(inputs)?, zone)?,
-                        )))
-                    };
-                    row = row.or(self.first_difference(table, table.slot(name)?, cells)?);
-                }
-                (row, "has values that splitting does not restore")
-            }
+            Step::RemoveAddedColumn { .. } | Step::Cast { .. } | Step::Merge(_) => {}
             _ => return Ok(None),
-        };
-        Ok(row.map(|row| {
-            format!("the row {} {problem}", describe(table, &table.primary().slots, &row))
-        }))
-    }
-
-    /// Returns the first row whose cell in a slot is not the expected one. `None` from `expected` stands for nulls.
-    fn first_difference(
-        &mut self,
-        table: &Arc<Table>,
-        slot: usize,
-        expected: impl Fn(Inputs<'_>) -> Result<Option<Cells>>,
-    ) -> Result<Option<Bytes>> {
+        }
         let inputs = self.writer().inputs();
         for batch in
             batches(Access::all(table).read(self.transaction, table, Isolation::Serializable))
         {
-            let (_, rows) = batch?;
-            let cells = expected(inputs.on(&rows))?;
-            let differs = |(index, row): &(usize, Bytes)| {
-                cell::cell(row, slot) != cells.as_ref().map_or(NULL, |it| it.get(*index))
-            };
-            if let Some((_, row)) = rows.into_iter().enumerate().find(differs) {
-                return Ok(Some(row));
+            if let Some(loss) = step.loss(table, self.planner, inputs.on(&batch?.1))? {
+                return Ok(Some(loss));
             }
         }
+        self.record_lossless(step, table);
         Ok(None)
     }
 
@@ -323,6 +264,64 @@ impl Ddl<'_> {
 }
 
 impl Step {
+    /// Returns what the step would lose of the rows in `inputs`.
+    pub(super) fn loss(
+        &self,
+        table: &Table,
+        planner: &Planner,
+        inputs: Inputs<'_>,
+    ) -> Result<Option<String>> {
+        let scope = Scope { planner, tables: &[(&table.name, table)], parameters: &[] };
+        let zone = &planner.time_zone;
+        // `None` stands for nulls.
+        let first_difference = |slot: usize, expected: Option<Cells>| {
+            let expected = |index| expected.as_ref().map_or(NULL, |it| it.get(index));
+            let mut rows = inputs.rows[0].iter().enumerate();
+            rows.find(|(index, row)| cell::cell(row, slot) != expected(*index)).map(|it| it.1)
+        };
+        let (row, problem) = match self {
+            Self::RemoveAddedColumn { column, .. } => {
+                let (slot, rules) = (table.slot(column)?, table.rules(planner)?);
+                let defaults = rules.fills[slot].as_ref().map(|fill| {
+                    table.columns[slot].column_type.assign(fill.evaluate(inputs)?, zone)
+                });
+                let defaults = defaults.transpose()?.map(|it| Cells::of(&it));
+                (first_difference(slot, defaults), "has a value other than the default")
+            }
+            Self::Cast { column, to, .. } => {
+                let slot = table.slot(column)?;
+                let old = table.columns[slot].column_type;
+                let converted =
+                    column_type(to)?.assign(scope.column(slot).evaluate(inputs)?, zone)?;
+                let restored = if let Ok(all) = old.assign(Arc::clone(&converted), zone) {
+                    Cells::of(&all)
+                } else {
+                    // One value that cannot be converted back fails its whole batch.
+                    let singles = (0..converted.len())
+                        .map(|row| old.assign(converted.slice(row, 1), zone).ok());
+                    Cells::collect(singles, |out, it| out.extend(Cells::of(&it).get(0)))
+                };
+                (
+                    first_difference(slot, Some(restored)),
+                    "has a value that casting back does not restore",
+                )
+            }
+            Self::Merge(parts) => {
+                let mut row = None;
+                for (name, restored) in parts.names.iter().zip(parts.split(&parts.merged())) {
+                    let restored = scope.plan(&parse_expression(&restored)?)?.evaluate(inputs)?;
+                    let restored = Cells::of(&ColumnType::Text.assign(restored, zone)?);
+                    row = row.or(first_difference(table.slot(name)?, Some(restored)));
+                }
+                (row, "has values that splitting does not restore")
+            }
+            _ => return Ok(None),
+        };
+        Ok(row.map(|row| {
+            format!("the row {} {problem}", describe(table, &table.primary().slots, row))
+        }))
+    }
+
     fn table(&self) -> &str {
         match self {
             Self::AddColumn { table, .. }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Ddl;
+use super::backfill::Rewrite;
 use crate::access::Access;
 use crate::catalog::{Column, Fill, Index, Table, push_cells};
 use crate::cell::StorageId;
@@ -142,22 +143,22 @@ impl Ddl<'_> {
         converted: &[(usize, Expression)],
     ) -> Result<()> {
         let entries = Access::all(old).read(self.transaction, old, Isolation::Serializable);
+        let rewrite = Rewrite {
+            table: Arc::clone(table),
+            old_columns: old.columns.len(),
+            converted: converted.to_vec(),
+        };
+        self.record_rewrite(old, rewrite.clone());
         let mut writer = self.writer();
         for batch in batches(entries) {
-            let (_, rows) = batch?;
-            let conversions = converted
-                .iter()
-                .map(|(slot, it)| Ok((*slot, it.evaluate(writer.inputs().on(&rows))?)));
-            let defaults = (old.columns.len()..table.columns.len())
-                .map(|slot| Ok((slot, writer.defaults(table, slot, rows.len())?)));
-            let values = conversions.chain(defaults).collect::<Result<_>>()?;
-            writer.store_new(table, &writer.changed_rows(table, &rows, values)?)?;
+            writer.store_new(table, &rewrite.apply(&writer, &batch?.1)?)?;
         }
         writer.finish()
     }
 
     /// Builds the indexes that `old` lacks, and checks the rows if it lacks a constraint.
     fn validate(&mut self, old: &Table, table: &Arc<Table>) -> Result<()> {
+        self.backfill(table);
         let indexes: Vec<_> = table
             .indexes
             .iter()

@@ -16,6 +16,7 @@ use pyralog_client::{
     ClientError, Codec, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ErrorCode,
     Offset, PartitionId, Record, TransactionConfig, TransactionalProducer,
 };
+use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::failure::Failure;
 use pyralog_state::replay;
 use pyralog_wire::message::{FetchFrom, ReadLevel};
@@ -28,7 +29,7 @@ use super::run;
 use super::store::{COMMIT_KEY, CommitRecord, Snapshot, Store};
 use super::transaction::Transaction;
 use crate::cell::{self, Bytes, StorageId};
-use crate::error::{Result, conflict, fail, storage};
+use crate::error::{Result, conflict, fail, not_committed, storage};
 use crate::limits::{
     APPEND_BYTES_MAX, LARGE_COMMIT_TIME_MAX, RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
 };
@@ -39,11 +40,16 @@ const OPEN_KEY: &[u8] = b"\xF7open";
 /// The interval at which the task checks on a large transaction.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
+/// Builds a transaction on the latest snapshot, while other writers are blocked. It must not wait for a commit.
+pub(crate) type Exclusive = Box<dyn FnOnce(Arc<Snapshot>) -> Result<Transaction> + Send + Sync>;
+
 /// A transaction that waits for its commit. It is listed in [`Follower::committing`] until it is dropped.
 pub(super) struct CommitRequest {
     follower: Arc<Follower>,
     number: u64,
     transaction: Arc<Transaction>,
+    /// The source of the changes, if `transaction` has none.
+    exclusive: Option<Exclusive>,
     reply: Option<oneshot::Sender<Result<()>>>,
 }
 
@@ -86,6 +92,7 @@ impl CommitRequest {
     pub(super) fn new(
         follower: &Arc<Follower>,
         transaction: Transaction,
+        exclusive: Option<Exclusive>,
         reply: oneshot::Sender<Result<()>>,
     ) -> Self {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
@@ -94,7 +101,7 @@ impl CommitRequest {
         follower
             .committing
             .send_if_modified(|all| all.insert(number, Arc::clone(&transaction)).is_some());
-        Self { follower: Arc::clone(follower), number, transaction, reply: Some(reply) }
+        Self { follower: Arc::clone(follower), number, transaction, exclusive, reply: Some(reply) }
     }
 
     fn finish(&mut self, outcome: Result<()>) {
@@ -129,12 +136,12 @@ impl Committer {
             let mut bytes = 0;
             let fitting = waiting.iter().take_while(|request| {
                 bytes += request.transaction.writes.bytes();
-                bytes <= APPEND_BYTES_MAX
+                bytes <= APPEND_BYTES_MAX && request.exclusive.is_none()
             });
             let count = fitting.count();
             let mut group: Vec<_> = waiting.drain(..count.max(1)).collect();
             let outcome = match count {
-                0 => Box::pin(self.commit_large(&group[0].transaction)).await,
+                0 => Box::pin(self.commit_large(&mut group[0])).await,
                 _ => self.commit_group(&mut group).await,
             };
             for request in &mut group {
@@ -192,17 +199,17 @@ impl Committer {
         Ok(())
     }
 
-    async fn commit_large(&mut self, transaction: &Transaction) -> Result<()> {
+    async fn commit_large(&mut self, request: &mut CommitRequest) -> Result<()> {
         // An append succeeds only once no other large transaction is open. Starting a producer earlier would abort that one.
         loop {
             let latest = self.follower.snapshot().await?;
-            transaction.validate(&latest)?;
+            request.transaction.validate(&latest)?;
             if self.append(&latest, Vec::new()).await.map_err(not_committed)? {
                 break;
             }
         }
         let mut producer = self.producer().await?;
-        let sent = match self.send_large(&mut producer, transaction).await {
+        let sent = match self.send_large(&mut producer, request).await {
             Ok(sent) => sent,
             Err(failure) => {
                 producer.abort().await.ok(); // Otherwise the next blocked writer aborts it.
@@ -242,13 +249,17 @@ impl Committer {
     async fn send_large(
         &self,
         producer: &mut TransactionalProducer,
-        transaction: &Transaction,
+        request: &mut CommitRequest,
     ) -> Result<SentTransaction> {
         let log = &self.follower.log;
         producer.begin().await.map_err(aborted)?;
         producer.send(log, Record::keyed(OPEN_KEY, &[])).await.map_err(aborted)?;
         producer.flush().await.map_err(aborted)?;
         let latest = self.follower.snapshot().await?;
+        let transaction = match request.exclusive.take() {
+            Some(build) => Arc::new(run_blocking(|| build(Arc::clone(&latest)))?),
+            None => Arc::clone(&request.transaction),
+        };
         transaction.validate(&latest)?;
         let (staged, now, mut records) =
             (StagedChanges::start(&latest), self.follower.client.now(), 0);
@@ -335,11 +346,6 @@ fn aborted(error: ClientError) -> Failure {
         Some(ErrorCode::SessionFenced | ErrorCode::TransactionAborted) => conflict(),
         _ => error.into(),
     }
-}
-
-/// Reports an uncertain append that has no changes as an ordinary failure.
-fn not_committed(failure: Failure) -> Failure {
-    if failure.sqlstate() == Some("08007") { failure.with_sqlstate("08006") } else { failure }
 }
 
 fn uncertain(cause: impl std::fmt::Display) -> Failure {

@@ -11,13 +11,13 @@ use pyralog_wire::message::{FetchFrom, ReadLevel};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use super::commit::{CommitRequest, Committer};
+use super::commit::{CommitRequest, Committer, Exclusive};
 use super::folder::{StoreFolder, StoreOptions};
 use super::store::{COMMIT_KEY, Continuity, Snapshot, Store};
 use super::transaction::{Isolation, Transaction};
 use super::tree::Cipher;
 use crate::cell::{self, Bytes, StorageId};
-use crate::error::{Result, conflict, fail, is_conflict, storage};
+use crate::error::{Result, conflict, fail, is_conflict, not_committed, storage};
 use crate::limits::{APPEND_BYTES_MAX, SEQUENCE_BLOCK_MAX, WAITING_COMMITS_MAX};
 use crate::shared_read::{Arrival, SharedRead};
 
@@ -213,10 +213,22 @@ impl Database {
         if !transaction.has_changes() {
             return Ok(());
         }
+        self.submit(transaction, None).await
+    }
+
+    /// Blocks the writers of all processes, and commits the transaction that `build` returns for the latest snapshot.
+    ///
+    /// # Errors
+    /// Fails like [`Self::commit`], or if `build` does.
+    pub(crate) async fn commit_exclusively(&self, build: Exclusive) -> Result<()> {
+        self.submit(self.begin(Isolation::Snapshot).await?, Some(build)).await
+    }
+
+    async fn submit(&self, transaction: Transaction, exclusive: Option<Exclusive>) -> Result<()> {
         let stopped = || fail("08007", "the commit was interrupted, and may have succeeded");
         let (permit, (reply, outcome)) =
             (self.commits.reserve().await.map_err(|_| stopped())?, oneshot::channel());
-        permit.send(CommitRequest::new(&self.follower, transaction, reply));
+        permit.send(CommitRequest::new(&self.follower, transaction, exclusive, reply));
         outcome.await.map_err(|_| stopped())?
     }
 
@@ -279,10 +291,7 @@ impl Database {
         let mut value = Vec::new();
         cell::push_integer(&mut value, last + i128::from(size));
         transaction.put(key, Bytes::from(value))?;
-        self.commit(transaction).await.map_err(|failure| match failure.sqlstate() {
-            Some("08007") => failure.with_sqlstate("08006"), // The caller's own commit is not in doubt.
-            _ => failure,
-        })?;
+        self.commit(transaction).await.map_err(not_committed)?;
         i64::try_from(last).map_err(storage)
     }
 }

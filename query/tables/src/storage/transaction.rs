@@ -13,6 +13,7 @@ use super::store::{Snapshot, Undo};
 use super::write_set::WriteSet;
 use crate::catalog::{Catalog, ConstraintModes, Reference};
 use crate::cell::{self, Bytes, KeyRange, StorageId};
+use crate::ddl::backfill::Backfill;
 use crate::error::{Result, conflict};
 
 /// Keys with their values.
@@ -40,6 +41,8 @@ pub(crate) struct Transaction {
     pub(crate) time_us: i64,
     /// The deferred foreign key checks.
     pub(crate) deferred: Arc<Vec<Reference>>,
+    /// The work that changes of definitions have done on existing rows.
+    pub(crate) backfills: Arc<Vec<Backfill>>,
     pub(crate) constraints: ConstraintModes,
     pub(crate) last_values: crate::sequence::LastValues,
     pub(super) writes: WriteSet,
@@ -57,12 +60,25 @@ impl Transaction {
             isolation,
             time_us,
             deferred: Arc::default(),
+            backfills: Arc::default(),
             constraints: ConstraintModes::default(),
             last_values: SharedCell::default(),
             writes,
             reads,
             events: 0,
         }
+    }
+
+    /// Returns a transaction on `latest` that has the definitions of this one, but none of its reads and changes.
+    ///
+    /// # Errors
+    /// Fails with a serialization failure if another transaction has changed a definition.
+    pub(crate) fn carry_definitions(&self, latest: Arc<Snapshot>) -> Result<Self> {
+        let reader = Self::new(Arc::clone(&self.snapshot), self.isolation, self.time_us);
+        reader.guard_range(&StorageId::CATALOG.range());
+        reader.validate(&latest)?;
+        let (catalog, backfills) = (Arc::clone(&self.catalog), Arc::clone(&self.backfills));
+        Ok(Self { catalog, backfills, ..Self::new(latest, self.isolation, self.time_us) })
     }
 
     /// Returns to the changes of an earlier clone. The snapshot stays, because the recorded reads refer to it.
@@ -143,6 +159,32 @@ impl Transaction {
     /// deletion.
     pub(crate) fn changes(&self, id: StorageId) -> Entries {
         self.writes.scan(id.range())
+    }
+
+    /// Returns the keys of a table or index that differ between `since` and this transaction's view, each with its old and new value.
+    /// A key can occur more than once. For an id that `since` does not define, only this transaction's changes count.
+    pub(crate) fn changes_since<'a>(
+        &'a self,
+        id: StorageId,
+        since: &'a Snapshot,
+    ) -> impl Iterator<Item = Result<(Bytes, [Option<Bytes>; 2])>> {
+        let has_others =
+            since.offset < self.snapshot.offset && since.catalog.storage_ids().any(|it| it == id);
+        let before = if has_others { since } else { &self.snapshot };
+        let others =
+            has_others.then(|| self.snapshot.changes(id, since.offset)).into_iter().flatten();
+        let others = others
+            .map(|key| key.and_then(|key| Ok((key.clone(), self.peek(&key)?.unwrap_or_default()))));
+        self.changes(id).chain(others).map(move |change| {
+            let (key, new) = change?;
+            let values = [before.get(&key)?, Some(new).filter(|it| !it.is_empty())];
+            Ok((key, values))
+        })
+    }
+
+    /// Returns the size of the changes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.writes.bytes()
     }
 
     /// Returns the size of the changes that are in memory.
