@@ -50,6 +50,15 @@ pub const LARGE_COMMIT_TIME_MAX: Duration = Duration::from_mins(15);
 /// The time without progress after which another writer aborts a large commit. It exceeds a failover of the log.
 pub const STALLED_COMMIT_TIME: Duration = Duration::from_secs(15);
 
+/// Consecutive rejected appends after which a process claims the next one. A claim costs an append itself.
+pub const LOSSES_MAX: u32 = 2;
+
+/// Attempts to append a claim. Each follows a rejection at once, so the first usually succeeds.
+pub const CLAIM_ATTEMPTS: u32 = 4;
+
+/// The time for which other processes respect a claim. It covers catching up and sending [`APPEND_BYTES_MAX`].
+pub const CLAIM_TIME: Duration = Duration::from_secs(1);
+
 /// The time for which a commit with an unknown outcome is resolved, before it is reported as uncertain.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 

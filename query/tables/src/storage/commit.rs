@@ -3,6 +3,9 @@
 //! All waiting transactions share one conditional append. If another process has appended first, the task catches up and
 //! validates them again.
 //!
+//! A busy process appends again before another has caught up. A process that loses repeatedly therefore appends a *claim*, which
+//! needs no validation. While the log ends with a claim, the other processes wait. Correctness does not depend on that.
+//!
 //! A transaction that exceeds one append is written as a transaction of the log. While that is open, readers see the log
 //! end before it, so every conditional append fails. All processes use the same transactional id, so at most one such
 //! transaction is open, and a blocked writer can abort one that has stalled.
@@ -26,12 +29,13 @@ use tokio::time::{Instant, sleep};
 use super::database::Follower;
 use super::ingest::StagedChanges;
 use super::run;
-use super::store::{COMMIT_KEY, CommitRecord, Snapshot, Store};
+use super::store::{CLAIM_KEY, COMMIT_KEY, CommitRecord, Snapshot, Store};
 use super::transaction::Transaction;
 use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, conflict, fail, not_committed, storage};
 use crate::limits::{
-    APPEND_BYTES_MAX, LARGE_COMMIT_TIME_MAX, RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
+    APPEND_BYTES_MAX, CLAIM_ATTEMPTS, CLAIM_TIME, LARGE_COMMIT_TIME_MAX, LOSSES_MAX,
+    RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
 };
 
 /// The key of the record that opens a large transaction. Readers ignore it.
@@ -58,6 +62,10 @@ pub(super) struct Committer {
     writer: ConditionalWriter,
     /// The end of the log at the last rejected append, and the time at which it was first reported.
     blocked: Option<(u64, Instant)>,
+    /// The consecutive appends that other processes have forestalled.
+    losses: u32,
+    /// The offset after this process's last claim.
+    claim_end: u64,
 }
 
 /// A large transaction whose records are in the log.
@@ -72,19 +80,25 @@ impl SentTransaction {
     /// Waits until the committed records are visible, and applies their staged copy to the store.
     async fn adopt(self, follower: &Follower, store: &mut Store, deadline: Instant) -> Result<()> {
         let Some(staged) = self.staged else { return Ok(()) };
-        let (mut from, mut start) = (Offset::new(self.base.offset), None);
-        while Instant::now() < deadline {
-            let range = (FetchFrom::Offset(from), Some(from));
-            let read = replay(&follower.transport, range, ReadLevel::Linearizable, |_, record| {
-                start = start.or((record.key == Some(OPEN_KEY)).then(|| record.offset.get() + 1));
-            });
-            from = read.await?;
-            if let Some(start) = start {
-                return store.adopt(staged, &self.base, start..start + self.records).await;
+        let find = async |wanted: &[u8], mut from: Offset| {
+            let mut found = None;
+            while found.is_none() && Instant::now() < deadline {
+                let (range, before) = ((FetchFrom::Offset(from), Some(from)), from);
+                let read =
+                    replay(&follower.transport, range, ReadLevel::Linearizable, |_, record| {
+                        found = found.or((record.key == Some(wanted)).then(|| record.offset.get()));
+                    });
+                from = read.await?;
+                if from == before {
+                    sleep(POLL_PAUSE / 10).await;
+                }
             }
-            sleep(POLL_PAUSE / 10).await;
-        }
-        Ok(())
+            found.ok_or_else(|| storage("a commit has not become visible"))
+        };
+        let open = find(OPEN_KEY, Offset::new(self.base.offset)).await?;
+        // Claims of other processes can be among the records.
+        let end = find(COMMIT_KEY, Offset::new(open + 1 + self.records)).await?;
+        store.adopt(staged, &self.base, self.records, end).await
     }
 }
 
@@ -122,7 +136,7 @@ impl Committer {
             ..ConditionalConfig::default()
         };
         let writer = follower.client.conditional_writer(&follower.log, config).await?;
-        Ok(Self { follower, writer, blocked: None })
+        Ok(Self { follower, writer, blocked: None, losses: 0, claim_end: 0 })
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CommitRequest>) {
@@ -153,12 +167,14 @@ impl Committer {
     /// Commits the valid transactions of a group, and rejects and removes the others.
     async fn commit_group(&mut self, group: &mut Vec<CommitRequest>) -> Result<()> {
         loop {
-            let (latest, mut changes) = (self.follower.latest(), Vec::new());
+            let (latest, mut changes) = (self.wait_for_turn().await?, Vec::new());
             group.retain_mut(|request| {
                 let added = add_if_valid(&request.transaction, &latest, &mut changes);
                 added.map_err(|failure| request.finish(Err(failure))).is_ok()
             });
-            if group.is_empty() || self.append(&latest, changes).await? {
+            // An empty commit ends a claim.
+            if group.is_empty() && !self.has_claim(&latest) || self.append(&latest, changes).await?
+            {
                 return Ok(());
             }
         }
@@ -177,12 +193,47 @@ impl Committer {
         let ConditionalOutcome::Rejected { end } = appended.await.map_err(commit_failure)? else {
             // The commit stands even if this fails. The next snapshot then reads it from the log.
             self.follower.apply_own(latest.offset, &changes).await.ok();
+            self.losses = 0;
             return Ok(true);
         };
+        self.losses += 1;
+        if self.losses >= LOSSES_MAX {
+            self.losses = 0;
+            self.claim(end).await.map_err(|error| not_committed(commit_failure(error)))?;
+        }
         if self.follower.snapshot().await?.offset == latest.offset {
+            self.losses = 0;
             self.wait_for_large(end.get()).await?;
         }
         Ok(false)
+    }
+
+    /// Tries to append a claim to the log, which has reached `end`.
+    async fn claim(&mut self, mut end: Offset) -> std::result::Result<(), ClientError> {
+        for _ in 0..CLAIM_ATTEMPTS {
+            match self.writer.append(end, [Record::keyed(CLAIM_KEY, &[])]).await? {
+                ConditionalOutcome::Rejected { end: later } => end = later,
+                ConditionalOutcome::Appended(offsets) => {
+                    self.claim_end = offsets.end.get();
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_claim(&self, latest: &Snapshot) -> bool {
+        latest.is_claimed && latest.offset == self.claim_end
+    }
+
+    /// Returns the newest known snapshot, once no other process has a recent claim.
+    async fn wait_for_turn(&self) -> Result<Arc<Snapshot>> {
+        let (mut latest, deadline) = (self.follower.latest(), Instant::now() + CLAIM_TIME);
+        while latest.is_claimed && !self.has_claim(&latest) && Instant::now() < deadline {
+            sleep(POLL_PAUSE / 20).await;
+            latest = self.follower.snapshot().await?;
+        }
+        Ok(latest)
     }
 
     /// Waits briefly for another process's large transaction, which has reached `end`, and aborts it if it has stalled.
@@ -202,7 +253,7 @@ impl Committer {
     async fn commit_large(&mut self, request: &mut CommitRequest) -> Result<()> {
         // An append succeeds only once no other large transaction is open. Starting a producer earlier would abort that one.
         loop {
-            let latest = self.follower.snapshot().await?;
+            let latest = self.wait_for_turn().await?;
             request.transaction.validate(&latest)?;
             if self.append(&latest, Vec::new()).await.map_err(not_committed)? {
                 break;

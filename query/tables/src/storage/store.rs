@@ -30,6 +30,9 @@ use crate::limits::{
 /// The key of commit records. Its first byte is invalid in UTF-8, like that of all other keys.
 pub(super) const COMMIT_KEY: &[u8] = b"\xF7commit";
 
+/// The key of the record with which a process claims the next append.
+pub(super) const CLAIM_KEY: &[u8] = b"\xF7claim";
+
 const FORMAT: u64 = 1;
 const TREE_PREFIX: &str = "keys";
 
@@ -69,6 +72,8 @@ pub(crate) struct Snapshot {
     /// The oldest offset after which [`Self::changes`] is complete.
     pub(crate) horizon: u64,
     pub(super) commit: CommitRecord,
+    /// Whether the log ends with a claim.
+    pub(super) is_claimed: bool,
     pub(crate) catalog: Arc<Catalog>,
 }
 
@@ -85,6 +90,8 @@ pub(super) struct Store {
     pub(super) folder: Arc<StoreFolder>,
     /// The offset that other processes know this store to have reached.
     advertised: u64,
+    /// The offset after the last claim.
+    claim_end: Option<u64>,
 }
 
 enum Pending {
@@ -201,7 +208,7 @@ impl Store {
         let tree =
             Tree::open(&files, kept.as_deref().unwrap_or(TREE_PREFIX), &folder.path, cipher)?;
         let progress = Progress::read(&tree)?;
-        let (pending, ascending, catalog, advertised) = Default::default();
+        let (pending, ascending, catalog, advertised, claim_end) = Default::default();
         Ok(Self {
             tree,
             progress,
@@ -210,6 +217,7 @@ impl Store {
             catalog,
             folder: Arc::clone(folder),
             advertised,
+            claim_end,
         })
     }
 
@@ -230,6 +238,9 @@ impl Store {
     ) -> Result<Continuity> {
         if key == COMMIT_KEY {
             return self.apply_commit(offset, CommitRecord::decode(value.unwrap_or_default())?);
+        }
+        if key == CLAIM_KEY {
+            self.claim_end = Some(offset + 1);
         }
         let id = StorageId::of(key).filter(|id| *id < StorageId::UNDO);
         let Some(id) = id.filter(|_| key.len() <= KEY_BYTES_MAX) else {
@@ -272,19 +283,19 @@ impl Store {
         Ok(Continuity::Intact)
     }
 
-    /// Applies the records of a large transaction at `offsets` from their staged copy, unless the store has changed since
-    /// `base`. The commit record remains to be applied.
+    /// Applies the records of a large transaction from their staged copy, unless the store has changed since `base`.
+    /// The commit record, which is at `end`, remains to be applied.
     pub(super) async fn adopt(
         &mut self,
         staged: StagedChanges,
         base: &Snapshot,
-        offsets: std::ops::Range<u64>,
+        records: u64,
+        end: u64,
     ) -> Result<()> {
-        let Progress { commit, records, .. } = self.progress;
-        if self.tree.is(&base.version.tree) && (commit, records) == (base.commit, 0) {
-            let records = offsets.end - offsets.start;
+        let applied = (self.progress.commit, self.progress.records);
+        if self.tree.is(&base.version.tree) && applied == (base.commit, 0) {
             (self.progress, self.catalog) =
-                (Progress { next: offsets.end, records, ..self.progress }, None);
+                (Progress { next: end, records, ..self.progress }, None);
             staged.finish(self.progress).await.or_else(|_| self.reset())?;
         }
         Ok(())
@@ -366,7 +377,8 @@ impl Store {
                 .insert(Arc::new(Catalog::load(version.scan(StorageId::CATALOG.range()))?)),
         };
         let Progress { horizon, commit, .. } = self.progress;
-        Ok(Snapshot { version, offset: end, horizon, commit, catalog: Arc::clone(catalog) })
+        let (catalog, is_claimed) = (Arc::clone(catalog), self.claim_end == Some(end));
+        Ok(Snapshot { version, offset: end, horizon, commit, is_claimed, catalog })
     }
 
     /// Writes the buffers to the files, so that other processes need not read those records again.
