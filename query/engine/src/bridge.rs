@@ -49,7 +49,11 @@ impl<T> SharedCell<T> {
 
     /// Modifies the value under an exclusive lock.
     pub fn change(&self, change: impl FnOnce(&mut T)) {
-        self.0.send_modify(change);
+        // There are no receivers to notify.
+        self.0.send_if_modified(|value| {
+            change(value);
+            false
+        });
     }
 }
 

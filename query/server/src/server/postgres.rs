@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use axum::body::Bytes;
+use futures_util::FutureExt as _;
 use pyralog_client::ErrorCode;
 use pyralog_http::tls::Stream;
 use pyralog_tables::TransactionStatus;
@@ -215,7 +216,7 @@ impl Connection {
     /// Handles one message of the extended query protocol.
     async fn extended_query(&mut self, kind: u8, mut fields: Fields) -> Result<(), Stop> {
         let response = match kind {
-            b'P' => self.prepare(fields).await.map(|()| b'1')?,
+            b'P' => Box::pin(self.prepare(fields)).await.map(|()| b'1')?,
             b'B' => self.bind(fields).await.map(|()| b'2')?,
             b'C' => {
                 match (fields.take(1)?[0], fields.text()?) {
@@ -225,7 +226,7 @@ impl Connection {
                 b'3'
             }
             b'D' if fields.take(1)?[0] == b'S' => {
-                return self.describe_statement(&fields.text()?).await;
+                return Box::pin(self.describe_statement(&fields.text()?)).await;
             }
             b'D' | b'E' => {
                 // A portal that fails is dropped, which cancels its query.
@@ -354,15 +355,24 @@ async fn send(stream: &mut impl Stream, write: impl FnOnce(&mut Vec<u8>)) -> io:
     let mut out = Vec::new();
     write(&mut out);
     write_bytes(stream, &out).await?;
-    timeout(SILENCE_MAX, stream.flush()).await?
+    unless_silent(stream.flush()).await
 }
 
 /// Writes bytes, and fails if the client stops reading.
 async fn write_bytes(stream: &mut impl Stream, bytes: &[u8]) -> io::Result<()> {
     for part in bytes.chunks(64 << 10) {
-        timeout(SILENCE_MAX, stream.write_all(part)).await??;
+        unless_silent(stream.write_all(part)).await?;
     }
     Ok(())
+}
+
+/// Waits for a write for at most [`SILENCE_MAX`]. Most writes finish at once, and then need no timer.
+async fn unless_silent(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    let mut write = std::pin::pin!(write);
+    match write.as_mut().now_or_never() {
+        Some(written) => written,
+        None => Box::pin(timeout(SILENCE_MAX, write)).await?,
+    }
 }
 
 /// Appends an `ErrorResponse`.

@@ -191,12 +191,12 @@ impl Connection {
         self.check_transaction(&statement).await?;
         let tag = match &statement.command {
             Command::Empty => return self.send(|out| message(out, b'I', |_| ())).await,
-            Command::Control(tag, sql) => self.control(tag, sql).await?,
+            Command::Control(tag, sql) => Box::pin(self.control(tag, sql)).await?,
             Command::View(tag) => {
                 self.send_rows(portal, rows_max).await.map(|_| (*tag).to_owned())?
             }
             Command::Database(_) if let Some(copy) = statement.copy_from_client() => {
-                self.copy_in(copy).await?
+                Box::pin(self.copy_in(copy)).await?
             }
             Command::Database(_) => {
                 if self.send_rows(portal, rows_max).await? == rows_max {
@@ -265,7 +265,7 @@ impl Connection {
         let mut types = match prepared.types.get() {
             Some(types) => types.clone(),
             None if prepared.declared_types.iter().copied().any(needs_inference) => {
-                self.infer_types(prepared).await?
+                Box::pin(self.infer_types(prepared)).await?
             }
             None => prepared.declared_types.clone(),
         };
@@ -384,17 +384,19 @@ impl Connection {
     }
 
     /// Starts a query and waits for the first part of its output.
-    async fn first_part(
-        &mut self,
-        user: &User,
+    ///
+    /// The future is boxed. It holds the statement, and would add several KiB to that of each point statement.
+    fn first_part<'a>(
+        &'a mut self,
+        user: &'a User,
         query: Query,
         output: Output,
-    ) -> Result<(Bytes, RunningQuery), Stop> {
-        let first = async {
+    ) -> impl Future<Output = Result<(Bytes, RunningQuery), Stop>> + 'a {
+        let first = Box::pin(async move {
             let mut running = query.start(user, output).await?;
             Ok::<_, Failure>((running.next().await.transpose()?.unwrap_or_default(), running))
-        };
-        Ok(unless_disconnected(&mut self.stream, Box::pin(first)).await??)
+        });
+        async { Ok(unless_disconnected(&mut self.stream, first).await??) }
     }
 
     /// Runs a statement with these parameters up to the first part of its output.
@@ -435,10 +437,11 @@ impl Connection {
         {
             return Ok((result, None));
         }
-        let (user, system, statement) = self.parse(prepared).await?;
+        let (user, system, statement) = Box::pin(self.parse(prepared)).await?;
         let output = output(self.forms(codes, &stated_columns(&statement, &types)));
         let query = self.query(prepared, (system, statement), &types, values);
-        self.first_part(&user, query, output).await.map(|(part, query)| (part, Some(query)))
+        let (part, query) = self.first_part(&user, query, output).await?;
+        Ok((part, Some(query)))
     }
 
     /// Returns the encoding of a result with these format codes and stated columns.
