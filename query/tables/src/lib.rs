@@ -29,6 +29,7 @@ mod error;
 mod execution;
 mod expression;
 mod feed;
+mod function;
 mod json;
 mod lookup;
 mod maintenance;

@@ -8,19 +8,16 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
-    Volatility,
-};
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::logical_expr::{ScalarUDF, Volatility};
 use datafusion::sql::sqlparser::ast::{DataType as SqlType, Expr};
 use pyralog_engine::bridge::{SharedCell, wait_for};
-use pyralog_engine::error::external;
 
 use crate::catalog::{Catalog, Fill, Identity, Privilege, Table};
 use crate::cell::StorageId;
 use crate::dialect::last_name;
 use crate::error::{Result, arrow, fail};
+use crate::function::Function;
 use crate::storage::Database;
 
 /// The functions that need a transaction.
@@ -206,65 +203,13 @@ impl Sequences {
     }
 }
 
-type Body = dyn Fn(&[&str]) -> Result<Option<String>> + Send + Sync;
-
-/// A volatile function that is evaluated on the texts of each row's arguments, unless one of them is null.
-struct TextFunction {
-    name: &'static str,
-    output: DataType,
-    signature: Signature,
-    body: Box<Body>,
-}
-
+/// Returns a volatile function that is evaluated on the texts of each row's arguments, unless one of them is null.
 fn function(
-    name: &'static str,
+    name: &str,
     output: DataType,
     body: impl Fn(&[&str]) -> Result<Option<String>> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    let signature = Signature::one_of(
-        vec![TypeSignature::Nullary, TypeSignature::VariadicAny],
-        Volatility::Volatile,
-    );
-    TextFunction { name, output, signature, body: Box::new(body) }.into()
-}
-
-impl std::fmt::Debug for TextFunction {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(self.name)
-    }
-}
-
-impl PartialEq for TextFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for TextFunction {}
-
-impl std::hash::Hash for TextFunction {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
-
-impl ScalarUDFImpl for TextFunction {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> datafusion::common::Result<DataType> {
-        Ok(self.output.clone())
-    }
-
-    fn invoke_with_args(
-        &self,
-        call: ScalarFunctionArgs,
-    ) -> datafusion::common::Result<ColumnarValue> {
+    let function = Function::new(name, Field::new("", output, true), move |call| {
         let columns = call
             .args
             .iter()
@@ -273,11 +218,9 @@ impl ScalarUDFImpl for TextFunction {
         let results = (0..call.number_rows).map(|row| {
             let texts =
                 columns.iter().map(|it| it.is_valid(row).then(|| it.as_string::<i32>().value(row)));
-            texts.collect::<Option<Vec<_>>>().map_or(Ok(None), |it| (self.body)(&it))
+            texts.collect::<Option<Vec<_>>>().map_or(Ok(None), |it| body(&it))
         });
-        let results = results
-            .collect::<Result<StringArray>>()
-            .and_then(|it| cast(&it, &self.output).map_err(arrow));
-        results.map(ColumnarValue::Array).map_err(external)
-    }
+        cast(&results.collect::<Result<StringArray>>()?, call.return_type()).map_err(arrow)
+    });
+    function.with_volatility(Volatility::Volatile).into()
 }

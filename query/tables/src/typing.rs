@@ -7,7 +7,6 @@
 
 mod coercion;
 mod functions;
-mod operation;
 mod operators;
 mod relations;
 

@@ -2,28 +2,21 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, StringArray};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Result, exec_datafusion_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility};
+use datafusion::logical_expr::{ColumnarValue, ScalarUDF};
+
+use crate::column_type::ColumnType;
+use crate::function::Function;
 
 /// The name of the function that implements a cast to `uuid`.
 pub const CAST: &str = "to_uuid";
 
 /// Returns the function [`CAST`].
 pub(crate) fn cast_function() -> ScalarUDF {
-    let body = |arguments: &[ColumnarValue]| {
-        let texts = cast(&ColumnarValue::values_to_arrays(arguments)?[0], &DataType::Utf8)?;
-        let parse = |text| {
-            normalize(text)
-                .ok_or_else(|| exec_datafusion_err!("Cannot cast value {text:?} to uuid"))
-        };
-        let uuids = texts.as_string::<i32>().iter().map(|text| text.map(parse).transpose());
-        Ok(ColumnarValue::Array(Arc::new(uuids.collect::<Result<StringArray>>()?)))
-    };
-    let signature = Signature::any(1, Volatility::Immutable);
-    SimpleScalarUDF::new_with_signature(CAST, signature, DataType::Utf8, Arc::new(body)).into()
+    let zone = Arc::from("UTC");
+    let function = Function::new(CAST, ColumnType::Text.field("", &zone), move |call| {
+        ColumnType::Uuid.convert(&ColumnarValue::values_to_arrays(&call.args)?[0], &zone)
+    });
+    function.with_arguments_min(1).into()
 }
 
 /// Returns the canonical form of a UUID, or `None` if the text is not a UUID.

@@ -5,68 +5,55 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, LargeBinaryArray};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    TypeSignature, Volatility,
-};
+use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::logical_expr::{Expr, ScalarFunctionArgs, ScalarUDF};
 use pyralog_documents::{Edit, Jsonb, elements, member};
-use pyralog_engine::error::external;
 
 use super::argument::{Argument, quoted};
-use super::{EQUALITY_KEY, JSONB, rejected};
-use crate::column_type::TYPE_KEY;
+use super::{EQUALITY_KEY, rejected};
+use crate::column_type::ColumnType::{self, Boolean, Bytea, Integer, Json, Text};
 use crate::error::{Result, arrow, fail};
+use crate::function::Function;
 
 /// Computes the bytes of one result, which are cast to the function's type.
 type Kernel = fn(&[Argument<'_>]) -> Result<Option<Vec<u8>>>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Output {
-    Json,
-    Jsonb,
-    Text,
-    Boolean,
-    Integer,
-    Bytes,
-}
-
 /// The name, the least number of arguments, the result type and the kernel of each function. The result is null if an argument is
 /// null, unless the function needs no argument.
-const FUNCTIONS: [(&str, usize, Output, Kernel); 33] = [
-    ("$json", 1, Output::Json, |it| text(it[0].document()?)),
-    ("$jsonb", 1, Output::Jsonb, |it| canonical(&it[0].parse()?)),
-    (EQUALITY_KEY, 1, Output::Text, |it| text(it[0].parse()?.equality_key().map_err(rejected)?)),
-    ("$jsonb_order", 1, Output::Bytes, |it| Ok(Some(it[0].parse()?.order_key()))),
-    ("$json_get", 2, Output::Json, |it| get(it, text)),
-    ("$jsonb_get", 2, Output::Jsonb, |it| get(it, text)),
-    ("$json_get_text", 2, Output::Text, |it| get(it, content)),
-    ("$json_path", 2, Output::Json, |it| follow(&it[0], &it[1].texts()?, text)),
-    ("$jsonb_path", 2, Output::Jsonb, |it| follow(&it[0], &it[1].texts()?, text)),
-    ("$json_path_text", 2, Output::Text, |it| follow(&it[0], &it[1].texts()?, content)),
-    ("jsonb_extract_path", 2, Output::Jsonb, |it| extract(it, text)),
-    ("jsonb_extract_path_text", 2, Output::Text, |it| extract(it, content)),
-    ("jsonb_contains", 2, Output::Boolean, |it| shown(&it[0].parse()?.contains(&it[1].parse()?))),
-    ("jsonb_exists", 2, Output::Boolean, |it| shown(&it[0].parse()?.has_key(it[1].text()?))),
-    ("jsonb_exists_any", 2, Output::Boolean, |it| shown(&has_keys(it)?.contains(&true))),
-    ("jsonb_exists_all", 2, Output::Boolean, |it| shown(&!has_keys(it)?.contains(&false))),
-    ("jsonb_concat", 2, Output::Jsonb, |it| canonical(&it[0].parse()?.concat(it[1].parse()?))),
-    ("jsonb_delete", 2, Output::Jsonb, delete),
-    ("jsonb_delete_path", 2, Output::Jsonb, |it| edit(it, Edit::Remove)),
-    ("jsonb_set", 3, Output::Jsonb, set),
-    ("jsonb_strip_nulls", 1, Output::Jsonb, strip_nulls),
-    ("json_typeof", 1, Output::Text, type_name),
-    ("jsonb_typeof", 1, Output::Text, type_name),
-    ("jsonb_array_length", 1, Output::Integer, length),
-    ("to_json", 1, Output::Json, |it| text(it[0].to_json())),
-    ("row_to_json", 1, Output::Json, |it| text(it[0].to_json())),
-    ("to_jsonb", 1, Output::Jsonb, |it| reparsed(&it[0].to_json())),
-    ("json_build_array", 0, Output::Json, |it| text(array(it))),
-    ("jsonb_build_array", 0, Output::Jsonb, |it| reparsed(&array(it))),
-    ("json_build_object", 0, Output::Json, |it| text(object(it, " : ", ", ")?)),
-    ("jsonb_build_object", 0, Output::Jsonb, |it| reparsed(&object(it, ":", ",")?)),
-    ("$json_row", 0, Output::Json, |it| text(object(it, ":", ",")?)),
-    ("$json_agg", 2, Output::Json, aggregate),
+const FUNCTIONS: [(&str, usize, ColumnType, Kernel); 33] = [
+    ("$json", 1, Json, |it| text(it[0].document()?)),
+    ("$jsonb", 1, ColumnType::Jsonb, |it| canonical(&it[0].parse()?)),
+    (EQUALITY_KEY, 1, Text, |it| text(it[0].parse()?.equality_key().map_err(rejected)?)),
+    ("$jsonb_order", 1, Bytea, |it| Ok(Some(it[0].parse()?.order_key()))),
+    ("$json_get", 2, Json, |it| get(it, text)),
+    ("$jsonb_get", 2, ColumnType::Jsonb, |it| get(it, text)),
+    ("$json_get_text", 2, Text, |it| get(it, content)),
+    ("$json_path", 2, Json, |it| follow(&it[0], &it[1].texts()?, text)),
+    ("$jsonb_path", 2, ColumnType::Jsonb, |it| follow(&it[0], &it[1].texts()?, text)),
+    ("$json_path_text", 2, Text, |it| follow(&it[0], &it[1].texts()?, content)),
+    ("jsonb_extract_path", 2, ColumnType::Jsonb, |it| extract(it, text)),
+    ("jsonb_extract_path_text", 2, Text, |it| extract(it, content)),
+    ("jsonb_contains", 2, Boolean, |it| shown(&it[0].parse()?.contains(&it[1].parse()?))),
+    ("jsonb_exists", 2, Boolean, |it| shown(&it[0].parse()?.has_key(it[1].text()?))),
+    ("jsonb_exists_any", 2, Boolean, |it| shown(&has_keys(it)?.contains(&true))),
+    ("jsonb_exists_all", 2, Boolean, |it| shown(&!has_keys(it)?.contains(&false))),
+    ("jsonb_concat", 2, ColumnType::Jsonb, |it| canonical(&it[0].parse()?.concat(it[1].parse()?))),
+    ("jsonb_delete", 2, ColumnType::Jsonb, delete),
+    ("jsonb_delete_path", 2, ColumnType::Jsonb, |it| edit(it, Edit::Remove)),
+    ("jsonb_set", 3, ColumnType::Jsonb, set),
+    ("jsonb_strip_nulls", 1, ColumnType::Jsonb, strip_nulls),
+    ("json_typeof", 1, Text, type_name),
+    ("jsonb_typeof", 1, Text, type_name),
+    ("jsonb_array_length", 1, Integer, length),
+    ("to_json", 1, Json, |it| text(it[0].to_json())),
+    ("row_to_json", 1, Json, |it| text(it[0].to_json())),
+    ("to_jsonb", 1, ColumnType::Jsonb, |it| reparsed(&it[0].to_json())),
+    ("json_build_array", 0, Json, |it| text(array(it))),
+    ("jsonb_build_array", 0, ColumnType::Jsonb, |it| reparsed(&array(it))),
+    ("json_build_object", 0, Json, |it| text(object(it, " : ", ", ")?)),
+    ("jsonb_build_object", 0, ColumnType::Jsonb, |it| reparsed(&object(it, ":", ",")?)),
+    ("$json_row", 0, Json, |it| text(object(it, ":", ",")?)),
+    ("$json_agg", 2, Json, aggregate),
 ];
 
 pub(super) fn all() -> impl Iterator<Item = ScalarUDF> {
@@ -74,8 +61,10 @@ pub(super) fn all() -> impl Iterator<Item = ScalarUDF> {
 }
 
 fn function(index: usize) -> ScalarUDF {
-    let any = vec![TypeSignature::Nullary, TypeSignature::VariadicAny];
-    JsonFunction { index, signature: Signature::one_of(any, Volatility::Immutable) }.into()
+    let (name, arguments_min, output, kernel) = FUNCTIONS[index];
+    let result = output.field(name, &Arc::default());
+    let function = Function::new(name, result, move |call| evaluate(call, arguments_min, kernel));
+    function.with_arguments_min(arguments_min).into()
 }
 
 pub(super) fn exists(name: &str) -> bool {
@@ -87,81 +76,28 @@ pub(super) fn call(name: &str, arguments: Vec<Expr>) -> Expr {
         .call(arguments)
 }
 
-/// The function at a position of [`FUNCTIONS`].
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct JsonFunction {
-    index: usize,
-    signature: Signature,
-}
-
-impl JsonFunction {
-    fn evaluate(&self, columns: &[ArrayRef], call: &ScalarFunctionArgs) -> Result<ArrayRef> {
-        let (_, arguments_min, _, kernel) = FUNCTIONS[self.index];
-        let results = (0..call.number_rows).map(|row| {
-            // A constant is a column of one row.
-            let read = |(it, field): (_, &FieldRef)| {
-                let column: &ArrayRef = it;
-                Argument::read(field, &**column, row.min(column.len() - 1))
-            };
-            let arguments =
-                columns.iter().zip(&call.arg_fields).map(read).collect::<Result<Vec<_>>>()?;
-            if arguments_min > 0 && arguments.iter().any(Argument::is_null) {
-                Ok(None)
-            } else {
-                kernel(&arguments)
-            }
-        });
-        let results: ArrayRef = Arc::new(results.collect::<Result<LargeBinaryArray>>()?);
-        if call.return_type() == results.data_type() {
-            return Ok(results);
+fn evaluate(call: &ScalarFunctionArgs, arguments_min: usize, kernel: Kernel) -> Result<ArrayRef> {
+    // A constant is a column of one row.
+    let columns = call.args.iter().map(|it| it.to_array(1));
+    let columns = columns.collect::<datafusion::common::Result<Vec<_>>>()?;
+    let results = (0..call.number_rows).map(|row| {
+        let read = |(it, field): (_, &FieldRef)| {
+            let column: &ArrayRef = it;
+            Argument::read(field, &**column, row.min(column.len() - 1))
+        };
+        let arguments =
+            columns.iter().zip(&call.arg_fields).map(read).collect::<Result<Vec<_>>>()?;
+        if arguments_min > 0 && arguments.iter().any(Argument::is_null) {
+            Ok(None)
+        } else {
+            kernel(&arguments)
         }
-        cast(&results, &DataType::LargeUtf8)
-            .and_then(|it| cast(&it, call.return_type()))
-            .map_err(arrow)
+    });
+    let mut results: ArrayRef = Arc::new(results.collect::<Result<LargeBinaryArray>>()?);
+    if !call.return_type().is_binary() {
+        results = cast(&results, &DataType::LargeUtf8).map_err(arrow)?;
     }
-}
-
-impl ScalarUDFImpl for JsonFunction {
-    fn name(&self) -> &'static str {
-        FUNCTIONS[self.index].0
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> datafusion::common::Result<DataType> {
-        Ok(match FUNCTIONS[self.index].2 {
-            Output::Json | Output::Text => DataType::Utf8,
-            Output::Jsonb => JSONB,
-            Output::Boolean => DataType::Boolean,
-            Output::Integer => DataType::Int32,
-            Output::Bytes => DataType::LargeBinary,
-        })
-    }
-
-    fn return_field_from_args(
-        &self,
-        call: ReturnFieldArgs<'_>,
-    ) -> datafusion::common::Result<FieldRef> {
-        let (name, arguments_min, output, _) = FUNCTIONS[self.index];
-        if call.arg_fields.len() < arguments_min {
-            return Err(external(fail("42883", format!("{name} needs {arguments_min} arguments"))));
-        }
-        let tag = (output == Output::Json).then(|| (TYPE_KEY.to_owned(), "json".to_owned()));
-        Ok(Arc::new(
-            Field::new(name, self.return_type(&[])?, true).with_metadata(tag.into_iter().collect()),
-        ))
-    }
-
-    fn invoke_with_args(
-        &self,
-        call: ScalarFunctionArgs,
-    ) -> datafusion::common::Result<ColumnarValue> {
-        let columns = call.args.iter().map(|it| it.clone().into_array(1));
-        let columns = columns.collect::<datafusion::common::Result<Vec<_>>>()?;
-        self.evaluate(&columns, &call).map(ColumnarValue::Array).map_err(external)
-    }
+    cast(&results, call.return_type()).map_err(arrow)
 }
 
 type Bytes = Result<Option<Vec<u8>>>;

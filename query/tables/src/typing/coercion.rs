@@ -2,21 +2,22 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, StringArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprSchemable as _, LogicalPlanBuilder, Subquery, cast, lit,
+    AggregateUDF, ColumnarValue, Expr, ExprSchemable as _, LogicalPlanBuilder, ScalarUDF, Subquery,
+    cast, lit,
 };
 
-use super::operation::result_field;
 use crate::column_type::ColumnType::{
     self, BigInt, Bytea, Date, Double, Integer, Numeric, PlainNumeric, Real, SmallInt, Text,
     Timestamp, TimestampTz, Uuid, Varchar,
 };
 use crate::column_type::TYPE_KEY;
 use crate::error::{Result, fail};
+use crate::function::Function;
 use crate::scalar::decimal::Decimal;
 
 /// The context in which one expression is typed.
@@ -48,11 +49,27 @@ pub(super) fn is_parameter(column: &Column) -> bool {
 }
 
 impl Typer<'_> {
+    /// Returns a call of `body`, which gets arrays of one length.
+    pub(super) fn call(
+        &self,
+        (name, result): (impl ToString, ColumnType),
+        arguments: Vec<Expr>,
+        body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
+    ) -> Expr {
+        let result = result.field("", &self.time_zone);
+        let function = Function::new(name.to_string(), result, move |call| {
+            body(&ColumnarValue::values_to_arrays(&call.args)?)
+        });
+        ScalarUDF::from(function).call(arguments)
+    }
+
     /// Returns the type and metadata of an expression. The engine also computes the name of each subexpression, which would make
     /// a long chain of operators take cubic time.
     fn field(&self, expr: &Expr) -> Option<FieldRef> {
         match expr {
-            Expr::ScalarFunction(call) if let Some(field) = result_field(call) => Some(field),
+            Expr::ScalarFunction(call) if let Some(field) = Function::result_of(call) => {
+                Some(field)
+            }
             Expr::BinaryExpr(it) => {
                 let (left, right) = (self.field(&it.left)?, self.field(&it.right)?);
                 let result = BinaryTypeCoercer::new(left.data_type(), &it.op, right.data_type())

@@ -12,13 +12,13 @@ use datafusion::logical_expr::{
 };
 
 use super::coercion::{Operand, Typer, text};
-use super::operation::SUMMAND;
 use super::operators::checked_double;
 use crate::column_type::ColumnType::{
     self, BigInt, Boolean, Bytea, Date, Double, Integer, Interval, Numeric, PlainNumeric, Real,
     Text, Time, Timestamp, TimestampTz, Uuid,
 };
 use crate::error::{Result, fail, unsupported};
+use crate::function::SUMMAND;
 use crate::scalar::calendar::{self, Zone};
 use crate::scalar::decimal::{self, Decimal, Rounding};
 use crate::scalar::{interval, map, zip};
