@@ -9,6 +9,7 @@ mod floats;
 mod instants;
 mod intervals;
 mod lists;
+mod numeric;
 mod overflow;
 mod parameters;
 mod patterns;
@@ -44,6 +45,7 @@ use crate::statement::{try_visit, visit};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
+pub(crate) use numeric::ScaleNumericCasts;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
 pub use rows::ExpandRowComparisons;
@@ -71,6 +73,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(classes::MarkOuterReferences),
         // The next rule recomputes the schemas of all nodes.
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
+        Arc::new(Rule("check_numeric_casts", numeric::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),

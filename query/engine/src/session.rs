@@ -510,6 +510,7 @@ impl Session {
             rewrite(self, &mut statement);
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
+        visit(&mut statement, &mut rules::ScaleNumericCasts);
         for _ in 0..NAMES_MAX {
             let error = match state.statement_to_plan(statement.clone()).await {
                 Ok(plan) => return rules::correct_set_operations(plan),

@@ -253,14 +253,18 @@ impl Dialect for SqlDialect {
         }
     }
 
-    /// The parser would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
+    /// The parser lacks `BETWEEN SYMMETRIC`, and would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
     fn parse_infix(
         &self,
         parser: &mut Parser<'_>,
         left: &Expr,
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
-        use Keyword::{DISTINCT, FROM, IS, NOT};
+        use Keyword::{BETWEEN, DISTINCT, FROM, IS, NOT, SYMMETRIC};
+        let negated = parser.parse_keywords(&[NOT, BETWEEN, SYMMETRIC]);
+        if negated || parser.parse_keywords(&[BETWEEN, SYMMETRIC]) {
+            return Some(parser.parse_between(left.clone(), negated).map(postgres::symmetric));
+        }
         let comparison = if parser.parse_keywords(&[IS, DISTINCT, FROM]) {
             Expr::IsDistinctFrom
         } else if parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]) {

@@ -2,6 +2,7 @@
 //!
 //! The parts of an `INSERT` that the syntax tree cannot hold become quoted names that start with `$`, as no column's does.
 
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
@@ -36,7 +37,10 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                     word.keyword = Keyword::NoKeyword;
                 }
             }
-            _ => key_operator(&mut tokens, at),
+            _ => {
+                key_operator(&mut tokens, at);
+                path_operator(&mut tokens, at);
+            }
         }
         at += 1;
     }
@@ -67,6 +71,36 @@ fn key_operator(tokens: &mut Vec<TokenWithSpan>, at: usize) {
     if tokens[at].token != Token::Question {
         tokens.remove(at + 1);
     }
+}
+
+/// Moves the `#` of `doc#>'{a}'` from the name to the operator. Without a path after it, `order#>5` compares the field `order#`.
+fn path_operator(tokens: &mut [TokenWithSpan], at: usize) {
+    let [name, operator, path, ..] = &mut tokens[at - 1..] else { return };
+    let is_path = match &path.token {
+        Token::SingleQuotedString(text) => text.starts_with('{'),
+        Token::Placeholder(_) => operator.token == Token::ShiftRight,
+        _ => keyword(path) == Keyword::ARRAY,
+    };
+    if let Token::Word(Word { value, quote_style: None, .. }) = &name.token
+        && let Some(word) = value.strip_suffix('#').filter(|_| is_path)
+    {
+        operator.token = match operator.token {
+            Token::Gt => Token::HashArrow,
+            Token::ShiftRight => Token::HashLongArrow,
+            Token::Minus => Token::HashMinus,
+            _ => return,
+        };
+        name.token = Token::make_word(word, None);
+    }
+}
+
+/// Makes a `BETWEEN` accept its bounds in either order.
+pub(super) fn symmetric(between: Expr) -> Expr {
+    let mut swapped = between.clone();
+    let Expr::Between { low, high, negated, .. } = &mut swapped else { return between };
+    std::mem::swap(low, high);
+    let op = if *negated { BinaryOperator::And } else { BinaryOperator::Or };
+    Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(between), op, right: Box::new(swapped) }))
 }
 
 fn is_word(token: Option<&TokenWithSpan>, word: &str) -> bool {
