@@ -146,6 +146,7 @@ const DATABASES: [(&str, u64, &str); 19] = [
     ("Changes of a transaction", tables::TRANSACTION_BYTES_MAX, "bytes"),
     ("Duration of a transaction", tables::TRANSACTION_TIME_MAX.as_secs(), "seconds"),
     ("Savepoints of a transaction", tables::SAVEPOINTS_MAX as u64, ""),
+    ("Length of a `char(n)`", tables::CHAR_LENGTH_MAX as u64, ""),
     ("Result of `RETURNING`", tables::RETURNED_BYTES_MAX as u64, "bytes"),
     ("Processes of a host that have a database open", tables::STORES_MAX as u64, ""),
     ("Schema categories of a database", tables::CATEGORIES_MAX as u64, ""),

@@ -1,7 +1,7 @@
 """Evaluates expressions on both systems: those of expressions.sql, and random ones over a column of each type.
 
-Equal values or equal SQLSTATE codes pass. Numbers are compared by value, so trailing zeros and the width of an integer
-type do not matter. A statement that Pyralog rejects as unsupported (0A000) is counted, unless it is in the file.
+Equal values or equal SQLSTATE codes pass. Values are compared as text, except for the trailing zeros of a numeric and
+the sign of zero. A statement that Pyralog rejects as unsupported (0A000) is counted, unless it is in the file.
 """
 
 import re
@@ -17,7 +17,9 @@ from operands import ExpressionGenerator
 from scripts import Statement
 from servers import Connection, System
 
-INTEGERS, FLOATS, NUMERIC, TIMES = (20, 21, 23), (700, 701), 1700, (1083, 1114, 1184)
+INTEGERS, FLOATS, NUMERIC = (20, 21, 23), (700, 701), 1700
+# A choice between a char(n) and another string has no padding.
+MIXED_CHAR = re.compile(r"(coalesce|greatest|least)\(c,|THEN c ELSE")
 
 
 def comparable(text: bytes | None, type_id: int) -> object:
@@ -25,11 +27,11 @@ def comparable(text: bytes | None, type_id: int) -> object:
         return None
     if type_id in INTEGERS or type_id == NUMERIC:
         return re.sub(r"\.0*$|(\.\d*[1-9])0+$", r"\1", f"{Decimal(text.decode()):f}")
-    if type_id in FLOATS:
-        return repr(float(text) + 0)
-    if type_id in TIMES:
-        return re.sub(r"(\.\d*[1-9])0+|([+-]\d\d):00$", r"\1\2", text.decode())
-    return text.decode()
+    return "0" if type_id in FLOATS and text == b"-0" else text.decode()
+
+
+def unpadded(result: Result) -> str:
+    return re.sub(" +'(?=[],])", "'", repr(result))
 
 
 def execute(connection: Connection, statement: Statement) -> Result:
@@ -63,6 +65,8 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
                 outcome = "unsupported"
             elif is_random and found.status == "22003" and "digits before the point" in str(found.details):
                 outcome = "beyond the digits of numeric"
+            elif is_random and MIXED_CHAR.search(statement.sql) and unpadded(found) == unpadded(expected):
+                outcome = "char(n) without its padding"
             elif is_random and found.status[:2] == expected.status[:2] == "22":
                 # Which of several errors in the data is reported depends on the order of evaluation.
                 outcome = "equal errors"

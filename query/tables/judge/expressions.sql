@@ -22,7 +22,7 @@ SELECT id, lag(m, 1, 0.123) OVER (ORDER BY id) AS a, r = ANY (SELECT 0.1) AS b, 
 SELECT 0.1 + 0.2 AS a, 1 / 3.0 AS b, 1e3 AS c, -9223372036854775808 AS d, 2 ^ 10 AS e, 7 / 2 AS f, -7 % 2 AS g;
 SELECT round(2.5::float8) AS a, round(2.5) AS b, 2.5::int AS c, 2.5::float8::int AS d, 0.1::real::numeric AS e;
 SELECT 1e15::float8::text AS a, 1e14::float8::text AS b, 0.00001::float8::text AS c, 1e6::real::text AS d;
-SELECT mod(m, 0.3) AS a, power(m, 3) AS b, abs(p) AS c, -p AS d, sqrt(f) AS e, power(f, 2) AS g FROM n WHERE id = 2;
+SELECT mod(m, 0.3) AS a, sign(m)::int AS s, power(m, 3) AS b, abs(p) AS c, -p AS d, sqrt(f) AS e, power(f, 2) AS g FROM n WHERE id = 2;
 UPDATE n SET p = p / 7 WHERE id = 2 RETURNING p;
 UPDATE n SET m = m * 10;
 SELECT f / 0 FROM n;
@@ -164,3 +164,98 @@ SELECT at = now(), at = current_timestamp FROM cased WHERE id + 0 = 3;
 COMMIT;
 SELECT string_agg(id::text, '' ORDER BY id) || '1', length(string_agg(word, ',')), '1'::jsonb FROM cased;
 SELECT string_agg(DISTINCT word, ',' ORDER BY word), '1'::jsonb FROM cased;
+BEGIN;
+CREATE TABLE clock (id int PRIMARY KEY, z timestamptz, ts timestamp, t time, d date, short timestamptz);
+INSERT INTO clock VALUES (1, now(), localtimestamp, localtime, current_date, current_timestamp(2));
+CREATE VIEW present AS SELECT id FROM clock WHERE z = now();
+SELECT z = transaction_timestamp(), ts = localtimestamp, t = localtime, t = current_time::time, d = current_date,
+    short = current_timestamp(2), age(d) FROM clock WHERE id + 0 = 1;
+SELECT t = current_time::time AS a FROM clock;
+SELECT * FROM present;
+UPDATE clock SET id = 2 WHERE ts = localtimestamp AND t = localtime;
+COMMIT;
+
+-- The precision of times, and the text of times and floats
+CREATE TABLE p (id int PRIMARY KEY, ts timestamp(0) UNIQUE, z timestamp(2) with time zone, t time(1), i interval(1));
+INSERT INTO p VALUES (1, '2024-01-01 10:00:00.5', '2024-01-01 10:00:00.125', '10:00:00.25', '-1.25 s'),
+    (2, '1999-01-01 10:00:00.5', '1969-01-01 10:00:00.125', '10:00:00.04', '1 day 0.06 s');
+INSERT INTO p (id, ts) VALUES (3, timestamp '2024-01-01 10:00:01.2');
+UPDATE p SET z = z + interval '0.006 s' WHERE id = 1 RETURNING *;
+SELECT *, z::timestamp(1) AS a, t::time(0) AS b, i::interval(0) AS c FROM p;
+SELECT id FROM p WHERE ts = '2024-01-01 10:00:01.2';
+SELECT id FROM p WHERE ts > '2024-01-01 10:00:00.7';
+ALTER TABLE p ALTER z TYPE timestamptz(0);
+SELECT z FROM p;
+SELECT data_type FROM information_schema.columns WHERE table_name = 'p';
+SELECT 10::float8 AS a, 1e20::float8 AS b, 1e-5::float8 AS c, 1234567::real AS d, 0.1::float(10)::float8 AS e;
+
+-- char(n)
+CREATE TABLE c (id int PRIMARY KEY, c char(4) UNIQUE, w character(6), one char, v varchar(6), s text);
+INSERT INTO c VALUES (1, 'a', 'a  ', 'x', 'a ', 'a '), (2, 'é b    ', 'b', '', 'b', 'é b'), (3, NULL, '', NULL, '', '');
+INSERT INTO c (id, c) VALUES (4, 'a ');
+INSERT INTO c (id, c) VALUES (4, 'abcde');
+SELECT *, length(c), octet_length(c), c::text AS a, c || '|' AS b, lower(c), concat(c, '|'), c::char(2) AS d FROM c;
+SELECT c = w AS a, c = v AS b, c = s AS d, c = 'a  ' AS e, c < 'a       b' AS f, c IN ('a ', 'b') AS g FROM c;
+SELECT c LIKE 'a' AS a, c LIKE 'a %' AS b, c ~ ' $' AS d, to_json(c)::text AS e, substr(c, 1, 3) AS f, trim(c) AS g FROM c;
+SELECT * FROM c WHERE c = 'a      ';
+SELECT min(c), max(w), string_agg(c, '|' ORDER BY id), array_agg(c ORDER BY id)::text[] IS NULL FROM c;
+SELECT coalesce(c, c) AS a, nullif(c, 'a ') AS b, CASE WHEN id = 1 THEN c END AS d, lag(c) OVER (ORDER BY id) AS e FROM c;
+SELECT count(DISTINCT CASE WHEN id = 1 THEN c ELSE 'a ' END), count(*) FILTER (WHERE coalesce(c, 'a') = 'a  ') AS n FROM c;
+SELECT c, count(*) FROM c GROUP BY c UNION SELECT c, 1 FROM c;
+SELECT x.id, y.id FROM c x JOIN c y ON x.c = y.w WHERE 'a ' IN (SELECT c FROM c);
+SELECT 'abcdef'::char(3) AS a, 'a'::char(3) AS b, 12::char AS d, ' 7'::char(4)::int AS e;
+UPDATE c SET s = c, v = c WHERE c = 'a ' RETURNING *;
+CREATE TABLE padded AS SELECT c FROM c;
+SELECT * FROM padded;
+SELECT data_type, character_maximum_length FROM information_schema.columns WHERE table_name = 'c';
+
+-- An invalid constant is an error even if no row matches.
+UPDATE c SET id = 'x' WHERE id = 99;
+UPDATE c SET id = 'x' WHERE id + 0 = 99;
+UPDATE c SET id = 3000000000 WHERE false;
+UPDATE c SET v = 'abcdefg' WHERE id = 99;
+UPDATE c SET id = id + 'x'::int WHERE id = 99;
+UPDATE p SET ts = 'x' WHERE id = 99;
+DELETE FROM p WHERE id = 99 AND t = 'x';
+DELETE FROM p WHERE id = 99 AND i = 'x';
+DELETE FROM p WHERE id = NULL AND t = 'x';
+DELETE FROM p WHERE id = 99 AND ts > 'x'::timestamp;
+INSERT INTO c (id) VALUES (99) ON CONFLICT (id) DO UPDATE SET id = 'x';
+
+-- Subqueries with several columns, and arrays without a type
+CREATE TABLE pairs (id int PRIMARY KEY, a int, b text);
+INSERT INTO pairs VALUES (1, 1, 'x'), (2, 1, NULL), (3, NULL, 'x'), (4, 2, 'y'), (5, NULL, NULL), (6, 3, 'z');
+SELECT id FROM pairs WHERE (a, b) IN (SELECT a, b FROM pairs WHERE id < 5);
+SELECT id FROM pairs WHERE (a, b) NOT IN (SELECT a, b FROM pairs WHERE id < 3);
+SELECT id FROM pairs WHERE NOT ((a, b) IN (SELECT a, b FROM pairs WHERE id = 1)) OR (id, a) = ANY (SELECT 2, 1);
+SELECT id, (a, b) IN (SELECT a, b FROM pairs WHERE id IN (2, 4)) AS x, ROW(a, b) <> ALL (SELECT a, b FROM pairs WHERE false) AS y FROM pairs;
+SELECT id FROM pairs x WHERE (a, id) IN (SELECT a, max(id) FROM pairs WHERE id <= x.id + 1 GROUP BY a);
+SELECT id, (id, a) > (SELECT 2, 2) AS b FROM pairs;
+SELECT id, a = ANY('{1,3}') AS b, a <> ALL('{1,NULL}') AS c, id < ANY('{2,10}') AS d, a > ALL('{}') AS e FROM pairs;
+SELECT id FROM pairs WHERE id = ANY('{1,x}');
+SELECT id, id BETWEEN SYMMETRIC 4 AND a AS b, id NOT BETWEEN SYMMETRIC 2 AND 3 AS c FROM pairs;
+UPDATE pairs x SET (a, b) = (SELECT id, b || '!' FROM pairs WHERE id = x.id + 3) WHERE id = ANY('{1,4}') RETURNING *;
+UPDATE pairs SET (a, b) = (SELECT a, b FROM pairs ORDER BY id DESC LIMIT 1) WHERE id = 2 RETURNING *;
+UPDATE pairs SET (a, b) = (SELECT a, b FROM pairs);
+UPDATE pairs SET (a, b) = ROW(7, DEFAULT), (id) = ROW(30) WHERE id = 3 AND b = ANY('{x}') RETURNING *;
+DELETE FROM pairs WHERE (a, b) IN (SELECT 3, 'z') RETURNING id;
+
+-- Functions
+SELECT sign(m), sign(f), sign(id - 2), sign(w), div(m, 0.3), div(big, 7), div(-7, '2') FROM n;
+SELECT div(m, 0) FROM n;
+SELECT age(ts, timestamp '2024-01-31 13:00'), age(timestamp '2024-03-31', ts), age(z, d), age(d, '2020-02-29') FROM m WHERE id < 5;
+SELECT substring(word FROM 'r.'), substring(word FROM '^(.)r'), substring(word FROM '2'), substring(word FROM 2) FROM cased;
+SELECT substring(word FROM '(x)|(r)'), substring(word FROM '(r)|(a)'), substring(word FROM '(?:r)(?:i)'), substring('a' FROM word) FROM cased;
+SELECT nth_value(id, 2) OVER (ORDER BY id) FROM cased;
+SELECT nth_value(id, 0) OVER (ORDER BY id) FROM cased;
+SELECT g, g / 2.0 AS half FROM generate_series(1, 2) g;
+SELECT generate_series FROM generate_series(3, 1, -1);
+SELECT g FROM generate_series(1, NULL) g;
+SELECT id, g FROM cased, generate_series(1, a) g;
+SELECT g FROM generate_series(1, (SELECT max(id) FROM cased)) g;
+SET TIME ZONE 'America/New_York';
+SELECT * FROM generate_series('2024-03-09'::timestamptz, '2024-03-12', '1 day');
+SELECT day, day::date FROM generate_series(date '2024-01-31', date '2024-04-30', '1 month') day;
+SELECT id, generate_series(at, at + '1 day', '12 hours') FROM cased WHERE id < 3;
+SELECT count(*) FROM generate_series(localtimestamp - interval '1 hour', localtimestamp, '1 minute');
+SET TIME ZONE 'UTC';

@@ -25,13 +25,13 @@ SELECT id, d || '{"z":1,"n":2}', '[0]' || d, d::text || 'x' FROM j ORDER BY id
 SELECT d - 'a' || '{"k":1}', d || '{"k":1}'::jsonb - 'n', d - 'n' -> 'bb', d - 'n' ->> 'bb', d - '{a,bb}'::text[], d #- '{a,-1,x}' FROM j WHERE id = 1
 SELECT d - 0, d - -1, d - 'a', d - 7 FROM j WHERE id = 9
 SELECT d - 'a' FROM j WHERE id = 7
-SELECT id, d->'a', d->>'a b', d->0, d->>-2, d #> '{a,2}', d #>> '{a,1}', d #>> '{}', d #> ARRAY['a', '0'], jsonb_typeof(d) FROM j WHERE id NOT IN (5, 6, 7, 10, 12) ORDER BY id
+SELECT id, d->'a', d->>'a b', d->0, d->>-2, d #> '{a,2}', d #>> '{a,1}', d #>> '{}', d #> ARRAY['a', '0'], jsonb_typeof(d) FROM j ORDER BY id
 SELECT id, t, t->'a', t->>'b', t #> '{a,1}', t #>> '{a}', t::jsonb, t::text, json_typeof(t), coalesce(t, '[ ]') FROM j ORDER BY id
 SELECT id FROM j WHERE t = '{}'
 SELECT id, d @> '{"n":9}', d @> '{"a":[{}]}', d @> '1', d @> '[[2]]', d @> '[2]', d <@ '{"n":9,"m":1}', d ? 'n', d ? 'a', d ? '9', d ?| ARRAY['a', 'q'], d ?& '{a,n}' FROM j ORDER BY id
 SELECT id FROM j WHERE d #>> '{a,0}' = '1' AND (d->>'bb')::int = 1 AND (d->'bb')::int = 1 AND d ? 'n' = true
 SELECT jsonb_set(d, '{a,1}', '"x"'), jsonb_set(d, '{q}', '1', false), jsonb_set(d, '{a,9}', to_jsonb(id)), jsonb_set(d, '{q,r}', '1'), jsonb_set(d, '{q}', NULL), jsonb_array_length(d->'a'), jsonb_strip_nulls(d), jsonb_extract_path_text(d, 'a', '1') FROM j WHERE id = 1
-SELECT (d->'n')::numeric, (d->'n')::float8 = 10, d::varchar(3), to_jsonb(id::numeric / 4) = '0.25' FROM j WHERE id = 1
+SELECT (d->'n')::numeric, (d->'n')::float8, d::varchar(3), to_jsonb(id::numeric / 4) = '0.25' FROM j WHERE id = 1
 SELECT jsonb_array_length(d) FROM j WHERE id = 1
 SELECT jsonb_build_object('id', id, 's', s, 'd', d, 't', t, 'n', NULL), json_build_object('id', id, 't', t, 'u', t::text), json_build_array(1, s, true), jsonb_build_array(), to_json(s), to_jsonb(ARRAY[1, 2]), to_jsonb(DATE '2024-02-29') FROM j WHERE id = 1
 SELECT json_agg(id ORDER BY id DESC), jsonb_agg(d ORDER BY d, id), json_agg(t ORDER BY id), jsonb_agg(DISTINCT s), json_agg(s) FILTER (WHERE id < 0) FROM j
@@ -40,6 +40,14 @@ SELECT row_to_json(x), to_jsonb(x) FROM j x WHERE id = 1
 SELECT jsonb_agg(x ORDER BY id) FROM (SELECT id, t FROM j WHERE id < 3) x
 SELECT '{"b":1,"a":1e3}'::jsonb AS b, '{"b":1, "a":2}'::json AS j, '1.0'::jsonb = '1' AS e, '[1]'::jsonb || '2' AS c
 SELECT 'x'::json AS j
+SELECT '{1,2}'::int[] AS a, '{"a b",NULL}'::text[] AS b, 2 = ANY('{1,2}'::int[]) AS c, 10::float8 AS d, 1e20::float8 AS e
+SELECT id, d->-1, d->>0, d->>1, t->0, t->>0 FROM j ORDER BY id
+SELECT d#>>'{a,0}', d#>'{a}', d#-'{a,0}', j.d#>>ARRAY['n'], '[1]'::jsonb#>>'{0}', d['a'][1], d['a'][-1]['x'], d['q'] FROM j WHERE id = 1
+SELECT (d->'n')::int, (d->'n')::real, '2.5'::jsonb::smallint, 'true'::jsonb::boolean FROM j WHERE id = 2
+SELECT d::int FROM j WHERE id = 6
+SELECT d::date FROM j WHERE id = 6
+UPDATE j SET d = '{' WHERE id = 99
+DELETE FROM j WHERE id = 99 AND d = '{'
 UPDATE j SET d = jsonb_set(d || '{"z":[]}', '{z,0}', '1') - 'n' WHERE id = 2 RETURNING d
 UPDATE j SET d = d || '{"y":1}' WHERE d @> '{"n":9}' RETURNING id, d
 DELETE FROM j WHERE d < '0' RETURNING id

@@ -19,15 +19,17 @@ COLUMNS = {
     "p": ("numeric", ["0", "0.1", "2.5", "-7", "1.123456789012345678", "1e3"]),
     "s": ("text", ["", "a", "A", "abc ", "é", "10"]),
     "v": ("varchar(4)", ["", "a", "abc", "abc "]),
+    "c": ("char(4)", ["", "a", "a ", "abc", "é"]),
     "y": ("bytea", ["\\x", "\\x00ff", "a", "\\x61", "\\001"]),
     "d": ("date", ["2024-03-10", "2024-11-03", "2024-01-31", "1969-12-31", "2024-2-29", "9000-12-31"]),
     "t": ("time", ["00:00", "02:30:00", "23:59:59.999999", "1:02:03.5"]),
     "ts": ("timestamp", [*MOMENTS, "9000-12-31 23:59:59.999999"]),
     "z": ("timestamptz", [*MOMENTS, "2024-11-03 05:30:00Z", "9000-12-31 23:59:59.999999+00"]),
+    "z1": ("timestamptz(1)", [*MOMENTS, "1969-12-31 23:59:59.55", "2024-01-31 00:00:00.04"]),
     "iv": ("interval", ["1 day", "24 hours", "1 mon", "30 days", "40 days", "-1 mon 2 days 03:04", "1.5 h", "0"]),
     "u": ("uuid", ["A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11", "a0eebc999c0b4ef8bb6d6bb9bd380a11", "{" + "b" * 32 + "}"]),
 }
-NUMBERS, DATES = ["i2", "i4", "i8", "f4", "f8", "n", "p"], ["d", "ts", "z"]
+NUMBERS, DATES = ["i2", "i4", "i8", "f4", "f8", "n", "p"], ["d", "ts", "z", "z1"]
 FAMILIES = [NUMBERS, DATES, ["s", "v"]]
 # The operations on dates and times, by a column of the type of their result.
 OPERATIONS = {
@@ -35,11 +37,11 @@ OPERATIONS = {
     "t": ["{t} + {iv}", "{t} - {iv}", "{z}::time"],
     "ts": ["{ts} + {iv}", "{d} - {iv}", "{d} + {t}", "{z} AT TIME ZONE 'Asia/Tokyo'", "date_trunc('week', {ts})"],
     "z": ["{z} + {iv}", "{z} - {iv}", "{ts} AT TIME ZONE 'Europe/Berlin'", "date_trunc('day', {z})"],
-    "iv": ["{z} - {ts}", "{t} - {t}", "{iv} + {iv}", "{iv} * 1.5", "{iv} / 7", "- {iv}"],
-    "i4": ["{d} - {d}", "length({y})", "length({s})", "{b}::int"],
+    "iv": ["{z} - {ts}", "{t} - {t}", "{iv} + {iv}", "{iv} * 1.5", "{iv} / 7", "- {iv}", "age({z}, {ts})"],
+    "i4": ["{d} - {d}", "length({c})", "length({y})", "length({s})", "{b}::int"],
     "p": ["extract(epoch FROM {z})", "extract(second FROM {ts})", "extract(hour FROM {z})", "round({p}, 1)"],
-    "n": ["floor({n})", "trunc({n}, 1)", "abs({n})", "{n} % {i4}"],
-    "s": ["{s} || {z}", "{f8} || {s}", "to_char({z}, 'YYYY-MM-DD HH24:MI:SS.US')", "{s}::varchar(2)"],
+    "n": ["floor({n})", "trunc({n}, 1)", "abs({n})", "{n} % {i4}", "sign({p})", "div({n}, {p})"],
+    "s": ["{s} || {z}", "{c} || {s}", "{f8} || {s}", "to_char({z}, 'YYYY-MM-DD HH24:MI:SS.US')", "{s}::varchar(2)"],
     "y": ["{y} || {y}"],
 }
 ROWS = 8
@@ -91,6 +93,7 @@ class ExpressionGenerator:
                 "SELECT count(*) AS rows FROM (SELECT DISTINCT {value} AS x FROM {table}) q",
                 "SELECT a.id AS x, b.id AS y FROM {table} a JOIN plain b ON a.{column} = b.{relative}",
                 "SELECT id FROM {table} WHERE {column} IN (SELECT {relative} FROM plain WHERE id < 4)",
+                "SELECT id, ({column}, b) IN (SELECT {relative}, b FROM plain WHERE id % 3 = 1) AS x FROM {table}",
                 "UPDATE {table} SET {column} = {assigned} WHERE id = 1 RETURNING {column}",
                 "UPDATE {table} SET {column} = {assigned} WHERE {condition} RETURNING id, {column}",
                 "DELETE FROM {table} WHERE {condition} RETURNING id",
@@ -101,7 +104,7 @@ class ExpressionGenerator:
         relative = self.relative(column)
         parts = {
             "value": lambda: self.value(column, 2),
-            "assigned": lambda: self.operand(column, 1),
+            "assigned": lambda: self.operand(relative, 1),
             "condition": lambda: self.condition(column),
         }
         names = {"table": table, "column": column, "relative": relative}
@@ -156,6 +159,7 @@ class ExpressionGenerator:
                 f"{left} IN (?, ?)",
                 f"{left} NOT IN (?, ?, ?)",
                 f"{left} BETWEEN ? AND ?",
+                f"{left} NOT BETWEEN SYMMETRIC ? AND ?",
                 f"({left}, id) > (?, 3)",
                 f"CASE {left} WHEN ? THEN true ELSE false END",
             ]

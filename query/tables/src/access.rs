@@ -43,10 +43,12 @@ pub(crate) fn equal_cell(
     value: ArrayRef,
     time_zone: &Arc<str>,
 ) -> Result<Option<Vec<u8>>> {
+    let column_type = column_type.unrounded();
     let (source, target) = (value.data_type().clone(), column_type.arrow(time_zone));
     let converted = match column_type {
         _ if value.logical_null_count() > 0 => return Ok(None),
         ColumnType::Uuid => column_type.assign(value, time_zone)?,
+        ColumnType::Char(_) => ColumnType::Char(0).assign(value, time_zone)?,
         _ if source == target || source == DataType::Int64 && target.is_integer() => value,
         _ if source.is_string() && target.is_string() => cast(&value, &target).map_err(arrow)?,
         ColumnType::Numeric(..) | ColumnType::PlainNumeric if source.is_string() => {

@@ -1,10 +1,13 @@
 //! One-dimensional array literals, such as `'{1,NULL,"a b"}'`.
 
+use std::ops::ControlFlow;
+
 use datafusion::sql::sqlparser::ast::{
-    Array, ArrayElemTypeDef, CastKind, DataType, Expr, Select, SelectItem, TableFactor, Value,
+    Array, ArrayElemTypeDef, BinaryOperator as Op, CastKind, DataType, Expr, Select, SelectItem,
+    TableFactor, Value, VisitorMut,
 };
 
-use crate::dialect::literal;
+use crate::dialect::{binary, literal};
 use crate::error::{Result, fail};
 
 /// Splits an array literal into its elements. Returns `None` if it is malformed.
@@ -80,8 +83,37 @@ fn cast(value: Expr, data_type: &DataType) -> Expr {
     }
 }
 
-/// Replaces a literal that is cast to an array type with an array of casts.
+/// Returns the comparisons with each element that `ANY` or `ALL` of a literal without a type stands for.
+fn expand_comparison(expr: &Expr) -> Option<Expr> {
+    let (left, op, right, is_all) = match expr {
+        Expr::AnyOp { left, compare_op, right, .. } => (left, compare_op, right, false),
+        Expr::AllOp { left, compare_op, right } => (left, compare_op, right, true),
+        _ => return None,
+    };
+    let (list, _) = cast_literal(right).filter(|it| it.1.is_empty())?;
+    if *op == if is_all { Op::NotEq } else { Op::Eq } && !list.is_empty() {
+        return Some(Expr::InList { expr: left.clone(), list, negated: is_all });
+    }
+    let tests: Vec<_> =
+        list.into_iter().map(|it| binary((**left).clone(), op.clone(), it)).collect();
+    let combined = combine(&tests, if is_all { &Op::And } else { &Op::Or });
+    Some(combined.unwrap_or(Expr::value(Value::Boolean(is_all))))
+}
+
+/// Joins conditions in a balanced tree, because later steps recurse over it.
+fn combine(tests: &[Expr], op: &Op) -> Option<Expr> {
+    if tests.len() < 2 {
+        return tests.first().cloned();
+    }
+    let (first, second) = tests.split_at(tests.len() / 2);
+    Some(Expr::Nested(Box::new(binary(combine(first, op)?, op.clone(), combine(second, op)?))))
+}
+
+/// Replaces a literal that is cast to an array type with an array of casts, and expands a comparison with one that is not cast.
 pub(crate) fn adapt(expr: &mut Expr) {
+    if let Some(expanded) = expand_comparison(expr) {
+        *expr = expanded;
+    }
     let Some((values, types)) = cast_literal(expr).filter(|it| !it.1.is_empty()) else { return };
     let is_empty = values.is_empty();
     let elem = values.into_iter().map(|value| types.iter().copied().fold(value, cast)).collect();
@@ -90,6 +122,18 @@ pub(crate) fn adapt(expr: &mut Expr) {
         Expr::Cast { expr: operand, .. } if is_empty => **operand = array,
         _ if !is_empty => *expr = array,
         _ => {}
+    }
+}
+
+/// The visitor that applies [`adapt`].
+pub(crate) struct ArrayLiterals;
+
+impl VisitorMut for ArrayLiterals {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        adapt(expr);
+        ControlFlow::Continue(())
     }
 }
 

@@ -417,7 +417,7 @@ fn value_rows<'q>(
     let needs_cast = |position: usize, data_type: &_| {
         let target = slots.get(position).map(|slot| table.columns[*slot].column_type);
         match (ColumnType::from_sql(data_type), target) {
-            (Ok(ColumnType::Text), Some(ColumnType::Varchar(_))) => false,
+            (Ok(ColumnType::Text), Some(ColumnType::Varchar(_) | ColumnType::Char(_))) => false,
             (cast, target) => cast.ok() != target,
         }
     };
@@ -437,7 +437,7 @@ fn value_rows<'q>(
 }
 
 /// Names the unnamed expressions of a select list, because the engine rejects two columns with the same name.
-fn distinct_names(query: &Query) -> Query {
+pub(crate) fn distinct_names(query: &Query) -> Query {
     let mut query = query.clone();
     if let SetExpr::Select(select) = &mut *query.body {
         let mut seen = BTreeSet::new();

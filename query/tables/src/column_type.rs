@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, fail, unsupported};
 use crate::limits::{
-    NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE,
+    CHAR_LENGTH_MAX, NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE, WIDE_NUMERIC_DIGITS,
+    WIDE_NUMERIC_SCALE,
 };
 use crate::uuid;
 
@@ -36,6 +37,9 @@ pub enum ColumnType {
     Text,
     /// Text of at most this many characters.
     Varchar(u32),
+    /// Text that is shown with blanks up to this length, or with any length if it is 0. A value never ends with a blank, so
+    /// comparisons, keys and functions ignore the padding.
+    Char(u32),
     Bytea,
     Date,
     Time,
@@ -46,22 +50,34 @@ pub enum ColumnType {
     Json,
     Jsonb,
     Xml,
+    /// A time whose seconds are rounded to fewer than six decimal places. Expressions have its [`Self::unrounded`] type.
+    Rounded(TimeType, u8),
 }
 
-/// The types without modifiers. The first name is the one that is shown.
+/// The types that can declare the precision of their seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the variants are the SQL types of the same names")]
+pub enum TimeType {
+    Time,
+    Timestamp,
+    TimestampTz,
+    Interval,
+}
+
+/// The types without modifiers. The first name is the one that is shown, and the last is the one in `pg_type`.
 const NAMES: [(ColumnType, &[&str]); 18] = [
     (ColumnType::Boolean, &["boolean", "bool"]),
-    (ColumnType::SmallInt, &["smallint", "int2", "smallserial", "tinyint"]),
-    (ColumnType::Integer, &["integer", "int", "int4", "serial"]),
-    (ColumnType::BigInt, &["bigint", "int8", "bigserial"]),
+    (ColumnType::SmallInt, &["smallint", "smallserial", "tinyint", "int2"]),
+    (ColumnType::Integer, &["integer", "int", "serial", "int4"]),
+    (ColumnType::BigInt, &["bigint", "bigserial", "int8"]),
     (ColumnType::Real, &["real", "float4"]),
     (ColumnType::Double, &["double precision", "double", "float", "float8"]),
-    (ColumnType::PlainNumeric, &["numeric", "decimal"]),
-    (ColumnType::Text, &["text", "varchar", "character varying", "string"]),
-    (ColumnType::Bytea, &["bytea", "blob"]),
+    (ColumnType::PlainNumeric, &["numeric", "decimal", "numeric"]),
+    (ColumnType::Text, &["text", "varchar", "character varying", "string", "text"]),
+    (ColumnType::Bytea, &["bytea", "blob", "bytea"]),
     (ColumnType::Date, &["date"]),
     (ColumnType::Time, &["time without time zone", "time"]),
-    (ColumnType::Timestamp, &["timestamp without time zone", "timestamp", "datetime"]),
+    (ColumnType::Timestamp, &["timestamp without time zone", "datetime", "timestamp"]),
     (ColumnType::TimestampTz, &["timestamp with time zone", "timestamptz"]),
     (ColumnType::Interval, &["interval"]),
     (ColumnType::Uuid, &["uuid"]),
@@ -76,6 +92,13 @@ impl fmt::Display for ColumnType {
             &Self::WIDE_NUMERIC => formatter.write_str("numeric"),
             Self::Numeric(precision, scale) => write!(formatter, "numeric({precision},{scale})"),
             Self::Varchar(length) => write!(formatter, "character varying({length})"),
+            Self::Char(0) => formatter.write_str("character"),
+            Self::Char(length) => write!(formatter, "character({length})"),
+            Self::Rounded(_, places) => {
+                let name = self.unrounded().to_string();
+                let (first, rest) = name.split_at(name.find(' ').unwrap_or(name.len()));
+                write!(formatter, "{first}({places}){rest}")
+            }
             _ => formatter
                 .write_str(NAMES.iter().find(|(it, _)| it == self).map_or("", |it| it.1[0])),
         }
@@ -107,22 +130,63 @@ impl ColumnType {
         match (&*format!("{before}{after}"), &modifiers[..]) {
             ("numeric" | "decimal", [precision]) => numeric(*precision, 0),
             ("numeric" | "decimal", [precision, scale]) => numeric(*precision, *scale),
-            ("char" | "character", []) => Ok(Self::Varchar(1)),
-            ("char" | "character" | "varchar" | "character varying", [length]) => {
-                Ok(Self::Varchar(*length))
-            }
+            ("char" | "character", []) => Ok(Self::Char(1)),
+            ("char" | "character", [length @ 1..=CHAR_LENGTH_MAX]) => Ok(Self::Char(*length)),
+            ("char" | "character", _) => Err(fail(
+                "22023",
+                format!("{text} is invalid: the length must be 1 to {CHAR_LENGTH_MAX}"),
+            )),
+            ("varchar" | "character varying", [length]) => Ok(Self::Varchar(*length)),
+            ("float", [..=f32::MANTISSA_DIGITS]) => Ok(Self::Real),
             (name, _) => {
                 let known = NAMES.iter().find(|(_, names)| names.contains(&name));
-                known.map(|it| it.0).ok_or_else(|| unsupported(format!("the column type {text}")))
+                let known = known.ok_or_else(|| unsupported(format!("the column type {text}")))?.0;
+                Ok(modifiers.first().and_then(|places| known.rounded(*places)).unwrap_or(known))
             }
+        }
+    }
+
+    /// Returns the name that the type has in `pg_type`.
+    pub(crate) fn internal_name(self) -> &'static str {
+        match self.unrounded() {
+            Self::Numeric(..) => "numeric",
+            Self::Varchar(_) => "varchar",
+            Self::Char(_) => "bpchar",
+            other => {
+                NAMES.iter().find(|it| it.0 == other).and_then(|it| it.1.last()).unwrap_or(&"")
+            }
+        }
+    }
+
+    /// Returns the type of times with this many decimal places, if that is fewer than this type has.
+    pub(crate) fn rounded(self, places: u32) -> Option<Self> {
+        let time_type = match self {
+            Self::Time => TimeType::Time,
+            Self::Timestamp => TimeType::Timestamp,
+            Self::TimestampTz => TimeType::TimestampTz,
+            Self::Interval => TimeType::Interval,
+            _ => return None,
+        };
+        Some(Self::Rounded(time_type, u8::try_from(places).ok().filter(|it| *it < 6)?))
+    }
+
+    /// Returns the type without a precision of its seconds.
+    #[must_use]
+    pub fn unrounded(self) -> Self {
+        match self {
+            Self::Rounded(TimeType::Time, _) => Self::Time,
+            Self::Rounded(TimeType::Timestamp, _) => Self::Timestamp,
+            Self::Rounded(TimeType::TimestampTz, _) => Self::TimestampTz,
+            Self::Rounded(TimeType::Interval, _) => Self::Interval,
+            other => other,
         }
     }
 
     /// Returns the type for a column of a query result.
     pub(crate) fn of_field(field: &Field) -> Result<Self> {
-        let is_uuid = field.metadata().get(TYPE_KEY).map(String::as_str) == Self::Uuid.tag();
         match field.data_type() {
-            _ if is_uuid => Ok(Self::Uuid),
+            _ if field.metadata().get(TYPE_KEY) == Self::Uuid.tag().as_ref() => Ok(Self::Uuid),
+            _ if let Some(length @ 1..) = padded_length(field) => Ok(Self::Char(length)),
             _ if crate::json::is_json(field) => Ok(Self::Json),
             &crate::json::JSONB => Ok(Self::Jsonb),
             other => Self::from_arrow(other),
@@ -182,7 +246,9 @@ impl ColumnType {
             }
             Self::Numeric(precision, scale) => DataType::Decimal256(precision, scale),
             Self::PlainNumeric => DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE),
-            Self::Text | Self::Varchar(_) | Self::Uuid | Self::Json | Self::Xml => DataType::Utf8,
+            Self::Text | Self::Varchar(_) | Self::Char(_) | Self::Uuid | Self::Json | Self::Xml => {
+                DataType::Utf8
+            }
             Self::Jsonb => crate::json::JSONB,
             Self::Bytea => DataType::Binary,
             Self::Date => DataType::Date32,
@@ -192,11 +258,12 @@ impl ColumnType {
                 DataType::Timestamp(TimeUnit::Microsecond, Some(Arc::clone(time_zone)))
             }
             Self::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
+            Self::Rounded(..) => self.unrounded().arrow(time_zone),
         }
     }
 
     pub(crate) fn field(self, name: &str, time_zone: &Arc<str>) -> Field {
-        let tag = self.tag().map(|tag| (TYPE_KEY.to_owned(), tag.to_owned()));
+        let tag = self.tag().map(|tag| (TYPE_KEY.to_owned(), tag));
         Field::new(name, self.arrow(time_zone), true).with_metadata(tag.into_iter().collect())
     }
 
@@ -240,16 +307,15 @@ impl ColumnType {
     }
 
     pub(crate) fn is_text(self) -> bool {
-        matches!(self, Self::Text | Self::Varchar(_))
+        matches!(self, Self::Text | Self::Varchar(_) | Self::Char(_))
     }
 
     /// Returns the value of [`TYPE_KEY`].
-    pub(crate) fn tag(self) -> Option<&'static str> {
+    pub(crate) fn tag(self) -> Option<String> {
         match self {
-            Self::Uuid => Some("uuid"),
-            Self::Json => Some("json"),
-            Self::Varchar(_) => Some("varchar"),
-            Self::Bytea => Some("bytea"),
+            Self::Uuid | Self::Json | Self::Bytea => Some(self.to_string()),
+            Self::Varchar(_) => Some("varchar".to_owned()),
+            Self::Char(length) => Some(format!("bpchar({length})")),
             _ => None,
         }
     }
@@ -258,8 +324,8 @@ impl ColumnType {
     pub(crate) fn has_cells_of(self, other: Self) -> bool {
         let family = |column_type: Self| match column_type {
             _ if let Some((_, scale)) = column_type.digits() => Self::Numeric(0, scale),
-            Self::Varchar(_) => Self::Text,
-            other => other,
+            Self::Varchar(_) | Self::Char(_) => Self::Text,
+            other => other.unrounded(),
         };
         family(self) == family(other)
     }
@@ -283,7 +349,10 @@ impl ColumnType {
 
     /// Converts values for storing them in a column of this type. Numbers are rounded, and nothing else is lost.
     pub(crate) fn assign(self, values: ArrayRef, time_zone: &Arc<str>) -> Result<ArrayRef> {
-        if values.data_type().is_primitive() && values.data_type() == &self.arrow(time_zone) {
+        if values.data_type().is_primitive()
+            && values.data_type() == &self.arrow(time_zone)
+            && !matches!(self, Self::Rounded(..))
+        {
             return Ok(values);
         }
         self.accept(values.data_type())?;
@@ -296,12 +365,9 @@ impl ColumnType {
             fail("22P02", format!("invalid input for type {self}: {error}"))
         };
         Ok(match self {
-            Self::Varchar(length) if text.len() <= length as usize => text,
-            Self::Varchar(length) => {
-                let (kept, excess) = text.split_at(
-                    text.char_indices().nth(length as usize).map_or(text.len(), |it| it.0),
-                );
-                if !excess.trim_start_matches(' ').is_empty() {
+            Self::Varchar(_) | Self::Char(_) => {
+                let kept = self.truncate(text);
+                if !text[kept.len()..].trim_start_matches(' ').is_empty() {
                     return Err(fail("22001", format!("a value is too long for type {self}")));
                 }
                 kept
@@ -316,11 +382,36 @@ impl ColumnType {
         .into())
     }
 
+    /// Returns the start of a text that an explicit cast to this type keeps.
+    pub(crate) fn truncate(self, text: &str) -> &str {
+        let end = match self {
+            Self::Varchar(length) | Self::Char(length @ 1..) if text.len() > length as usize => {
+                text.char_indices().nth(length as usize)
+            }
+            _ => None,
+        };
+        let kept = &text[..end.map_or(text.len(), |it| it.0)];
+        if matches!(self, Self::Char(_)) { kept.trim_end_matches(' ') } else { kept }
+    }
+
     pub(crate) fn invalid(self, text: &str) -> Failure {
         let code = if self.arrow(&Arc::default()).is_temporal() { "22007" } else { "22P02" };
         let shown: String = text.chars().take(100).collect();
         fail(code, format!("invalid input for type {self}: {shown:?}"))
     }
+}
+
+/// Returns the length to which the values of a field are padded, if it has the type `char(n)`.
+#[must_use]
+pub fn padded_length(field: &Field) -> Option<u32> {
+    let tag = field.metadata().get(TYPE_KEY).filter(|_| *field.data_type() == DataType::Utf8)?;
+    tag.strip_prefix("bpchar(")?.strip_suffix(')')?.parse().ok()
+}
+
+/// Appends blanks to a text until it has this many characters.
+#[must_use]
+pub fn pad(text: &str, length: u32) -> String {
+    [text, &" ".repeat((length as usize).saturating_sub(text.chars().count()))].concat()
 }
 
 /// Returns whether an Arrow type is that of a `numeric` without a declared scale. Its trailing zeros are not significant.

@@ -8,8 +8,8 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, Statement as Sql, TableFactor,
-    UnaryOperator, Value, VisitorMut, visit_expressions,
+    BinaryOperator, DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem,
+    Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
 };
 use pyralog_engine::session::{Session, parse};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
@@ -65,6 +65,15 @@ pub(crate) fn checked(name: String) -> Result<String> {
 
 pub(crate) fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
+}
+
+/// Moves an expression out of a syntax tree, and leaves `NULL`.
+pub(crate) fn take(expr: &mut Expr) -> Expr {
+    std::mem::replace(expr, Expr::value(Value::Null))
+}
+
+pub(crate) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 /// Parses a query that this crate has written.
@@ -189,6 +198,7 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
         fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
             if self.is_collecting {
                 adapt_expression(expr);
+                crate::sequence::adapt(expr);
             } else if let Expr::CompoundIdentifier(names) = expr
                 && let Some(Some(table)) = self.aliases.get(&name(&names[0]))
                 && !names[1].value.starts_with('$')

@@ -246,7 +246,28 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
+    /// Checks the constants that are assigned to columns, which must be valid even if the statement changes no row.
+    fn check_constants(&self) -> Result<()> {
+        let assignments = match &self.change.action {
+            Action::Update(assignments) if self.count == 0 => assignments,
+            Action::Insert(_, Some(upsert)) => &upsert.assignments,
+            _ => return Ok(()),
+        };
+        let (one, zone) = ([Bytes::empty()], &self.writer.planner.time_zone);
+        for (slot, value) in assignments {
+            if let Value::Planned(value) = value
+                && value.slots().next().is_none()
+                && !value.is_volatile()
+            {
+                let column_type = self.change.table.columns[*slot].column_type;
+                column_type.assign(value.evaluate(self.inputs(&one))?, zone)?;
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn finish(self) -> Result<Outcome> {
+        self.check_constants()?;
         self.writer.finish()?;
         let command = match self.change.action {
             Action::Insert(..) => "INSERT 0",

@@ -18,10 +18,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType as SqlType, Expr, ExprWithAlias, TimezoneInfo, VisitMut as _,
-    visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, ExprWithAlias, VisitMut as _, visit_expressions_mut};
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
@@ -29,7 +26,7 @@ use pyralog_engine::settings::Settings;
 use crate::catalog::Table;
 use crate::cell::Bytes;
 use crate::column_type::ColumnType;
-use crate::dialect::{self, adapt_expression, has_subquery, last_name, literal, parameter, quoted};
+use crate::dialect::{self, adapt_expression, has_subquery, literal, parameter, quoted};
 use crate::error::{Result, arrow, fail, unsupported};
 use crate::{rows, typing};
 
@@ -232,28 +229,11 @@ impl Scope<'_> {
 /// Normalizes the names of an expression, and replaces its parameters and the current time with inputs.
 fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
     let mut expr = crate::json::syntax::adapted(expr);
-    let now = || Expr::Identifier(quoted(NOW));
-    let now_as = |data_type| Expr::Cast {
-        kind: CastKind::Cast,
-        expr: Box::new(now()),
-        data_type,
-        array: false,
-        format: None,
-    };
     let flow = visit_expressions_mut(&mut expr, |expr| {
         adapt_expression(expr);
         match expr {
             Expr::Identifier(column) => *column = quoted(&dialect::name(column)),
             Expr::CompoundIdentifier(names) => names[0] = quoted(&dialect::name(&names[0])),
-            Expr::Function(call) => match &*last_name(&call.name) {
-                "now" | "current_timestamp" | "transaction_timestamp" => *expr = now(),
-                "current_date" => *expr = now_as(SqlType::Date),
-                "localtimestamp" => *expr = now_as(SqlType::Timestamp(None, TimezoneInfo::None)),
-                "current_time" | "localtime" => {
-                    *expr = now_as(SqlType::Time(None, TimezoneInfo::None));
-                }
-                _ => {}
-            },
             _ if parameter(expr).is_some() => *expr = Expr::Identifier(quoted(&expr.to_string())),
             _ => {}
         }
@@ -262,7 +242,7 @@ fn resolve(expr: &Expr, time_zone: &Arc<str>) -> Expr {
     let flows = [
         flow,
         expr.visit(&mut ExpandRowComparisons::ByValue),
-        expr.visit(&mut typing::mark(time_zone, &[])),
+        expr.visit(&mut typing::mark(time_zone, &[], Expr::Identifier(quoted(NOW)))),
     ];
     debug_assert!(flows.iter().all(ControlFlow::is_continue));
     expr

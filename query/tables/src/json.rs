@@ -53,7 +53,7 @@ pub(crate) fn is_enabled(context: &SessionContext) -> bool {
 }
 
 /// Prepares a statement without tables, and the session that runs only this statement, if it uses JSON.
-pub fn enable_json(session: &Session, statement: &mut Statement) {
+pub(crate) fn enable(session: &Session, statement: &mut Statement) {
     if syntax::uses_json(statement) {
         syntax::adapt(statement);
         let state = extend(session.context().state());

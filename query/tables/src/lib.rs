@@ -17,6 +17,7 @@ mod array_literal;
 mod category;
 mod cell;
 mod change;
+mod clock;
 mod column_type;
 mod columnar;
 mod compared;
@@ -37,6 +38,7 @@ mod names;
 mod point;
 mod provider;
 mod rewrite;
+mod row_subquery;
 mod rows;
 mod rules;
 mod scalar;
@@ -51,7 +53,9 @@ mod writer;
 
 pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
-pub use column_type::{ColumnType, TYPE_KEY, is_plain_numeric, parse_bytea};
+pub use column_type::{
+    ColumnType, TYPE_KEY, TimeType, is_plain_numeric, pad, padded_length, parse_bytea,
+};
 pub use connection::{
     Connection, CopyInput, Interface, PointRequest, ShortMode, TransactionStatus, is_not_short,
 };
@@ -59,8 +63,9 @@ pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
 pub use dialect::install;
 pub use execution::Outcome;
-pub use json::{JSONB, enable_json};
+pub use json::JSONB;
 pub use point::Shape;
+pub use scalar::format_float;
 pub use scalar::interval::format as format_interval;
 pub use shared_read::{Arrival, SharedRead};
 pub use statement::{
@@ -68,4 +73,4 @@ pub use statement::{
     unsupported_statement,
 };
 pub use storage::Isolation;
-pub use typing::POSTGRES_TYPES;
+pub use typing::{POSTGRES_TYPES, has_no_tables};

@@ -175,6 +175,9 @@ pub const SPACE_BATCH_KEYS: usize = 128;
 /// Reads of a key of a Redis space. Two are enough, unless its type changes between them.
 pub const SPACE_READS_MAX: usize = 8;
 
+/// Characters of a `char(n)` column. Every value is padded to this length, so a batch of 8,192 rows takes at most 80 MiB.
+pub const CHAR_LENGTH_MAX: u32 = 10_240;
+
 /// Digits of a `numeric` column. They fit in 128 bits.
 pub const NUMERIC_DIGITS_MAX: u8 = 38;
 

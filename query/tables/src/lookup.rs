@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::access::{Access, Bound, Bounds, equal_cell};
 use crate::catalog::Table;
 use crate::cell::{self, Bytes};
-use crate::dialect::{contains, last_name};
+use crate::dialect::{contains, last_name, parameter};
 use crate::error::{Result, arrow, unsupported};
 use crate::expression::{Expression, Inputs, Planner, Scope};
 use crate::limits::POINT_ROWS_MAX;
@@ -22,6 +22,8 @@ pub(crate) struct Lookup {
     /// The columns that equal a value that does not depend on the row.
     pub(crate) equalities: Vec<(usize, Expression)>,
     others: Vec<Expression>,
+    /// The strings that `others` compare with a column, which must be valid even if the index yields no row.
+    strings: Vec<(usize, Expression)>,
 }
 
 /// A [`Lookup`] with the values of its equalities.
@@ -51,8 +53,10 @@ fn conjuncts(expr: &Expr) -> Vec<&Expr> {
 impl Lookup {
     /// Plans a condition. Returns `None` if it needs a query plan, which also reports any error in it.
     pub(crate) fn plan(scope: Scope<'_>, condition: &Expr) -> Option<Self> {
-        let (table, mut lookup) =
-            (scope.tables[0].1, Self { equalities: Vec::new(), others: Vec::new() });
+        let (table, mut lookup) = (
+            scope.tables[0].1,
+            Self { equalities: Vec::new(), others: Vec::new(), strings: Vec::new() },
+        );
         let equality = |column: &Expr, value: &Expr| {
             let slot = scope.slot(column).filter(|_| {
                 !contains(value, |it| {
@@ -75,7 +79,7 @@ impl Lookup {
             // Equal values of these types can have different cells.
             (is_comparable
                 && !matches!(
-                    table.columns[slot].column_type,
+                    table.columns[slot].column_type.unrounded(),
                     crate::ColumnType::Interval | crate::ColumnType::Jsonb
                 ))
             .then_some((slot, value))
@@ -86,6 +90,13 @@ impl Lookup {
             {
                 lookup.equalities.push(equality);
             } else {
+                if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct
+                    && let Some(slot) = scope.slot(left).filter(|_| parameter(right).is_some())
+                    && let value = scope.value(right).ok()?
+                    && value.field.data_type().is_string()
+                {
+                    lookup.strings.push((slot, value));
+                }
                 lookup.others.push(scope.condition(conjunct).ok()?);
             }
         }
@@ -101,6 +112,10 @@ impl Lookup {
         inputs: Inputs<'_>,
     ) -> Result<BoundLookup<'_>> {
         let (mut bounds, mut cells, one) = (Bounds::default(), Vec::new(), [Bytes::empty()]);
+        for (slot, value) in &self.strings {
+            let column_type = table.columns[*slot].column_type;
+            column_type.convert(&value.evaluate(inputs.on(&one))?, &planner.time_zone)?;
+        }
         for (slot, value) in &self.equalities {
             let Some(cell) = equal_cell(
                 table.columns[*slot].column_type,

@@ -282,7 +282,8 @@ impl TableScan {
 
     fn cell(&self, slot: usize, literal: &Expr) -> Option<Vec<u8>> {
         let column_type = match self.table.columns[slot].column_type {
-            ColumnType::Uuid => ColumnType::Text, // The engine compares the text as it is.
+            // The engine compares the text as it is.
+            ColumnType::Uuid | ColumnType::Char(_) => ColumnType::Text,
             other => other,
         };
         equal_cell(

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::DataType;
-use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::Expr as Logical;
 
@@ -74,7 +73,8 @@ impl Table {
 
     /// Returns whether an expression computes a `timestamptz`, or uses one for more than a test for null.
     fn uses_time_zone(&self, expression: &Expression) -> bool {
-        let is_zoned = |slot: usize| self.columns[slot].column_type == ColumnType::TimestampTz;
+        let is_zoned =
+            |slot: usize| self.columns[slot].column_type.unrounded() == ColumnType::TimestampTz;
         let mut is_used = matches!(expression.field.data_type(), DataType::Timestamp(_, Some(_)));
         let visit = |node: &Logical| {
             match node {
@@ -84,7 +84,7 @@ impl Table {
                 Logical::Column(it) => is_used |= self.find_slot(&it.name).is_some_and(is_zoned),
                 // A conversion has the name of its result type.
                 Logical::ScalarFunction(it) => {
-                    is_used |= it.name() == ColumnType::TimestampTz.to_string();
+                    is_used |= it.name().ends_with(" with time zone");
                 }
                 _ => {}
             }
@@ -109,8 +109,10 @@ impl Table {
             .ok();
             let text = array
                 .filter(|_| cell != NULL)
-                .and_then(|array| array_value_to_string(&array, 0).ok());
-            text.map_or("null".to_owned(), |text| text.chars().take(64).collect())
+                .and_then(|array| ColumnType::Text.convert(&array, &zone).ok());
+            text.map_or("null".to_owned(), |it| {
+                it.as_string::<i32>().value(0).chars().take(64).collect()
+            })
         });
         let names: Vec<_> = slots.iter().map(|slot| self.label(*slot)).collect();
         format!("({})=({})", names.join(", "), values.collect::<Vec<_>>().join(", "))

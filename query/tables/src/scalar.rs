@@ -11,6 +11,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, PrimitiveArray};
 use datafusion::arrow::datatypes::ArrowPrimitiveType;
 
 use crate::error::Result;
+pub use conversion::format_float;
 
 /// Applies a function to the values of an array that are not null.
 pub(crate) fn map<A: ArrowPrimitiveType, R: ArrowPrimitiveType>(

@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
-    Statement as Sql, TableFactor, VisitorMut, visit_expressions,
+    AccessExpr, Expr, GroupByExpr, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
+    SetExpr, Statement as Sql, TableFactor, TypedString, VisitorMut, visit_expressions,
 };
 use pyralog_engine::statement::visit;
 
 use crate::catalog::{Catalog, Table};
+use crate::column_type::ColumnType;
 use crate::dialect::{last_name, name, quoted, table_name};
 
 /// Adds the used columns of a table to each `GROUP BY` that has its primary key. They do not change the groups.
@@ -155,28 +156,49 @@ pub(crate) fn name_columns(statement: &mut Statement) {
 }
 
 fn column_name(expr: &Expr) -> String {
-    const UNNAMED: &str = "?column?";
-    match expr {
+    own_name(expr).or_else(|| derived_name(expr)).unwrap_or_else(|| "?column?".to_owned())
+}
+
+/// Returns the name of a column or function, which a cast keeps.
+fn own_name(expr: &Expr) -> Option<String> {
+    Some(match expr {
         Expr::Identifier(column) => column.value.clone(),
-        Expr::CompoundIdentifier(names) => names[names.len() - 1].value.clone(),
-        Expr::Function(call) => last_name(&call.name),
-        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => column_name(inner),
-        Expr::Cast { expr, data_type, .. } => match column_name(expr) {
-            name if name == UNNAMED => data_type.to_string().to_lowercase(),
-            name => name,
-        },
-        Expr::Subquery(query) => {
-            match query.body.as_select().and_then(|it| it.projection.first()) {
-                Some(SelectItem::UnnamedExpr(inner)) => column_name(inner),
-                Some(SelectItem::ExprWithAlias { alias, .. }) => alias.value.clone(),
-                _ => UNNAMED.to_owned(),
-            }
+        Expr::CompoundIdentifier(names) => names.last()?.value.clone(),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            let fields = access_chain.iter().rev().find_map(|it| match it {
+                AccessExpr::Dot(field) => Some(field),
+                AccessExpr::Subscript(_) => None,
+            });
+            own_name(fields.unwrap_or(root))?
         }
-        Expr::Case { .. } => "case".to_owned(),
+        Expr::Function(call) => last_name(&call.name),
+        Expr::Nested(inner)
+        | Expr::Collate { expr: inner, .. }
+        | Expr::Cast { expr: inner, .. } => own_name(inner)?,
+        Expr::Subquery(query) => match query.body.as_select()?.projection.first()? {
+            SelectItem::UnnamedExpr(inner) => column_name(inner),
+            SelectItem::ExprWithAlias { alias, .. } => alias.value.clone(),
+            _ => return None,
+        },
         Expr::Exists { negated: false, .. } => "exists".to_owned(),
         Expr::Extract { .. } => "extract".to_owned(),
-        Expr::Substring { .. } => "substring".to_owned(),
+        Expr::Substring { shorthand, .. } => {
+            if *shorthand { "substr" } else { "substring" }.to_owned()
+        }
         Expr::Array(_) => "array".to_owned(),
-        _ => UNNAMED.to_owned(),
+        _ => return None,
+    })
+}
+
+/// Returns the name of an expression that has none of its own. That of a cast is the internal name of its type.
+fn derived_name(expr: &Expr) -> Option<String> {
+    match expr {
+        Expr::Nested(inner) => derived_name(inner),
+        Expr::Case { .. } => Some("case".to_owned()),
+        Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) => {
+            let known = ColumnType::from_sql(data_type).map(ColumnType::internal_name);
+            Some(known.map_or_else(|_| data_type.to_string().to_lowercase(), str::to_owned))
+        }
+        _ => None,
     }
 }

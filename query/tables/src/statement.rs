@@ -115,10 +115,15 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
         if let Some(command) = syntax::parse(parser)? {
             return Ok(Statement::Command(Box::new(Command::Schema(command))));
         }
-        match command(&mut parser.parser)? {
-            Some(command) => Ok(Statement::Command(Box::new(command))),
-            None => parse_statement(parser).map(Statement::Sql),
+        if let Some(command) = command(&mut parser.parser)? {
+            return Ok(Statement::Command(Box::new(command)));
         }
+        let mut statement = parse_statement(parser)?;
+        pyralog_engine::statement::visit(
+            &mut statement,
+            &mut crate::row_subquery::ExpandRowAssignments,
+        );
+        Ok(Statement::Sql(statement))
     })
 }
 

@@ -5,10 +5,12 @@
 //! interest in a custom operator, and [`TypingPlanner`] replaces that operator with the correctly typed expression. Expressions
 //! without the operator, such as those of queries on logs, keep their meaning.
 
+mod characters;
 mod coercion;
 mod functions;
 mod operators;
 mod relations;
+pub(crate) mod series;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,9 +21,8 @@ use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{AggregateUDF, Expr as Logical, Operator, binary_expr, lit};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DataType as SqlType, Expr, Function, Interval, NamedWindowExpr,
-    Query, Select, TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec,
-    WindowType,
+    BinaryOperator, CastKind, Expr, Function, Interval, NamedWindowExpr, Query, Select,
+    TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
@@ -30,15 +31,20 @@ use pyralog_engine::statement::{arguments, call, visit};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
-use crate::dialect::{last_name, number, parameter};
+use crate::dialect::{binary, last_name, number, parameter, take};
 use crate::error::{Result, unsupported};
+use crate::row_subquery::ExpandRowTests;
 use crate::scalar::decimal;
 use coercion::Typer;
+pub use series::has_no_tables;
 
 /// Makes a session plan its statements with the types of `PostgreSQL`.
 pub const POSTGRES_TYPES: StatementRewrite = StatementRewrite(Some(|session, statement| {
+    series::name_columns(statement);
+    visit(statement, &mut ExpandRowTests);
     visit(statement, &mut ExpandRowComparisons::ByValue);
-    visit(statement, &mut mark(&session.time_zone().into(), session.parameters()));
+    let now = call("now", Vec::new());
+    visit(statement, &mut mark(&session.time_zone().into(), session.parameters(), now));
 }));
 
 /// The work that a custom operator requests. Its right operand is the time zone.
@@ -50,26 +56,37 @@ enum Request {
     Number,
     Parameter(ColumnType),
     Cast(ColumnType),
-    /// Rounds a time to this many decimal places.
-    RoundTime(u32),
     Extract,
     /// Applies `AT TIME ZONE` to the operands of an equality.
     AtTimeZone,
     Power,
     AmbiguousPower,
+    Sign,
+    /// Applies `div` to the operands of an equality.
+    Quotient,
+    /// Applies `age` to the operands of an equality.
+    Age,
+    /// Types the operands of `SUBSTRING`, which unlike `substr` also takes a pattern.
+    Substring,
 }
 
 /// The visitor that [`mark`] returns.
 pub(crate) struct Marker<'a> {
     time_zone: &'a Arc<str>,
     parameters: &'a [ScalarValue],
-    /// The number of enclosing calls of table functions, which need the engine's types.
+    /// The time of the transaction.
+    now: Expr,
+    /// The number of enclosing calls of table functions that need the engine's types.
     table_functions: usize,
 }
 
 /// Returns a visitor that wraps expressions in the operators of [`TypingPlanner`].
-pub(crate) fn mark<'a>(time_zone: &'a Arc<str>, parameters: &'a [ScalarValue]) -> Marker<'a> {
-    Marker { time_zone, parameters, table_functions: 0 }
+pub(crate) fn mark<'a>(
+    time_zone: &'a Arc<str>,
+    parameters: &'a [ScalarValue],
+    now: Expr,
+) -> Marker<'a> {
+    Marker { time_zone, parameters, now, table_functions: 0 }
 }
 
 impl VisitorMut for Marker<'_> {
@@ -82,6 +99,7 @@ impl VisitorMut for Marker<'_> {
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
         self.table_functions -= usize::from(is_call(table));
+        series::mark(table, |expr| self.wrap(expr, &Request::Operands), self.time_zone);
         ControlFlow::Continue(())
     }
 
@@ -112,7 +130,8 @@ impl VisitorMut for Marker<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         // The engine's function returns one list instead of rows.
-        if matches!(expr, Expr::Function(it) if last_name(&it.name) == "generate_series") {
+        if matches!(expr, Expr::Function(it) if last_name(&it.name) == series::NAME) {
+            self.wrap(expr, &Request::Operands);
             *expr = call("unnest", vec![take(expr)]);
         } else if self.table_functions == 0
             && let Some(request) = self.request(expr)
@@ -126,11 +145,7 @@ impl VisitorMut for Marker<'_> {
 impl Marker<'_> {
     fn wrap(&self, expr: &mut Expr, request: &Request) {
         let op = BinaryOperator::Custom(serde_json::to_string(request).expect("it has no maps"));
-        *expr = Expr::BinaryOp {
-            left: Box::new(take(expr)),
-            op,
-            right: Box::new(string(self.time_zone)),
-        };
+        *expr = binary(take(expr), op, string(self.time_zone));
     }
 
     /// Returns the request for an expression, and replaces the expression with the operand of that request.
@@ -143,6 +158,9 @@ impl Marker<'_> {
                 .then_some(Request::Parameter(column_type));
         }
         let (request, operand) = match expr {
+            _ if let Some(to) = crate::clock::result_type(expr) => {
+                (Request::Cast(to), self.now.clone())
+            }
             Expr::Value(value) => match &value.value {
                 Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
                     (Request::Number, string(digits))
@@ -155,10 +173,11 @@ impl Marker<'_> {
                 data_type,
                 array: false,
                 format: None,
-            } => self.cast(data_type, operand)?,
-            Expr::TypedString(it) => {
-                self.cast(&it.data_type, &mut Expr::Value(it.value.clone()))?
-            }
+            } => (Request::Cast(ColumnType::from_sql(data_type).ok()?), take(operand)),
+            Expr::TypedString(it) => (
+                Request::Cast(ColumnType::from_sql(&it.data_type).ok()?),
+                Expr::Value(it.value.clone()),
+            ),
             Expr::Interval(it)
                 if it.leading_field.is_none() && matches!(*it.value, Expr::Value(_)) =>
             {
@@ -176,7 +195,8 @@ impl Marker<'_> {
             Expr::BinaryOp { left, op: BitwiseXor, right } => (Request::Power, pair(left, right)),
             Expr::BinaryOp { op: And | Or | Custom(_), .. } => return None,
             Expr::Extract { .. } => return Some(Request::Extract),
-            Expr::Function(it) => match function(it) {
+            Expr::Substring { shorthand: false, .. } => return Some(Request::Substring),
+            Expr::Function(it) => match self.function(it) {
                 Some(replaced) => replaced,
                 None => return Some(Request::Operands),
             },
@@ -189,6 +209,9 @@ impl Marker<'_> {
             | Expr::AnyOp { .. }
             | Expr::AllOp { .. }
             | Expr::Between { .. }
+            | Expr::Like { .. }
+            | Expr::ILike { .. }
+            | Expr::SimilarTo { .. }
             | Expr::Case { .. }
             | Expr::Floor { .. }
             | Expr::Ceil { .. } => return Some(Request::Operands),
@@ -198,51 +221,44 @@ impl Marker<'_> {
         Some(request)
     }
 
-    /// Returns the request for a cast and its operand, or `None` if the type is not that of a column.
-    fn cast(&self, data_type: &SqlType, operand: &mut Expr) -> Option<(Request, Expr)> {
-        let to = ColumnType::from_sql(data_type).ok()?;
-        let mut operand = take(operand);
-        if let SqlType::Timestamp(Some(places @ ..6), _) | SqlType::Time(Some(places @ ..6), _) =
-            data_type
-        {
-            self.wrap(&mut operand, &Request::Cast(to));
-            return Some((Request::RoundTime((*places).try_into().ok()?), operand));
+    /// Returns the request and the operand that replace a function that the engine lacks.
+    fn function(&self, function: &mut Function) -> Option<(Request, Expr)> {
+        if let Some(WindowType::WindowSpec(window)) = &mut function.over {
+            unmark_frame(window);
         }
-        Some((Request::Cast(to), operand))
+        let name = last_name(&function.name);
+        if !["date", "timezone", "mod", "sign", "div", "age"].contains(&&*name) {
+            return None;
+        }
+        let mut values: Vec<_> = arguments(function).into_iter().flatten().cloned().collect();
+        Some(match (&*name, &mut values[..]) {
+            ("date", [value]) => (Request::Cast(ColumnType::Date), take(value)),
+            ("timezone", [zone, value]) => (Request::AtTimeZone, pair(value, zone)),
+            ("mod", [left, right]) => {
+                (Request::Operands, binary(take(left), BinaryOperator::Modulo, take(right)))
+            }
+            ("sign", [value]) => (Request::Sign, take(value)),
+            ("div", [left, right]) => (Request::Quotient, pair(left, right)),
+            ("age", [end, start]) => (Request::Age, pair(end, start)),
+            ("age", [start]) => {
+                let mut today = self.now.clone();
+                self.wrap(&mut today, &Request::Cast(ColumnType::Date));
+                (Request::Age, pair(&mut today, start))
+            }
+            _ => return None,
+        })
     }
 }
 
 fn is_call(table: &TableFactor) -> bool {
     matches!(table, TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. })
+        && !series::is_call(table)
 }
 
 /// Returns whether a marked expression is a binary operation without parentheses.
 fn is_operation(expr: &Expr) -> bool {
     matches!(expr, Expr::BinaryOp { left, op: BinaryOperator::Custom(op), .. }
         if matches!(**left, Expr::BinaryOp { .. }) && matches!(serde_json::from_str(op), Ok(Request::Operands)))
-}
-
-/// Returns the request and the operand that replace a function that the engine lacks.
-fn function(function: &mut Function) -> Option<(Request, Expr)> {
-    if let Some(WindowType::WindowSpec(window)) = &mut function.over {
-        unmark_frame(window);
-    }
-    let name = last_name(&function.name);
-    if !["localtimestamp", "localtime", "date", "timezone", "mod"].contains(&&*name) {
-        return None;
-    }
-    let mut values: Vec<_> = arguments(function).into_iter().flatten().cloned().collect();
-    Some(match (&*name, &mut values[..]) {
-        ("localtimestamp", []) => (Request::Cast(ColumnType::Timestamp), call("now", Vec::new())),
-        ("localtime", []) => (Request::Cast(ColumnType::Time), call("now", Vec::new())),
-        ("date", [value]) => (Request::Cast(ColumnType::Date), take(value)),
-        ("timezone", [zone, value]) => (Request::AtTimeZone, pair(value, zone)),
-        ("mod", [left, right]) => {
-            let (left, right) = (Box::new(take(left)), Box::new(take(right)));
-            (Request::Operands, Expr::BinaryOp { left, op: BinaryOperator::Modulo, right })
-        }
-        _ => return None,
-    })
 }
 
 /// Restores the offsets of a window frame, which the engine reads from the syntax tree. It takes the text of an interval for
@@ -265,21 +281,13 @@ fn unmark_frame(window: &mut WindowSpec) {
     }
 }
 
-fn take(expr: &mut Expr) -> Expr {
-    std::mem::replace(expr, Expr::value(Value::Null))
-}
-
 fn string(text: &str) -> Expr {
     Expr::value(Value::SingleQuotedString(text.to_owned()))
 }
 
 /// Passes two operands as one expression.
 fn pair(left: &mut Expr, right: &mut Expr) -> Expr {
-    Expr::BinaryOp {
-        left: Box::new(take(left)),
-        op: BinaryOperator::Eq,
-        right: Box::new(take(right)),
-    }
+    binary(take(left), BinaryOperator::Eq, take(right))
 }
 
 /// Plans the operators that [`mark`] inserts.
@@ -320,7 +328,12 @@ impl Typer<'_> {
                 Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
             }
             (Request::Cast(to), value) => self.cast(value, to),
-            (Request::RoundTime(places), value) => self.round_time(value, places),
+            (Request::Sign, value) => self.sign(value),
+            (Request::Quotient, Logical::BinaryExpr(it)) => self.quotient(*it.left, *it.right),
+            (Request::Age, Logical::BinaryExpr(it)) => self.age(*it.left, *it.right),
+            (Request::Substring, Logical::ScalarFunction(call)) => {
+                Ok(self.matched_text(&call.args)?.unwrap_or(Logical::ScalarFunction(call)))
+            }
             (Request::Extract, Logical::ScalarFunction(call)) => {
                 Ok(self.extract(&call.args)?.unwrap_or(Logical::ScalarFunction(call)))
             }
@@ -350,6 +363,7 @@ impl Typer<'_> {
             }
             // A function that is called by another of its names has an alias.
             Logical::Alias(it) => *it.expr = self.operands(std::mem::take(&mut *it.expr))?,
+            Logical::Like(it) | Logical::SimilarTo(it) => self.pad(&mut it.expr),
             Logical::InList(it) => return self.in_list(it),
             Logical::InSubquery(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
             Logical::SetComparison(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,

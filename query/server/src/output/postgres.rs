@@ -16,6 +16,7 @@ use datafusion::arrow::datatypes::{
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::EncoderOptions;
 use datafusion::arrow::util::display::FormatOptions;
+use pyralog_tables::format_float;
 
 use super::text::Texts;
 
@@ -77,9 +78,11 @@ impl Forms {
             .filter(|it| *it != oid::UNSPECIFIED)
             .or_else(declared);
         let is_varchar = tag.is_some_and(|it| it == "varchar") && stated == declared();
+        let is_padded = pyralog_tables::padded_length(schema.field(index)).is_some();
         let stated_element = stated.and_then(oid::element_of);
         let scalar = |data_type: &DataType, stated| match type_of(data_type) {
             (oid::TEXT, len) if is_varchar => (oid::VARCHAR, len),
+            (oid::TEXT, len) if is_padded => (oid::BPCHAR, len),
             (oid::TEXT, _) if stated == Some(oid::UUID) => (oid::UUID, 16),
             (oid::TEXT, len) if stated == Some(oid::JSON) && *data_type == DataType::Utf8 => {
                 (oid::JSON, len)
@@ -278,20 +281,19 @@ impl Column<'_> {
         self.buffer.clear();
         match self.oid {
             oid::INTERVAL => self.buffer = pyralog_tables::format_interval(self.interval(row)),
+            oid::FLOAT4 => self.buffer = format_float(self.value::<Float32Type>(row), f32::DIGITS),
+            oid::FLOAT8 => self.buffer = format_float(self.value::<Float64Type>(row), f64::DIGITS),
+            oid::TIME | oid::TIMESTAMP | oid::TIMESTAMPTZ => {
+                self.texts.write(row, &mut self.buffer)?;
+                shorten_time(&mut self.buffer, self.oid);
+            }
             oid::BYTEA => {
                 self.buffer.push_str("\\x");
                 self.texts.write(row, &mut self.buffer)?;
             }
             _ => self.texts.write(row, &mut self.buffer)?,
         }
-        Ok(match (self.oid, self.buffer.as_str()) {
-            (oid::BOOL, text) => &text[..1],
-            (oid::FLOAT4 | oid::FLOAT8, "inf") => "Infinity",
-            (oid::FLOAT4 | oid::FLOAT8, "-inf") => "-Infinity",
-            // Only historical UTC offsets have seconds.
-            (oid::TIMESTAMPTZ, text) => text.strip_suffix(":00").unwrap_or(text),
-            (_, text) => text,
-        })
+        Ok(if self.oid == oid::BOOL { &self.buffer[..1] } else { &self.buffer })
     }
 
     /// Returns the months, days and microseconds of an interval or a duration.
@@ -303,6 +305,15 @@ impl Column<'_> {
         }
         let value = self.value::<IntervalMonthDayNanoType>(row);
         (value.months, value.days, value.nanoseconds / 1000)
+    }
+}
+
+/// Removes the zeros at the end of a time's fraction, and the minutes and seconds of its UTC offset if they are zero.
+fn shorten_time(text: &mut String, oid: u32) {
+    let offset = text.rfind(['+', '-']).filter(|_| oid == oid::TIMESTAMPTZ).unwrap_or(text.len());
+    text.truncate(offset + text[offset..].trim_end_matches(":00").len());
+    if text.contains('.') {
+        text.drain(text[..offset].trim_end_matches('0').len()..offset);
     }
 }
 

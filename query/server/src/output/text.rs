@@ -12,6 +12,8 @@ pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
     /// Decimals without a declared scale, which are shown without trailing zeros.
     Trimmed(ArrayFormatter<'a>),
+    /// Texts of the type `char(n)`, with their length.
+    Padded(ArrayFormatter<'a>, u32),
     /// Objects and lists, as JSON.
     Nested(NullableEncoder<'a>),
 }
@@ -37,6 +39,9 @@ impl<'a> Texts<'a> {
         if column.data_type().is_nested() {
             return Ok(Self::Nested(make_encoder(field, column, options)?));
         }
+        if let Some(length) = pyralog_tables::padded_length(field) {
+            return Ok(Self::Padded(ArrayFormatter::try_new(column, times)?, length));
+        }
         let is_trimmed = pyralog_tables::is_plain_numeric(column.data_type());
         ArrayFormatter::try_new(column, times).map(if is_trimmed {
             Self::Trimmed
@@ -52,6 +57,10 @@ impl<'a> Texts<'a> {
             Self::Trimmed(values) => {
                 values.value(row).write(text)?;
                 text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+                Ok(())
+            }
+            Self::Padded(values, length) => {
+                text.push_str(&pyralog_tables::pad(&values.value(row).try_to_string()?, *length));
                 Ok(())
             }
             Self::Nested(values) => {

@@ -239,13 +239,13 @@ impl Query {
             self.session.apply_to(&mut session, statement).await?;
         }
         pyralog_tables::install(&session)?;
-        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
-            pyralog_tables::enable_json(&session, statement);
-        }
         let tables = self.session.tables(&user.shared);
+        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
+            Box::pin(tables.prepare_for_catalog(&session, statement)).await?;
+        }
         // In the default database, a query without tables keeps the types that it has had in all releases.
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
-            && session.referenced(statement)?.is_empty()
+            && pyralog_tables::has_no_tables(&session.referenced(statement)?)
             && tables.has_own_database().await
         {
             pyralog_tables::POSTGRES_TYPES.enable(session.context());

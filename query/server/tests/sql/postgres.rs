@@ -34,6 +34,34 @@ const LINES: [&str; 3] =
     [r#"{"a":1,"b":"x","c":2.5,"d":true,"e":{"f":[1]}}"#, r#"{"a":2,"b":"y","c":3}"#, r#"{"a":3}"#];
 
 #[test]
+fn a_query_without_a_table_has_the_time_of_the_transaction() {
+    connected(&LINES, async |client| {
+        client.batch_execute("CREATE TABLE t (at timestamptz, clock time)").await.unwrap();
+        client.batch_execute("BEGIN; INSERT INTO t VALUES (now(), localtime)").await.unwrap();
+        let stored = first_row(client, "SELECT at, clock FROM t").await;
+        assert_eq!(first_row(client, "SELECT now(), current_time").await, stored);
+    });
+}
+
+#[test]
+fn values_have_the_text_of_postgresql_in_the_default_database() {
+    connected(&LINES, async |client| {
+        let sql = "SELECT 10.0, 1e20, '1.123456789012345678'::numeric, '{1,2}'::int[], g
+                   FROM generate_series(7, 7) g";
+        let expected = ["10", "1e+20", "1.123456789012345678", "{1,2}", "7"];
+        assert_eq!(first_row(client, sql).await, expected);
+        let sql = "SELECT (a || '.123456789012345678')::numeric FROM access";
+        assert_eq!(client.simple_query(sql).await.unwrap_err().code().unwrap().code(), "22003");
+    });
+}
+
+async fn first_row(client: &Client, sql: &str) -> Vec<String> {
+    let messages = client.simple_query(sql).await.unwrap();
+    let SimpleQueryMessage::Row(row) = &messages[1] else { panic!("{sql} has no row") };
+    (0..row.len()).map(|it| row.get(it).unwrap().to_owned()).collect()
+}
+
+#[test]
 fn results_keep_their_released_types_in_the_default_database() {
     connected(&LINES, async |client| {
         for (sql, expected) in [

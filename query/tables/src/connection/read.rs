@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
-use datafusion::common::{ScalarValue, TableReference};
+use datafusion::common::TableReference;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, create_udf};
+use datafusion::logical_expr::ScalarUDF;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Statement as Sql, Visit as _, Visitor, VisitorMut, visit_expressions,
-};
+use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visitor};
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
@@ -17,15 +15,17 @@ use pyralog_engine::session::{Description, Session, Sink, StatementRewrite};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
 
 use super::{Connection, View};
+use crate::array_literal::ArrayLiterals;
 use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::{Clauses, TARGET};
-use crate::dialect::{adapt, has_tables, last_name};
+use crate::dialect::{adapt, has_tables};
 use crate::error::{Result, fail};
 use crate::provider::TableScan;
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
-use crate::{array_literal, json, names, select, sequence};
+use crate::typing::{has_no_tables, series};
+use crate::{clock, json, names, select};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
 pub(super) struct Attached {
@@ -62,6 +62,15 @@ impl Attached {
         }
     }
 
+    /// Makes the statement read the time of a transaction.
+    fn add_clock(&mut self, session: &Session, view: &View) -> Result<()> {
+        if clock::is_read_by(&session.with_views(&self.statement)?) {
+            let time_zone = session.time_zone().into();
+            self.add_functions(clock::functions(view.transaction.time_us, &time_zone));
+        }
+        Ok(())
+    }
+
     fn enable_json(&mut self) {
         if !json::is_enabled(&self.context) {
             self.restored.get_or_insert_with(|| Box::new(self.context.state()));
@@ -88,7 +97,7 @@ impl Attached {
             self.enable_json();
         }
         if !self.names.is_empty() || is_for_table {
-            visit(&mut self.statement, &mut Literals);
+            visit(&mut self.statement, &mut ArrayLiterals);
             adapt(&mut self.statement, catalog);
             crate::POSTGRES_TYPES.enable(&self.context);
         }
@@ -119,6 +128,10 @@ impl Attached {
         references: Vec<TableReference>,
         (catalog, is_for_table): (&Catalog, bool),
     ) -> Result<Self> {
+        if has_no_tables(&references) {
+            visit(&mut self.statement, &mut ArrayLiterals);
+            series::name_used_columns(&mut self.statement);
+        }
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
             let (name, moment) = moment::split(reference.table());
             if session.has_table(&reference) {
@@ -136,19 +149,6 @@ impl Attached {
     }
 }
 
-/// Rewrites the literals that stand for arrays and sequences.
-struct Literals;
-
-impl VisitorMut for Literals {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> std::ops::ControlFlow<()> {
-        array_literal::adapt(expr);
-        sequence::adapt(expr);
-        std::ops::ControlFlow::Continue(())
-    }
-}
-
 impl Drop for Attached {
     fn drop(&mut self) {
         if let Some(state) = self.restored.take() {
@@ -163,32 +163,6 @@ impl Drop for Attached {
 
 pub(super) fn query_statement(query: &Query) -> EngineStatement {
     EngineStatement::Statement(Box::new(Sql::Query(Box::new(query.clone()))))
-}
-
-/// The names of the function that returns the time of the transaction.
-const CLOCK: [&str; 3] = ["now", "current_timestamp", "transaction_timestamp"];
-
-fn reads_clock(statement: &EngineStatement) -> bool {
-    let EngineStatement::Statement(sql) = statement else { return false };
-    let found = visit_expressions(sql, |expr| match expr {
-        Expr::Function(call)
-            if let name = last_name(&call.name)
-                && (CLOCK.contains(&&*name) || name.starts_with("localtime")) =>
-        {
-            std::ops::ControlFlow::Break(())
-        }
-        _ => std::ops::ControlFlow::Continue(()),
-    });
-    found.is_break()
-}
-
-/// Returns a `now()` that has the same value in all statements of a transaction.
-fn clock(time_us: i64, time_zone: &str) -> ScalarUDF {
-    let time = ScalarValue::TimestampMicrosecond(Some(time_us), Some(time_zone.into()));
-    let result = time.data_type();
-    let constant = Arc::new(move |_: &[ColumnarValue]| Ok(time.clone().into()));
-    create_udf(CLOCK[0], Vec::new(), result, Volatility::Stable, constant)
-        .with_aliases(CLOCK[1..].iter().copied())
 }
 
 /// Returns whether a query has `FOR UPDATE` or `FOR SHARE`.
@@ -212,6 +186,36 @@ impl Connection {
     /// Selects a database. If it does not exist, the statements that need it fail.
     pub async fn select(&self, database: &str) {
         self.state.lock().await.database = Some(database.to_owned());
+    }
+
+    /// Prepares a query for a session of the system catalog, which runs only this query and has no tables of the database.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid, or if the query reads the time of a transaction whose database is unavailable.
+    pub async fn prepare_for_catalog(
+        &self,
+        session: &Session,
+        statement: &mut EngineStatement,
+    ) -> Result<()> {
+        json::enable(session, statement);
+        if has_no_tables(&session.referenced(statement)?) {
+            visit(statement, &mut ArrayLiterals);
+            series::name_used_columns(statement);
+            if self.has_own_database().await {
+                select::name_columns(statement);
+            }
+        }
+        let state = &mut *self.state.lock().await;
+        if state.open.is_some()
+            && clock::is_read_by(statement)
+            && let Some(view) = self.view(state).await?
+        {
+            for function in clock::functions(view.transaction.time_us, &session.time_zone().into())
+            {
+                session.context().register_udf(function);
+            }
+        }
+        Ok(())
     }
 
     /// Runs a statement that changes no table.
@@ -260,14 +264,17 @@ impl Connection {
         let state = &mut *self.state.lock().await;
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
         let references = session.referenced(statement)?;
-        let needs_view = !references.iter().all(|name| session.has_table(name))
-            || lists_tables(statement, &references)
-            || state.open.is_some()
-                && state.database.as_deref() != Some(crate::DEFAULT_DATABASE)
-                && reads_clock(statement);
-        let view = if needs_view { self.view(state).await? } else { None };
-        let Some(mut view) = view else {
-            let attached = Attached::new(session, statement);
+        let needs_tables = lists_tables(statement, &references)
+            || !has_no_tables(&references)
+                && !references.iter().all(|name| session.has_table(name));
+        let needs_view = needs_tables
+            || state.open.is_some() && clock::is_read_by(&session.with_views(statement)?);
+        let mut view = if needs_view { self.view(state).await? } else { None };
+        let Some(mut view) = view.take_if(|_| needs_tables) else {
+            let mut attached = Attached::new(session, statement);
+            if let Some(view) = &view {
+                attached.add_clock(session, view)?;
+            }
             return attached.finish(session, references, (&Catalog::default(), false)).await;
         };
         view.transaction.isolation = state.read_isolation(is_locking(statement));
@@ -292,9 +299,7 @@ impl Connection {
         let mut attached = Attached::new(session, statement);
         names::resolve(&mut attached.statement, &view.transaction.catalog)?;
         let named = session.referenced(&attached.statement)?;
-        if reads_clock(statement) {
-            attached.add_functions(vec![clock(view.transaction.time_us, &session.time_zone())]);
-        }
+        attached.add_clock(session, view)?;
         let mut references = named.clone();
         if lists_tables(statement, &named) {
             references.extend(view.visible(&rights).tables.into_keys().map(TableReference::bare));
@@ -329,7 +334,7 @@ impl Connection {
             };
             attached.add(session, reference, scan)?;
         }
-        let is_for_table = target.is_some() || named.is_empty();
+        let is_for_table = target.is_some() || has_no_tables(&named);
         attached.finish(session, named, (&view.transaction.catalog, is_for_table)).await
     }
 

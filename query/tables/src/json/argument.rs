@@ -38,6 +38,9 @@ impl<'a> Argument<'a> {
             DataType::Utf8 if is_json(field) => {
                 Self::Json(array.as_string::<i32>().value(row).into())
             }
+            DataType::Utf8 if let Some(length) = crate::padded_length(field) => {
+                Self::Text(crate::pad(array.as_string::<i32>().value(row), length).into())
+            }
             DataType::Utf8 => Self::Text(array.as_string::<i32>().value(row).into()),
             DataType::Utf8View => Self::Text(array.as_string_view().value(row).into()),
             DataType::List(element) => {

@@ -28,8 +28,7 @@ const NEUTRAL: &str = "coalesce nvl nullable make_array named_struct struct get_
                        count array_agg any_value first_value last_value nth_value lag lead";
 
 /// The functions that implement the casts which `jsonb` has. Their names are those of the types, with any modifiers.
-const CASTS: &str =
-    "text,character varying,boolean,smallint,integer,bigint,real,double precision,numeric";
+const CASTS: &str = "text,character,character varying,boolean,smallint,integer,bigint,real,double precision,numeric";
 
 #[derive(Debug)]
 pub(super) struct CompareJsonb;
@@ -133,7 +132,7 @@ impl Inputs {
             Expr::Cast(it) if matches!(&*it.expr, Expr::ScalarFunction(it) if it.name() == "array_to_string") =>
                 {}
             Expr::Cast(it) if *it.field.data_type() == JSONB && !self.is_jsonb(&it.expr) => {
-                return Ok(call("$jsonb", vec![(*it.expr).clone()]));
+                return self.rewrite(call("$jsonb", vec![(*it.expr).clone()]));
             }
             Expr::BinaryExpr(it) => match it.op {
                 Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom => {
@@ -158,6 +157,13 @@ impl Inputs {
                 let is_equal = self.rewrite(it.args[0].clone().eq(it.args[1].clone()))?;
                 return when(is_equal, lit(ScalarValue::try_from(JSONB)?))
                     .otherwise(it.args[0].clone());
+            }
+            // An invalid string is an error even if no row needs its value.
+            Expr::ScalarFunction(it)
+                if let ("$jsonb", [Expr::Literal(text @ ScalarValue::Utf8(_), _)]) =
+                    (it.name(), &it.args[..]) =>
+            {
+                super::canonical(&text.to_array()?).map_err(external)?;
             }
             Expr::ScalarFunction(it) => self.check_call(it.name(), &it.args)?,
             Expr::AggregateFunction(it) => {

@@ -20,13 +20,14 @@ type Kernel = fn(&[Argument<'_>]) -> Result<Option<Vec<u8>>>;
 
 /// The name, the least number of arguments, the result type and the kernel of each function. The result is null if an argument is
 /// null, unless the function needs no argument.
-const FUNCTIONS: [(&str, usize, ColumnType, Kernel); 33] = [
+const FUNCTIONS: [(&str, usize, ColumnType, Kernel); 34] = [
     ("$json", 1, Json, |it| text(it[0].document()?)),
     ("$jsonb", 1, ColumnType::Jsonb, |it| canonical(&it[0].parse()?)),
     (EQUALITY_KEY, 1, Text, |it| text(it[0].parse()?.equality_key().map_err(rejected)?)),
     ("$jsonb_order", 1, Bytea, |it| Ok(Some(it[0].parse()?.order_key()))),
     ("$json_get", 2, Json, |it| get(it, text)),
-    ("$jsonb_get", 2, ColumnType::Jsonb, |it| get(it, text)),
+    ("$jsonb_get", 2, ColumnType::Jsonb, |it| get_from_jsonb(it, text)),
+    ("$jsonb_get_text", 2, Text, |it| get_from_jsonb(it, content)),
     ("$json_get_text", 2, Text, |it| get(it, content)),
     ("$json_path", 2, Json, |it| follow(&it[0], &it[1].texts()?, text)),
     ("$jsonb_path", 2, ColumnType::Jsonb, |it| follow(&it[0], &it[1].texts()?, text)),
@@ -131,6 +132,18 @@ fn get(arguments: &[Argument<'_>], convert: fn(String) -> Bytes) -> Bytes {
     let found = member(&document, step)
         .filter(|_| is_array == matches!(arguments[1], Argument::Integer(_)));
     found.map_or(Ok(None), |it| convert(it.to_owned()))
+}
+
+/// A `jsonb` scalar behaves like an array with one element.
+fn get_from_jsonb(arguments: &[Argument<'_>], convert: fn(String) -> Bytes) -> Bytes {
+    match arguments {
+        [Argument::Json(scalar), Argument::Integer(index)]
+            if !scalar.starts_with(['[', '{']) && matches!(&**index, "0" | "-1") =>
+        {
+            convert(scalar.to_string())
+        }
+        _ => get(arguments, convert),
+    }
 }
 
 fn follow(document: &Argument<'_>, path: &[Option<String>], convert: fn(String) -> Bytes) -> Bytes {

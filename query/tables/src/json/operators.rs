@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
+use datafusion::logical_expr::planner::{
+    ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
+};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, GetFieldAccess, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 use pyralog_engine::error::external;
 
@@ -51,6 +53,25 @@ fn is_constant(expr: &Expr) -> bool {
 }
 
 impl ExprPlanner for JsonOperators {
+    fn plan_field_access(
+        &self,
+        access: RawFieldAccessExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        let step = match &access.field_access {
+            _ if Operand::of(&access.expr, schema) != Operand::Jsonb => None,
+            GetFieldAccess::NamedStructField { name } => Some(lit(name.clone())),
+            GetFieldAccess::ListIndex { key } => Some((**key).clone()),
+            GetFieldAccess::ListRange { .. } => None,
+        };
+        Ok(match step {
+            Some(step) => {
+                PlannerResult::Planned(call("jsonb_extract_path", vec![access.expr, step]))
+            }
+            None => PlannerResult::Original(access),
+        })
+    }
+
     fn plan_binary_op(
         &self,
         expr: RawBinaryExpr,
@@ -78,9 +99,8 @@ impl ExprPlanner for JsonOperators {
             }
             (Op::Arrow, [Jsonb, _]) => ("$jsonb_get", [left, right]),
             (Op::Arrow, [Json, _]) if !is_path => ("$json_get", [left, right]),
-            (Op::LongArrow, [kind @ (Json | Jsonb), _]) if kind == Jsonb || !is_path => {
-                ("$json_get_text", [left, right])
-            }
+            (Op::LongArrow, [Jsonb, _]) => ("$jsonb_get_text", [left, right]),
+            (Op::LongArrow, [Json, _]) if !is_path => ("$json_get_text", [left, right]),
             (Op::HashArrow, [Jsonb, _]) => ("$jsonb_path", [left, right]),
             (Op::HashArrow, _) => ("$json_path", [left, right]),
             (Op::HashLongArrow, _) => ("$json_path_text", [left, right]),

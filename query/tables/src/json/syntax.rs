@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use pyralog_engine::statement::{call, visit};
 
 use super::functions;
-use crate::dialect::{last_name, literal};
+use crate::dialect::{binary, last_name, literal, take};
 
 /// An operator that marks its left operand as a name that may stand for a whole row. Only the planner knows.
 pub(super) const ROW: &str = "$row";
@@ -108,14 +108,6 @@ impl VisitorMut for Adapter {
         }
         ControlFlow::Continue(())
     }
-}
-
-fn take(expr: &mut Expr) -> Expr {
-    std::mem::replace(expr, Expr::value(Value::Null))
-}
-
-fn binary(left: Expr, op: Op, right: Expr) -> Expr {
-    Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }
 }
 
 fn mark(expr: &mut Expr, operator: &str) {

@@ -128,6 +128,21 @@ impl Zone {
         checked(instant.checked_add(interval.nanoseconds / 1000))
     }
 
+    /// Subtracts the fields of two instants. A negative number of days borrows the length of the earlier instant's month.
+    pub(crate) fn age(self, end: i64, start: i64) -> Result<IntervalMonthDayNano> {
+        let sign = if end < start { -1 } else { 1 };
+        let (later, earlier) = (self.local(end.max(start))?, self.local(end.min(start))?);
+        let (a, b) = (civil(later)?.date(), civil(earlier)?.date());
+        let time = later.rem_euclid(DAY_US) - earlier.rem_euclid(DAY_US);
+        let mut days = i64::from(a.day()) - i64::from(b.day()) + time.div_euclid(DAY_US);
+        let mut months =
+            i64::from(a.year() - b.year()) * 12 + i64::from(a.month()) - i64::from(b.month());
+        if days < 0 {
+            (months, days) = (months - 1, days + i64::from(b.num_days_in_month()));
+        }
+        super::interval::new(sign * months, sign * days, sign * time.rem_euclid(DAY_US))
+    }
+
     /// Truncates an instant to a unit of `date_trunc`.
     pub(crate) fn truncate(self, instant: i64, unit: &str) -> Result<i64> {
         let local = self.local(instant)?;

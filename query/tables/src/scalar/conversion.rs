@@ -28,6 +28,9 @@ use crate::error::{Result, arrow, fail};
 impl ColumnType {
     /// Returns whether `CAST` converts values of a type to this type.
     pub(crate) fn has_cast_from(self, source: Self) -> bool {
+        if let Self::Rounded(..) = self {
+            return self.unrounded().has_cast_from(source);
+        }
         let is_integer = |it| matches!(it, SmallInt | Integer | BigInt);
         self == source
             || self.is_text()
@@ -50,6 +53,10 @@ impl ColumnType {
         let target = self.arrow(time_zone);
         if values.data_type().is_null() {
             return Ok(new_null_array(&target, values.len()));
+        }
+        if let Self::Rounded(_, places) = self {
+            let to = self.unrounded();
+            return to.round(&to.convert(values, time_zone)?, 10_i64.pow(6 - u32::from(places)));
         }
         if self == Self::Jsonb {
             return crate::json::canonical(values);
@@ -87,6 +94,23 @@ impl ColumnType {
             }
             _ => strict_cast(&values, &target),
         }
+    }
+
+    /// Rounds times to a multiple of `step_us`. A tie goes away from zero, which is the year 2000 for a timestamp.
+    fn round(self, values: &ArrayRef, step_us: i64) -> Result<ArrayRef> {
+        const YEAR_2000_US: i64 = 10_957 * DAY_US;
+        let round = |it: i64| (it + it.signum() * (step_us / 2)) / step_us * step_us;
+        if self == Interval {
+            return map::<IntervalMonthDayNanoType, IntervalMonthDayNanoType>(values, |it| {
+                interval::new(it.months.into(), it.days.into(), round(it.nanoseconds / 1000))
+            });
+        }
+        let rounded = map::<Int64Type, Int64Type>(&self.micros(values)?, |it| match self {
+            Time if round(it) == DAY_US => Err(crate::error::unsupported("the time 24:00")),
+            Time => Ok(round(it)),
+            _ => Ok(round(calendar::checked(Some(it))? - YEAR_2000_US) + YEAR_2000_US),
+        });
+        strict_cast(&rounded?, values.data_type())
     }
 
     /// Returns dates, times or timestamps of this type as microseconds.
@@ -260,7 +284,8 @@ fn parse_float<F: FromStr + Into<f64> + Copy>(text: &str, to: ColumnType) -> Res
 }
 
 /// Formats a float with the fewest digits that identify it. It has an exponent if it is small, or has more than `digits` digits.
-fn format_float(float: impl Display + LowerExp, digits: u32) -> String {
+#[must_use]
+pub fn format_float(float: impl Display + LowerExp, digits: u32) -> String {
     let scientific = format!("{float:e}");
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return scientific.replace("inf", "Infinity");

@@ -135,6 +135,11 @@ impl Decimal {
         self.aligned(other, i256::checked_rem)
     }
 
+    /// Divides and drops the fraction.
+    pub(crate) fn quotient(self, other: Self) -> Option<Self> {
+        Some(Self { scale: 0, ..self.aligned(other, i256::checked_div)? })
+    }
+
     pub(crate) fn multiply(self, other: Self) -> Option<Self> {
         Some(Self {
             digits: self.digits.checked_mul(other.digits)?,

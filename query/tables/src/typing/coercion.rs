@@ -12,12 +12,13 @@ use datafusion::logical_expr::{
 };
 
 use crate::column_type::ColumnType::{
-    self, BigInt, Bytea, Date, Double, Integer, Numeric, PlainNumeric, Real, SmallInt, Text,
-    Timestamp, TimestampTz, Uuid, Varchar,
+    self, BigInt, Boolean, Bytea, Char, Date, Double, Integer, Numeric, PlainNumeric, Real,
+    SmallInt, Text, Timestamp, TimestampTz, Uuid, Varchar,
 };
-use crate::column_type::TYPE_KEY;
+use crate::column_type::{TYPE_KEY, padded_length};
 use crate::error::{Result, fail};
 use crate::function::Function;
+use crate::json::JSONB;
 use crate::scalar::decimal::Decimal;
 
 /// The context in which one expression is typed.
@@ -82,17 +83,17 @@ impl Typer<'_> {
 
     pub(super) fn operand(&self, expr: &Expr) -> Operand {
         let Some(field) = self.field(expr) else { return Operand::Foreign };
-        let (data_type, tag) =
-            (field.data_type(), field.metadata().get(TYPE_KEY).map(String::as_str));
+        let (data_type, tag) = (field.data_type(), field.metadata().get(TYPE_KEY).cloned());
         let is_constant = match expr {
             Expr::Column(it) => is_parameter(it),
             _ => matches!(expr, Expr::Literal(..) | Expr::Placeholder(_)),
         };
         match ColumnType::of_values(data_type) {
             _ if data_type.is_null() && !matches!(expr, Expr::Literal(..)) => Operand::Pending,
-            _ if *data_type == DataType::LargeUtf8 => Operand::Foreign,
+            _ if *data_type == JSONB => Operand::Foreign,
             Ok(Text) if is_constant => Operand::Untyped,
             Ok(Text) if tag == Uuid.tag() => Operand::Typed(Uuid),
+            Ok(Text) if let Some(length) = padded_length(&field) => Operand::Typed(Char(length)),
             Ok(Text) if !field.metadata().is_empty() && tag != Varchar(0).tag() => Operand::Foreign,
             // A binary column of a log is compared with the bytes of a string.
             Ok(Bytea) if tag.is_none() && !is_constant && expr.try_as_col().is_some() => {
@@ -105,6 +106,10 @@ impl Typer<'_> {
 
     pub(super) fn type_of(&self, expr: &Expr) -> Option<ColumnType> {
         if let Operand::Typed(column_type) = self.operand(expr) { Some(column_type) } else { None }
+    }
+
+    pub(super) fn is_varchar(&self, expr: &Expr) -> bool {
+        self.field(expr).is_some_and(|it| it.metadata().get(TYPE_KEY) == Varchar(0).tag().as_ref())
     }
 
     /// Returns the type of a number. That of an integer literal has as few digits as possible.
@@ -125,7 +130,7 @@ impl Typer<'_> {
             return Ok(lit(ScalarValue::try_from_array(&converted, 0)?));
         }
         let from = ColumnType::of_values(&source)?;
-        if source == target && to != Uuid
+        if source == target && !matches!(to, Uuid | Char(_))
             || (from, to) == (Text, Text) && source.is_string()
             || self.type_of(&expr) == Some(Uuid)
         {
@@ -145,10 +150,11 @@ impl Typer<'_> {
 
     /// Converts an untyped value to the type of another operand. A decimal keeps all its digits.
     pub(super) fn resolve(&self, expr: Expr, other: ColumnType) -> Result<Expr> {
-        if !matches!(other, Numeric(..) | PlainNumeric) {
-            return self.coerce(expr, other);
-        }
-        let to = self.plain_numeric(&expr)?;
+        let to = match other {
+            Numeric(..) | PlainNumeric => self.plain_numeric(&expr)?,
+            Char(_) => Char(0),
+            _ => other,
+        };
         self.coerce(expr, to)
     }
 
@@ -182,20 +188,46 @@ impl Typer<'_> {
             _ if matches!(source, DataType::List(_)) && expr.try_as_col().is_none() => {
                 return Err(crate::error::unsupported(format!("a cast of an array to {to}")));
             }
+            _ if source == JSONB && !to.is_text() => return self.cast_jsonb(expr, to),
             (_, Err(_)) => return Ok(cast(expr, target)),
             (Operand::Foreign, _) if target.is_integer() => return Ok(cast(expr, target)),
             _ => {}
         }
-        let Varchar(length) = to else {
+        if !matches!(to, Varchar(_) | Char(_)) {
             let to = if to == PlainNumeric { self.plain_numeric(&expr)? } else { to };
+            // An invalid string is an error even if no row needs its value.
+            if text(&expr).is_some() {
+                self.coerce(expr.clone(), to)?;
+            }
             return Ok(self.conversion(expr, to));
-        };
+        }
         let zone = Arc::clone(&self.time_zone);
         Ok(self.call((to, to), vec![expr], move |values| {
             let texts = Text.convert(&values[0], &zone)?;
-            let end = |it: &str| it.char_indices().nth(length as usize).map_or(it.len(), |it| it.0);
-            let texts = texts.as_string::<i32>().iter().map(|it| it.map(|it| &it[..end(it)]));
+            let texts = texts.as_string::<i32>().iter().map(|it| it.map(|it| to.truncate(it)));
             Ok(Arc::new(texts.collect::<StringArray>()))
+        }))
+    }
+
+    /// Casts a JSON number to a number, or a JSON boolean to a boolean.
+    fn cast_jsonb(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
+        if !to.is_number() && to != Boolean {
+            return Err(fail("42846", format!("a value of type jsonb cannot be cast to {to}")));
+        }
+        let to = if to == PlainNumeric { ColumnType::WIDE_NUMERIC } else { to };
+        let zone = Arc::clone(&self.time_zone);
+        Ok(self.call((to, to), vec![expr], move |values| {
+            let starts = if to == Boolean { "tf" } else { "-0123456789" };
+            let mut texts = values[0].as_string::<i64>().iter().flatten();
+            if let Some(text) = texts.find(|it| !it.starts_with(|it| starts.contains(it))) {
+                return Err(fail("22023", format!("the jsonb {text:.100} cannot be cast to {to}")));
+            }
+            let exact = if matches!(to, SmallInt | Integer | BigInt) {
+                ColumnType::BIGINT_NUMERIC
+            } else {
+                to
+            };
+            to.convert(&exact.convert(&values[0], &zone)?, &zone)
         }))
     }
 
@@ -211,7 +243,8 @@ impl Typer<'_> {
     }
 
     /// Converts the operands of an `IN` list to their common type.
-    pub(super) fn unify(&self, operands: Vec<&mut Expr>) -> Result<()> {
+    pub(super) fn unify(&self, mut operands: Vec<&mut Expr>) -> Result<()> {
+        self.trim_compared(&mut operands)?;
         self.convert_all(operands, "42883").map(drop)
     }
 
@@ -223,8 +256,8 @@ impl Typer<'_> {
     fn convert_all(&self, mut operands: Vec<&mut Expr>, code: &str) -> Result<Option<ColumnType>> {
         let kinds: Vec<_> = operands.iter().map(|it| self.operand(it)).collect();
         // The engine converts between text and other types, which `PostgreSQL` rejects.
-        if kinds.iter().any(|it| matches!(it, Operand::Foreign | Operand::Typed(Text))) {
-            return Ok(None);
+        if kinds.iter().any(|it| matches!(it, Operand::Foreign | Operand::Typed(Text | Char(_)))) {
+            return Ok(self.common_text(&operands));
         }
         let Some(known) = self.common_type(&operands, code)? else { return Ok(None) };
         for (operand, _) in operands.iter_mut().zip(&kinds).filter(|it| *it.1 == Operand::Untyped) {
@@ -293,9 +326,12 @@ impl Typer<'_> {
         Ok(())
     }
 
-    /// Marks an expression as a UUID if that is its type. The engine drops this information in most expressions.
+    /// Marks an expression as a UUID or a `char(n)` if that is its type. The engine drops this information in most expressions.
     pub(super) fn tagged(&self, expr: Expr, column_type: Option<ColumnType>) -> Result<Expr> {
-        if column_type == Some(Uuid) { self.coerce(expr, Uuid) } else { Ok(expr) }
+        match column_type {
+            Some(to @ (Uuid | Char(_))) => self.coerce(expr, to),
+            _ => Ok(expr),
+        }
     }
 }
 

@@ -6,16 +6,19 @@ use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array, StringArray
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
+use datafusion::functions::regex::expr_fn::{regexp_match, regexp_replace};
 use datafusion::functions_aggregate::count::count_udaf;
+use datafusion::functions_nested::expr_fn::array_element;
 use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprSchemable as _, Operator, WindowFrameBound, lit, when,
+    AggregateUDF, Expr, ExprSchemable as _, Operator, WindowFrameBound, binary_expr, lit, when,
 };
 
 use super::coercion::{Operand, Typer, text};
 use super::operators::checked_double;
+use super::series;
 use crate::column_type::ColumnType::{
-    self, BigInt, Boolean, Bytea, Date, Double, Integer, Interval, Numeric, PlainNumeric, Real,
-    Text, Time, Timestamp, TimestampTz, Uuid,
+    self, BigInt, Boolean, Bytea, Char, Date, Double, Integer, Interval, Numeric, PlainNumeric,
+    Real, Text, Time, Timestamp, TimestampTz, Uuid,
 };
 use crate::error::{Result, fail, unsupported};
 use crate::function::SUMMAND;
@@ -30,6 +33,7 @@ impl Typer<'_> {
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
         let function = Arc::clone(&call.func);
         let first = call.args.first().and_then(|it| self.type_of(it));
+        self.convert_arguments(function.name(), &mut call.args, first)?;
         let replaced = match (function.name(), &mut call.args[..]) {
             ("nullif", [value, other]) => {
                 self.compare(vec![value, other])?;
@@ -39,34 +43,20 @@ impl Typer<'_> {
                     self.tagged(expr, first)
                 };
             }
-            ("to_hex", [value]) if first == Some(Integer) => {
-                *value = std::mem::take(value) & lit(i64::from(u32::MAX));
-                None
-            }
             ("coalesce" | "greatest" | "least", values) => {
                 let to = self.choose(values.iter_mut().collect())?;
                 return self.tagged(expr, to);
-            }
-            ("concat" | "concat_ws", values) => {
-                values.iter_mut().try_for_each(|it| self.print(it))?;
-                None
             }
             // The query server gives a parameter its type in this way.
             ("arrow_cast", [value @ (Expr::Placeholder(_) | Expr::Column(_)), name]) => {
                 let is_typed = text(name) == Some(&value.get_type(self.schema)?.to_string());
                 is_typed.then(|| value.clone())
             }
-            ("regexp_replace", [_, _, replacement, ..]) => {
-                *replacement = self.replacement(replacement.clone())?;
-                None
+            (series::NAME, values) => {
+                let to = self.series_arguments(values)?;
+                let list = DataType::new_list(to.arrow(&self.time_zone), true);
+                return Ok(datafusion::logical_expr::cast(expr, list));
             }
-            ("date_bin", [_, time, origin])
-                if let Some(to) = self.type_of(time).filter(|it| it.is_moment()) =>
-            {
-                *origin = self.coerce(origin.clone(), to)?;
-                None
-            }
-            ("now", []) => return self.coerce(expr, TimestampTz),
             ("uuid", []) => return self.coerce(expr, Uuid),
             (uuid::CAST, [value]) => Some(self.cast(value.clone(), Uuid)?),
             ("character_length" | "octet_length", [value]) if first == Some(Bytea) => {
@@ -98,11 +88,58 @@ impl Typer<'_> {
         Ok(replaced.unwrap_or(expr))
     }
 
+    /// Converts the arguments of a function whose result is otherwise right. `first` is the type of the first one.
+    fn convert_arguments(
+        &self,
+        name: &str,
+        arguments: &mut [Expr],
+        first: Option<ColumnType>,
+    ) -> Result<()> {
+        match (name, arguments) {
+            ("to_hex", [value]) if first == Some(Integer) => {
+                *value = std::mem::take(value) & lit(i64::from(u32::MAX));
+            }
+            ("concat" | "concat_ws", values) => {
+                values.iter_mut().try_for_each(|it| self.print(it))?;
+            }
+            ("regexp_replace", [_, _, replacement, ..]) => {
+                *replacement = self.replacement(replacement.clone())?;
+            }
+            ("date_bin", [_, time, origin])
+                if let Some(to) = self.type_of(time).filter(|it| it.is_moment()) =>
+            {
+                *origin = self.coerce(origin.clone(), to)?;
+            }
+            ("octet_length", [value]) => {
+                self.pad(value);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn byte_length(&self, bytes: Expr) -> Expr {
         self.call(("length", Integer), vec![bytes], |values| {
             let lengths = values[0].as_binary::<i32>().iter().map(|it| it?.len().try_into().ok());
             Ok(Arc::new(lengths.collect::<Int32Array>()))
         })
+    }
+
+    /// Plans `SUBSTRING(text FROM pattern)`. Returns `None` if the second argument is a position.
+    pub(super) fn matched_text(&self, arguments: &[Expr]) -> Result<Option<Expr>> {
+        let is_text =
+            |it: &Expr| matches!(self.operand(it), Operand::Untyped | Operand::Typed(Text));
+        match arguments {
+            [value, pattern] if is_text(pattern) => {
+                let (value, pattern) =
+                    (self.coerce(value.clone(), Text)?, self.coerce(pattern.clone(), Text)?);
+                first_group(&value, &pattern).map(Some)
+            }
+            [_, pattern, escape] if text(pattern).and(text(escape)).is_some() => {
+                Err(unsupported("SUBSTRING with an SQL regular expression"))
+            }
+            _ => Ok(None),
+        }
     }
 
     fn replacement(&self, text: Expr) -> Result<Expr> {
@@ -119,6 +156,7 @@ impl Typer<'_> {
             Some(Boolean) => {
                 *value = when(value.clone(), lit("t")).when(!value.clone(), lit("f")).end()?;
             }
+            Some(Char(_)) => self.pad(value),
             Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
             None => {}
         }
@@ -135,6 +173,18 @@ impl Typer<'_> {
         };
         if let ("lag" | "lead", [value, _, default]) = (&*name, &mut arguments[..]) {
             self.choose(vec![value, default])?;
+        }
+        match (&*name, &mut arguments[..]) {
+            ("nth_value" | "lag" | "lead", [_, number, ..]) | ("ntile", [number])
+                if number.any_column_refs() =>
+            {
+                return Err(unsupported(format!("{name} with a number that depends on the row")));
+            }
+            ("nth_value", [_, Expr::Literal(ScalarValue::Int64(Some(..=0)), _)]) => {
+                return Err(fail("22016", "the position of nth_value must be greater than zero"));
+            }
+            ("array_agg", [value]) => self.pad(value),
+            _ => {}
         }
         let Some(value) = arguments.first_mut() else { return Ok(expr) };
         let Some(column_type) = self.type_of(value) else { return Ok(expr) };
@@ -281,7 +331,7 @@ impl Typer<'_> {
     }
 
     /// Returns the zone in which the fields of a value of this type are computed.
-    fn zone(&self, column_type: ColumnType) -> Result<Zone> {
+    pub(super) fn zone(&self, column_type: ColumnType) -> Result<Zone> {
         if column_type == TimestampTz { Zone::parse(&self.time_zone) } else { Ok(Zone::Fixed(0)) }
     }
 
@@ -338,13 +388,6 @@ impl Typer<'_> {
         self.map_time(name, value.clone(), to, move |it| zone.truncate(it, &unit)).map(Some)
     }
 
-    pub(super) fn round_time(&self, value: Expr, places: u32) -> Result<Expr> {
-        let (to, step) = (self.type_of(&value).unwrap_or(Timestamp), 10_i64.pow(6 - places));
-        self.map_time(format!("round_{places}"), value, to, move |it| {
-            Ok((it + step / 2).div_euclid(step) * step)
-        })
-    }
-
     /// Converts a value to a type, and applies a function to its microseconds.
     fn map_time(
         &self,
@@ -386,6 +429,23 @@ impl Typer<'_> {
             to.of_micros(&(Arc::new(times.collect::<Result<Int64Array>>()?) as _), &session)
         }))
     }
+}
+
+/// Returns the text that the first group of a pattern matches, or the whole pattern if it has no group.
+fn first_group(value: &Expr, pattern: &Expr) -> Result<Expr> {
+    let enclosed = |before: &str, after: &str| {
+        let parts = [pattern.clone(), lit(after)];
+        parts.into_iter().fold(lit(before), |a, b| binary_expr(a, Operator::StringConcat, b))
+    };
+    let groups = |pattern| regexp_match(value.clone(), pattern, Some(lit("s")));
+    let found = array_element(groups(pattern.clone()), lit(1_i64));
+    if text(pattern).is_some_and(|it| it.matches('(').count() < 2) {
+        return Ok(found);
+    }
+    // The engine omits the groups that do not take part in the match, so `found` may be a later one.
+    let first = regexp_replace(value.clone(), enclosed("(?s)^.*?(?:", ").*$"), lit("${1}"), None);
+    let has_no_group = array_element(groups(enclosed("(", ")")), lit(2_i64)).is_null();
+    Ok(when(has_no_group.or(found.clone().eq(first)), found).end()?)
 }
 
 /// Translates the replacement of `regexp_replace` into the syntax of the `regex` crate.

@@ -6,8 +6,9 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator::{
-    self, Divide, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, Modulo,
-    Multiply, NotEq, Plus, StringConcat,
+    self, Divide, Eq, Gt, GtEq, ILikeMatch, IsDistinctFrom, IsNotDistinctFrom, LikeMatch, Lt, LtEq,
+    Minus, Modulo, Multiply, NotEq, NotILikeMatch, NotLikeMatch, Plus, RegexIMatch, RegexMatch,
+    RegexNotIMatch, RegexNotMatch, StringConcat,
 };
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Expr, binary_expr, lit};
@@ -19,9 +20,10 @@ use crate::column_type::ColumnType::{
     TimestampTz,
 };
 use crate::error::{Result, fail};
+use crate::limits::WIDE_NUMERIC_DIGITS;
 use crate::scalar::calendar::{self, DAY_US, Zone};
 use crate::scalar::decimal::{self, Decimal};
-use crate::scalar::{interval, zip};
+use crate::scalar::{interval, map, zip};
 
 fn division_by_zero() -> Failure {
     fail("22012", "division by zero")
@@ -50,6 +52,8 @@ impl Typer<'_> {
                     (left, right) = (self.coerce(left, to)?, self.coerce(right, to)?);
                 }
             }
+            RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch | LikeMatch | ILikeMatch
+            | NotLikeMatch | NotILikeMatch => self.pad(&mut left),
             Plus | Minus | Multiply | Divide | Modulo => return self.arithmetic(left, op, right),
             _ => {}
         }
@@ -192,6 +196,62 @@ impl Typer<'_> {
             Decimal::write(
                 pairs.map(|(a, b)| a.zip(b).map(|(a, b)| compute(a, b)).transpose()),
                 result,
+            )
+        }))
+    }
+
+    /// Plans `div`, which is the quotient of two numerics without its fraction.
+    pub(super) fn quotient(&self, left: Expr, right: Expr) -> Result<Expr> {
+        let operands = vec![self.exact_number(left)?, self.exact_number(right)?];
+        let result = ColumnType::numeric(WIDE_NUMERIC_DIGITS.into(), 0);
+        Ok(self.call(("div", result), operands, move |operands| {
+            let divide = |(a, b): (Decimal, Decimal)| match a.quotient(b) {
+                None if b.is_zero() => Err(division_by_zero()),
+                quotient => quotient.ok_or_else(decimal::overflow),
+            };
+            let pairs = Decimal::read(&operands[0]).zip(Decimal::read(&operands[1]));
+            Decimal::write(pairs.map(|(a, b)| a.zip(b).map(divide).transpose()), result)
+        }))
+    }
+
+    fn exact_number(&self, value: Expr) -> Result<Expr> {
+        match self.type_of(&value) {
+            Some(other) if other.digits().is_none() => {
+                Err(fail("42883", format!("div does not take a value of type {other}")))
+            }
+            _ => self.resolve(value, ColumnType::PlainNumeric),
+        }
+    }
+
+    pub(super) fn sign(&self, value: Expr) -> Result<Expr> {
+        let result = match self.type_of(&value) {
+            Some(ColumnType::Numeric(..) | ColumnType::PlainNumeric) => ColumnType::Numeric(1, 0),
+            Some(other) if !other.is_number() => {
+                return Err(fail("42883", format!("sign does not take a value of type {other}")));
+            }
+            _ => Double,
+        };
+        let zone = Arc::clone(&self.time_zone);
+        Ok(self.call(("sign", result), vec![self.coerce(value, Double)?], move |values| {
+            let sign = |it: f64| Ok(f64::from(i8::from(it > 0.0) - i8::from(it < 0.0)));
+            result.convert(&map::<Float64Type, Float64Type>(&values[0], sign)?, &zone)
+        }))
+    }
+
+    /// Plans `age`, which is a difference in months, days and time.
+    pub(super) fn age(&self, end: Expr, start: Expr) -> Result<Expr> {
+        let types = [&end, &start].map(|it| self.type_of(it));
+        if let Some(other) = types.into_iter().flatten().find(|it| !it.is_moment()) {
+            return Err(fail("42883", format!("age does not take a value of type {other}")));
+        }
+        let is_local = types.contains(&Some(Timestamp)) && !types.contains(&Some(TimestampTz));
+        let from = if is_local { Timestamp } else { TimestampTz };
+        let (zone, operands) =
+            (self.zone(from)?, vec![self.coerce(end, from)?, self.coerce(start, from)?]);
+        Ok(self.call(("age", Interval), operands, move |operands| {
+            zip::<Int64Type, Int64Type, IntervalMonthDayNanoType>(
+                &[from.micros(&operands[0])?, from.micros(&operands[1])?],
+                |end, start| zone.age(end, start),
             )
         }))
     }

@@ -95,6 +95,8 @@ impl RelationPlanner for TypingPlanner {
             let columns = plan.schema().columns().into_iter().map(|it| widen(it.into()));
             let columns = columns.collect::<Result<_>>()?;
             project(plan, columns)?
+        } else if let Some(planned) = self.series(&table, context)? {
+            return Ok(RelationPlanning::Planned(Box::new(planned)));
         } else {
             return Ok(RelationPlanning::Original(Box::new(table)));
         };
@@ -179,7 +181,7 @@ impl Typer<'_> {
     fn equalize(&self, values: Vec<&mut Expr>, to: Option<ColumnType>) -> crate::error::Result<()> {
         let tags = values.iter().map(|it| Ok(it.to_field(self.schema)?.1.metadata().clone()));
         let tags = tags.collect::<crate::error::Result<Vec<_>>>()?;
-        let is_text = || values.iter().any(|it| self.type_of(it) == Some(ColumnType::Text));
+        let is_text = || values.iter().any(|it| self.type_of(it).is_some_and(ColumnType::is_text));
         if let Some(to) = to.or_else(|| is_text().then_some(ColumnType::Text))
             && tags.iter().any(|it| *it != tags[0])
             && tags.iter().flat_map(|it| it.keys()).all(|key| key == crate::TYPE_KEY)
@@ -206,7 +208,7 @@ fn outputs(plan: &LogicalPlan) -> Vec<Expr> {
 }
 
 /// Replaces the columns of a plan, and keeps their names.
-fn project(plan: LogicalPlan, columns: Vec<Expr>) -> Result<LogicalPlan> {
+pub(super) fn project(plan: LogicalPlan, columns: Vec<Expr>) -> Result<LogicalPlan> {
     let schema = Arc::clone(plan.schema());
     let named =
         columns.into_iter().zip(schema.iter()).map(|(column, (table, field))| match column {

@@ -7,6 +7,7 @@ pub(crate) const INT8: u32 = 20;
 pub(crate) const INT2: u32 = 21;
 pub(crate) const INT4: u32 = 23;
 pub(crate) const TEXT: u32 = 25;
+pub(crate) const BPCHAR: u32 = 1042;
 pub(crate) const VARCHAR: u32 = 1043;
 pub(crate) const OID: u32 = 26;
 pub(crate) const JSON: u32 = 114;
@@ -36,7 +37,7 @@ const TYPES: [(u32, u32, &[&str]); 21] = [
     (NUMERIC, 1231, &["numeric", "decimal"]),
     (TEXT, 1009, &["text"]),
     (19, 1003, &["name"]),
-    (1042, 1014, &["bpchar"]),
+    (BPCHAR, 1014, &["bpchar", "character"]),
     (1043, 1015, &["varchar", "character varying"]),
     (JSON, 199, &["json"]),
     (JSONB, 3807, &["jsonb"]),
@@ -52,9 +53,14 @@ const TYPES: [(u32, u32, &[&str]); 21] = [
 pub(crate) fn type_named(name: &str) -> Option<u32> {
     let name = name.to_lowercase();
     let name = name.trim_start_matches("pg_catalog.");
-    let base = name.split(['(', '[']).next()?;
-    let (oid, array, _) = TYPES.iter().find(|(.., names)| names.contains(&base))?;
+    let base = without_modifier(name.split('[').next()?);
+    let (oid, array, _) = TYPES.iter().find(|(.., names)| names.contains(&&*base))?;
     Some(if name.ends_with(']') { *array } else { *oid })
+}
+
+/// Removes the parentheses from a name such as `timestamp(3) with time zone`.
+pub(crate) fn without_modifier(name: &str) -> String {
+    name.split(['(', ')']).step_by(2).collect()
 }
 
 /// Returns the OID of the array type with these elements.

@@ -346,7 +346,8 @@ impl VisitorMut for Translator<'_> {
             }
             Expr::Cast { expr: operand, data_type, .. } => {
                 let name = data_type.to_string();
-                let target = type_named(&name).filter(|_| !name.contains('('));
+                let target =
+                    type_named(&name).filter(|it| !name.contains('(') && *it != oid::BPCHAR);
                 let source = placeholder_index(operand).and_then(|index| self.0.get(index));
                 if target.is_some_and(|it| !matches!(it, oid::JSON | oid::JSONB))
                     && target == source.copied()

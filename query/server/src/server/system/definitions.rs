@@ -168,7 +168,7 @@ impl Definitions {
         };
         let type_name = column.column_type.to_string();
         let (length, precision, scale) = match column.column_type {
-            ColumnType::Varchar(length) => (Some(length), None, None),
+            ColumnType::Varchar(length) | ColumnType::Char(length) => (Some(length), None, None),
             ColumnType::Numeric(precision, scale) => (None, Some(precision), Some(scale)),
             ColumnType::SmallInt => (None, Some(16), Some(0)),
             ColumnType::Integer => (None, Some(32), Some(0)),
@@ -186,7 +186,7 @@ impl Definitions {
             if generated.is_empty() { (&expression, &None) } else { (&None, &expression) };
         let row = json!({
             "table_name": table.name, "column_name": name, "ordinal_position": number, "column_default": default,
-            "is_nullable": yes_or_no(!column.is_required), "data_type": type_name.split('(').next(),
+            "is_nullable": yes_or_no(!column.is_required), "data_type": oid::without_modifier(&type_name),
             "character_maximum_length": length, "numeric_precision": precision, "numeric_scale": scale,
             "is_identity": yes_or_no(!identity.is_empty()), "generation_expression": generation,
             "is_generated": if generated.is_empty() { "NEVER" } else { "ALWAYS" },
@@ -209,7 +209,10 @@ impl Definitions {
         mut row: Value,
     ) {
         let modifier = match column_type {
-            ColumnType::Varchar(length) => i64::from(length) + MODIFIER_BASE,
+            ColumnType::Varchar(length) | ColumnType::Char(length) => {
+                i64::from(length) + MODIFIER_BASE
+            }
+            ColumnType::Rounded(_, places) => places.into(),
             ColumnType::Numeric(precision, scale) => {
                 (i64::from(precision) << 16) + i64::from(scale) + MODIFIER_BASE
             }
