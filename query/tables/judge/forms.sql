@@ -40,6 +40,7 @@ SELECT row_to_json(x), to_jsonb(x) FROM j x WHERE id = 1
 SELECT jsonb_agg(x ORDER BY id) FROM (SELECT id, t FROM j WHERE id < 3) x
 SELECT '{"b":1,"a":1e3}'::jsonb AS b, '{"b":1, "a":2}'::json AS j, '1.0'::jsonb = '1' AS e, '[1]'::jsonb || '2' AS c
 SELECT 'x'::json AS j
+SELECT json_build_array(1e20::float8, 10::real, 'NaN'::float8, 1.50, id::numeric / 4 > 0, interval '1 day', time '1:02:03.50', '\x01'::bytea, timestamp '2024-01-01 10:00:00.5', timestamptz '2024-01-01 10:00+02', 'a'::char(2)) FROM j WHERE id = 1
 SELECT '{1,2}'::int[] AS a, '{"a b",NULL}'::text[] AS b, 2 = ANY('{1,2}'::int[]) AS c, 10::float8 AS d, 1e20::float8 AS e
 SELECT id, d->-1, d->>0, d->>1, t->0, t->>0 FROM j ORDER BY id
 SELECT d#>>'{a,0}', d#>'{a}', d#-'{a,0}', j.d#>>ARRAY['n'], '[1]'::jsonb#>>'{0}', d['a'][1], d['a'][-1]['x'], d['q'] FROM j WHERE id = 1

@@ -298,6 +298,14 @@ impl ColumnType {
         matches!(self, Self::PlainNumeric | Self::WIDE_NUMERIC)
     }
 
+    pub(crate) fn is_integer(self) -> bool {
+        matches!(self, Self::SmallInt | Self::Integer | Self::BigInt)
+    }
+
+    pub(crate) fn is_decimal(self) -> bool {
+        matches!(self, Self::Numeric(..) | Self::PlainNumeric)
+    }
+
     pub(crate) fn is_number(self) -> bool {
         matches!(self, Self::Real | Self::Double) || self.digits().is_some()
     }

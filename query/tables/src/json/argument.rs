@@ -1,19 +1,18 @@
 //! The arguments of JSON functions, and their conversion to JSON.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, AsArray as _};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
 use crate::array_literal;
-use crate::error::{Result, arrow, fail, unsupported};
-
-const FORMATS: FormatOptions<'static> =
-    FormatOptions::new().with_timestamp_tz_format(Some("%Y-%m-%dT%H:%M:%S%.f%:z"));
+use crate::column_type::ColumnType;
+use crate::error::{Result, arrow, fail};
 
 /// A value of any SQL type.
 pub(super) enum Argument<'a> {
@@ -28,10 +27,6 @@ pub(super) enum Argument<'a> {
 
 impl<'a> Argument<'a> {
     pub(super) fn read(field: &Field, array: &'a dyn Array, row: usize) -> Result<Self> {
-        let shown = || {
-            let formatter = ArrayFormatter::try_new(array, &FORMATS).map_err(arrow)?;
-            formatter.value(row).try_to_string().map_err(arrow)
-        };
         Ok(match array.data_type() {
             kind if kind.is_null() || array.is_null(row) => Self::Null,
             &JSONB => Self::Json(array.as_string::<i64>().value(row).into()),
@@ -55,26 +50,32 @@ impl<'a> Argument<'a> {
                     .map(|(it, values)| Ok((it.name().as_str(), Self::read(it, &**values, row)?)));
                 Self::Row(members.collect::<Result<_>>()?)
             }
-            DataType::Boolean => Self::Json(shown()?.into()),
-            DataType::Date32 => Self::Text(shown()?.into()),
-            DataType::Timestamp(..) | DataType::Time64(_) => {
-                Self::Text(without_trailing_zeros(shown()?).into())
+            kind if kind.is_integer() => {
+                Self::Integer(array_value_to_string(array, row).map_err(arrow)?)
             }
-            kind if kind.is_integer() => Self::Integer(shown()?),
-            kind if crate::is_plain_numeric(kind) => {
-                Self::Json(shown()?.trim_end_matches('0').trim_end_matches('.').to_owned().into())
+            _ => Self::scalar(&array.slice(row, 1))?,
+        })
+    }
+
+    /// Converts a value to the text of its type. JSON has no NaN or infinity, and its timestamps follow ISO 8601.
+    fn scalar(value: &ArrayRef) -> Result<Self> {
+        let zone = match value.data_type() {
+            DataType::Timestamp(_, Some(zone)) => Arc::clone(zone),
+            _ => Arc::from("UTC"),
+        };
+        let from = ColumnType::of_values(value.data_type())?;
+        let text = ColumnType::Text.convert(value, &zone)?.as_string::<i32>().value(0).to_owned();
+        Ok(match from {
+            ColumnType::Boolean => Self::Json(text.into()),
+            _ if from.is_number() && text.ends_with(|it: char| it.is_ascii_digit()) => {
+                Self::Json(text.into())
             }
-            kind if kind.is_decimal() => Self::Json(shown()?.into()),
-            kind if kind.is_floating() => match &*shown()? {
-                special @ ("NaN" | "inf" | "-inf") => {
-                    Self::Text(special.replace("inf", "Infinity").into())
-                }
-                number => Self::Json(number.strip_suffix(".0").unwrap_or(number).to_owned().into()),
-            },
-            kind if kind.is_binary() => Self::Text(format!("\\x{}", shown()?).into()),
-            other => {
-                return Err(unsupported(format!("a value of type {other} in a JSON function")));
+            ColumnType::Timestamp | ColumnType::TimestampTz => {
+                let has_only_hours = text.rsplit(['+', '-']).next().is_some_and(|it| it.len() == 2);
+                let minutes = if has_only_hours { ":00" } else { "" };
+                Self::Text((text.replace(' ', "T") + minutes).into())
             }
+            _ => Self::Text(text.into()),
         })
     }
 
@@ -134,11 +135,4 @@ impl<'a> Argument<'a> {
 
 pub(super) fn quoted(text: &str) -> String {
     Value::from(text).to_string()
-}
-
-/// Shortens the fraction of the seconds in a time.
-fn without_trailing_zeros(time: String) -> String {
-    let Some((before, after)) = time.split_once('.') else { return time };
-    let (fraction, zone) = after.split_at(after.find(['+', '-']).unwrap_or(after.len()));
-    format!("{before}.{}{zone}", fraction.trim_end_matches('0'))
 }

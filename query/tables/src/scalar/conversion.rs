@@ -31,7 +31,6 @@ impl ColumnType {
         if let Self::Rounded(..) = self {
             return self.unrounded().has_cast_from(source);
         }
-        let is_integer = |it| matches!(it, SmallInt | Integer | BigInt);
         self == source
             || self.is_text()
             || source.is_text()
@@ -41,7 +40,7 @@ impl ColumnType {
                 (source, self),
                 (Timestamp | TimestampTz | Interval, Time) | (Time, Interval)
             )
-            || (self, is_integer(source)) == (Boolean, true)
+            || self == Boolean && source.is_integer()
             || (source, self) == (Boolean, Integer)
     }
 

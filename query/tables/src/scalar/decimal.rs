@@ -195,6 +195,20 @@ impl Decimal {
         }))
     }
 
+    /// Applies a function to the pairs of values of which neither is null. It returns `None` if the result has too many digits.
+    pub(crate) fn zip<T>(
+        numbers: &dyn Array,
+        others: impl IntoIterator<Item = Option<T>>,
+        to: ColumnType,
+        function: impl Fn(Self, T) -> Result<Option<Self>>,
+    ) -> Result<ArrayRef> {
+        let compute = |(a, b)| function(a, b)?.ok_or_else(overflow);
+        Self::write(
+            Self::read(numbers).zip(others).map(|(a, b)| a.zip(b).map(compute).transpose()),
+            to,
+        )
+    }
+
     /// Returns an array of a numeric type. Only a declared scale rounds.
     pub(crate) fn write(
         numbers: impl Iterator<Item = Result<Option<Self>>>,

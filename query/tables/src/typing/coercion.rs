@@ -222,11 +222,7 @@ impl Typer<'_> {
             if let Some(text) = texts.find(|it| !it.starts_with(|it| starts.contains(it))) {
                 return Err(fail("22023", format!("the jsonb {text:.100} cannot be cast to {to}")));
             }
-            let exact = if matches!(to, SmallInt | Integer | BigInt) {
-                ColumnType::BIGINT_NUMERIC
-            } else {
-                to
-            };
+            let exact = if to.is_integer() { ColumnType::BIGINT_NUMERIC } else { to };
             to.convert(&exact.convert(&values[0], &zone)?, &zone)
         }))
     }
@@ -280,7 +276,7 @@ impl Typer<'_> {
 
     fn common_type(&self, operands: &[&mut Expr], code: &str) -> Result<Option<ColumnType>> {
         let has_decimal =
-            operands.iter().any(|it| matches!(self.type_of(it), Some(Numeric(..) | PlainNumeric)));
+            operands.iter().any(|it| self.type_of(it).is_some_and(ColumnType::is_decimal));
         let has_variable =
             operands.iter().any(|it| it.as_literal().is_none() && self.type_of(it).is_some());
         let mut types = operands.iter().filter_map(|it| match it.as_literal() {

@@ -23,7 +23,7 @@ use crate::column_type::ColumnType::{
 use crate::error::{Result, fail, unsupported};
 use crate::function::SUMMAND;
 use crate::scalar::calendar::{self, Zone};
-use crate::scalar::decimal::{self, Decimal, Rounding};
+use crate::scalar::decimal::{Decimal, Rounding};
 use crate::scalar::{interval, map, zip};
 use crate::uuid;
 
@@ -265,37 +265,23 @@ impl Typer<'_> {
             }
             _ => ColumnType::WIDE_NUMERIC,
         };
-        Ok(Some(self.call(
-            (name, result),
-            vec![self.coerce(value.clone(), from)?, places],
-            move |values| {
-                let places: &Int32Array = values[1].as_primitive();
-                let round = |(it, places): (Decimal, i32)| {
-                    it.rescale(places.clamp(-100, it.scale), rounding).ok_or_else(decimal::overflow)
-                };
-                let rows = Decimal::read(&values[0]).zip(places);
-                Decimal::write(
-                    rows.map(|(it, places)| it.zip(places).map(round).transpose()),
-                    result,
-                )
-            },
-        )))
+        let operands = vec![self.coerce(value.clone(), from)?, places];
+        Ok(Some(self.call((name, result), operands, move |values| {
+            let places: &Int32Array = values[1].as_primitive();
+            Decimal::zip(&values[0], places, result, |it, places| {
+                Ok(it.rescale(places.clamp(-100, it.scale), rounding))
+            })
+        })))
     }
 
     pub(super) fn power(&self, base: Expr, exponent: Expr) -> Result<Expr> {
         if let Some(from @ (Numeric(..) | PlainNumeric)) = self.type_of(&base)
-            && matches!(self.type_of(&exponent), Some(ColumnType::SmallInt | Integer | BigInt))
+            && self.type_of(&exponent).is_some_and(ColumnType::is_integer)
         {
             let operands = vec![self.coerce(base, from)?, self.coerce(exponent, BigInt)?];
             return Ok(self.call(("power", ColumnType::WIDE_NUMERIC), operands, |values| {
-                let power = |(base, exponent): (Decimal, i64)| {
-                    base.power(exponent).ok_or_else(decimal::overflow)
-                };
-                let rows = Decimal::read(&values[0]).zip(values[1].as_primitive::<Int64Type>());
-                Decimal::write(
-                    rows.map(|(a, b)| a.zip(b).map(power).transpose()),
-                    ColumnType::WIDE_NUMERIC,
-                )
+                let exponents = values[1].as_primitive::<Int64Type>();
+                Decimal::zip(&values[0], exponents, ColumnType::WIDE_NUMERIC, |a, b| Ok(a.power(b)))
             }));
         }
         let operands = vec![self.coerce(base, Double)?, self.coerce(exponent, Double)?];
@@ -385,21 +371,11 @@ impl Typer<'_> {
         };
         let to = if from == Date { TimestampTz } else { from };
         let (name, zone) = (format!("date_trunc_{unit}"), self.zone(to)?);
-        self.map_time(name, value.clone(), to, move |it| zone.truncate(it, &unit)).map(Some)
-    }
-
-    /// Converts a value to a type, and applies a function to its microseconds.
-    fn map_time(
-        &self,
-        name: String,
-        value: Expr,
-        to: ColumnType,
-        function: impl Fn(i64) -> Result<i64> + Send + Sync + 'static,
-    ) -> Result<Expr> {
-        let zone = Arc::clone(&self.time_zone);
-        Ok(self.call((name, to), vec![self.coerce(value, to)?], move |values| {
-            to.of_micros(&map::<Int64Type, Int64Type>(&to.micros(&values[0])?, &function)?, &zone)
-        }))
+        let session = Arc::clone(&self.time_zone);
+        Ok(Some(self.call((name, to), vec![self.coerce(value.clone(), to)?], move |values| {
+            let truncate = |it| zone.truncate(it, &unit);
+            to.of_micros(&map::<Int64Type, Int64Type>(&to.micros(&values[0])?, truncate)?, &session)
+        })))
     }
 
     /// Returns the local time of an instant in a zone, or the instant of a local time.

@@ -22,7 +22,7 @@ use crate::column_type::ColumnType::{
 use crate::error::{Result, fail};
 use crate::limits::WIDE_NUMERIC_DIGITS;
 use crate::scalar::calendar::{self, DAY_US, Zone};
-use crate::scalar::decimal::{self, Decimal};
+use crate::scalar::decimal::Decimal;
 use crate::scalar::{interval, map, zip};
 
 fn division_by_zero() -> Failure {
@@ -108,10 +108,9 @@ impl Typer<'_> {
         };
         let (a, b) = (self.operand(&left), self.operand(&right));
         let (left, right) = (resolve(left, b)?, resolve(right, a)?);
-        let is_integer = |it| matches!(it, SmallInt | Integer | BigInt);
         match (self.type_of(&left), self.type_of(&right)) {
             (None | Some(Text), _) | (_, None | Some(Text)) => Ok(binary_expr(left, op, right)),
-            (Some(a), Some(b)) if is_integer(a) && is_integer(b) => {
+            (Some(a), Some(b)) if a.is_integer() && b.is_integer() => {
                 Ok(binary_expr(left, op, right))
             }
             (Some(a), Some(b)) if a.digits().and(b.digits()).is_some() => {
@@ -180,23 +179,15 @@ impl Typer<'_> {
         if op != Modulo && matches!(result, ColumnType::Numeric(..=38, _)) {
             return Ok(binary_expr(left, op, right));
         }
-        let compute = move |a: Decimal, b: Decimal| {
-            let result = match op {
-                Plus => a.add(b),
-                Minus => a.add(b.negated()),
-                Multiply => a.multiply(b),
-                _ if b.is_zero() => return Err(division_by_zero()),
-                Divide => a.divide(b),
-                _ => a.remainder(b),
-            };
-            result.ok_or_else(decimal::overflow)
-        };
         Ok(self.call((op, result), vec![left, right], move |operands| {
-            let pairs = Decimal::read(&operands[0]).zip(Decimal::read(&operands[1]));
-            Decimal::write(
-                pairs.map(|(a, b)| a.zip(b).map(|(a, b)| compute(a, b)).transpose()),
-                result,
-            )
+            Decimal::zip(&operands[0], Decimal::read(&operands[1]), result, |a, b| match op {
+                Plus => Ok(a.add(b)),
+                Minus => Ok(a.add(b.negated())),
+                Multiply => Ok(a.multiply(b)),
+                _ if b.is_zero() => Err(division_by_zero()),
+                Divide => Ok(a.divide(b)),
+                _ => Ok(a.remainder(b)),
+            })
         }))
     }
 
@@ -205,12 +196,9 @@ impl Typer<'_> {
         let operands = vec![self.exact_number(left)?, self.exact_number(right)?];
         let result = ColumnType::numeric(WIDE_NUMERIC_DIGITS.into(), 0);
         Ok(self.call(("div", result), operands, move |operands| {
-            let divide = |(a, b): (Decimal, Decimal)| match a.quotient(b) {
-                None if b.is_zero() => Err(division_by_zero()),
-                quotient => quotient.ok_or_else(decimal::overflow),
-            };
-            let pairs = Decimal::read(&operands[0]).zip(Decimal::read(&operands[1]));
-            Decimal::write(pairs.map(|(a, b)| a.zip(b).map(divide).transpose()), result)
+            Decimal::zip(&operands[0], Decimal::read(&operands[1]), result, |a, b| {
+                if b.is_zero() { Err(division_by_zero()) } else { Ok(a.quotient(b)) }
+            })
         }))
     }
 
@@ -225,7 +213,7 @@ impl Typer<'_> {
 
     pub(super) fn sign(&self, value: Expr) -> Result<Expr> {
         let result = match self.type_of(&value) {
-            Some(ColumnType::Numeric(..) | ColumnType::PlainNumeric) => ColumnType::Numeric(1, 0),
+            Some(from) if from.is_decimal() => ColumnType::Numeric(1, 0),
             Some(other) if !other.is_number() => {
                 return Err(fail("42883", format!("sign does not take a value of type {other}")));
             }

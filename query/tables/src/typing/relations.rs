@@ -87,7 +87,7 @@ impl RelationPlanner for TypingPlanner {
             let plan = self.combine(body, zone, "$rows", context)?;
             let typer = self.typer(plan.schema(), zone);
             let widen = |column: Expr| match typer.type_of(&column) {
-                Some(ColumnType::Numeric(..) | ColumnType::PlainNumeric) => {
+                Some(from) if from.is_decimal() => {
                     typer.coerce(column, ColumnType::WIDE_NUMERIC).map_err(external)
                 }
                 _ => Ok(column),

@@ -19,9 +19,7 @@ use pyralog_engine::statement::{call, visit};
 use super::TypingPlanner;
 use super::coercion::Typer;
 use super::relations::project;
-use crate::column_type::ColumnType::{
-    self, BigInt, Integer, Interval, SmallInt, Timestamp, TimestampTz,
-};
+use crate::column_type::ColumnType::{self, BigInt, Interval, Timestamp, TimestampTz};
 use crate::dialect::{contains, last_name, name, quoted};
 use crate::error::{Result, unsupported};
 
@@ -164,7 +162,7 @@ impl Typer<'_> {
     /// Converts the arguments to the types that the engine needs, and returns the type of the series.
     pub(super) fn series_arguments(&self, arguments: &mut [Logical]) -> Result<ColumnType> {
         let types: Vec<_> = arguments.iter().take(2).filter_map(|it| self.type_of(it)).collect();
-        let to = match types.iter().find(|it| !matches!(it, SmallInt | Integer | BigInt)) {
+        let to = match types.iter().find(|it| !it.is_integer()) {
             None => BigInt,
             Some(other) if !other.is_moment() => {
                 return Err(unsupported(format!("a series of type {other}")));
@@ -176,8 +174,7 @@ impl Typer<'_> {
             let value = std::mem::take(argument);
             *argument = match (to, position) {
                 (BigInt, _)
-                    if let Some(step @ (ColumnType::Numeric(..) | ColumnType::Double)) =
-                        self.type_of(&value) =>
+                    if let Some(step) = self.type_of(&value).filter(|it| !it.is_integer()) =>
                 {
                     return Err(unsupported(format!("a series of type {step}")));
                 }
