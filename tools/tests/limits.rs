@@ -137,16 +137,16 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 19] = [
+const DATABASES: [(&str, u64, &str); 20] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
     ("Columns of a table", tables::COLUMNS_MAX as u64, ""),
+    ("Length of a `char(n)`", tables::CHAR_LENGTH_MAX as u64, ""),
     ("Tables of a database", tables::TABLES_MAX as u64, ""),
     ("Changes of a transaction", tables::TRANSACTION_BYTES_MAX, "bytes"),
     ("Duration of a transaction", tables::TRANSACTION_TIME_MAX.as_secs(), "seconds"),
     ("Savepoints of a transaction", tables::SAVEPOINTS_MAX as u64, ""),
-    ("Length of a `char(n)`", tables::CHAR_LENGTH_MAX as u64, ""),
     ("Result of `RETURNING`", tables::RETURNED_BYTES_MAX as u64, "bytes"),
     ("Processes of a host that have a database open", tables::STORES_MAX as u64, ""),
     ("Schema categories of a database", tables::CATEGORIES_MAX as u64, ""),
