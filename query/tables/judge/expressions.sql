@@ -198,6 +198,8 @@ SELECT *, length(c), octet_length(c), c::text AS a, c || '|' AS b, lower(c), con
 SELECT c = w AS a, c = v AS b, c = s AS d, c = 'a  ' AS e, c < 'a       b' AS f, c IN ('a ', 'b') AS g FROM c;
 SELECT c LIKE 'a' AS a, c LIKE 'a %' AS b, c ~ ' $' AS d, to_json(c)::text AS e, substr(c, 1, 3) AS f, trim(c) AS g FROM c;
 SELECT * FROM c WHERE c = 'a      ';
+SELECT * FROM c WHERE c = 'a '::text;
+SELECT v IN (SELECT c FROM c) AS a, c IN (SELECT v FROM c) AS b, s IN (SELECT c FROM c) AS d FROM c;
 SELECT min(c), max(w), string_agg(c, '|' ORDER BY id), array_agg(c ORDER BY id)::text[] IS NULL FROM c;
 SELECT coalesce(c, c) AS a, nullif(c, 'a ') AS b, CASE WHEN id = 1 THEN c END AS d, lag(c) OVER (ORDER BY id) AS e FROM c;
 SELECT count(DISTINCT CASE WHEN id = 1 THEN c ELSE 'a ' END), count(*) FILTER (WHERE coalesce(c, 'a') = 'a  ') AS n FROM c;

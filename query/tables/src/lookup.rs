@@ -76,8 +76,12 @@ impl Lookup {
                 || source.is_numeric()
                     && target.is_numeric()
                     && (target.is_floating() || !source.is_floating());
+            // Only a string without a type loses its trailing blanks.
+            let keeps_blanks = value.logical.is_some()
+                && matches!(table.columns[slot].column_type, crate::ColumnType::Char(_));
             // Equal values of these types can have different cells.
             (is_comparable
+                && !keeps_blanks
                 && !matches!(
                     table.columns[slot].column_type.unrounded(),
                     crate::ColumnType::Interval | crate::ColumnType::Jsonb

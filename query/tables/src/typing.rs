@@ -21,8 +21,9 @@ use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{AggregateUDF, Expr as Logical, Operator, binary_expr, lit};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, Expr, Function, Interval, NamedWindowExpr, Query, Select,
-    TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
+    BinaryOperator, CastKind, DateTimeField, Expr, Function, Interval, NamedWindowExpr, Query,
+    Select, TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec,
+    WindowType,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
@@ -31,7 +32,7 @@ use pyralog_engine::statement::{arguments, call, visit};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
-use crate::dialect::{binary, last_name, number, parameter, take};
+use crate::dialect::{binary, last_name, literal, number, parameter, take};
 use crate::error::{Result, unsupported};
 use crate::row_subquery::ExpandRowTests;
 use crate::scalar::decimal;
@@ -60,7 +61,8 @@ enum Request {
     /// Applies `AT TIME ZONE` to the operands of an equality.
     AtTimeZone,
     Power,
-    AmbiguousPower,
+    /// Fails because this construct is not supported.
+    Unsupported(String),
     Sign,
     /// Applies `div` to the operands of an equality.
     Quotient,
@@ -183,6 +185,13 @@ impl Marker<'_> {
             {
                 (Request::Cast(ColumnType::Interval), take(&mut it.value))
             }
+            // `PostgreSQL` drops the parts that are smaller than the field.
+            Expr::Interval(Interval { value, leading_field: Some(field), .. })
+                if *field != DateTimeField::Second
+                    && literal(value).is_some_and(|it| it.to_string().contains('.')) =>
+            {
+                return Some(Request::Unsupported(format!("a fraction before {field}")));
+            }
             Expr::AtTimeZone { timestamp, time_zone } => {
                 (Request::AtTimeZone, pair(timestamp, time_zone))
             }
@@ -190,7 +199,9 @@ impl Marker<'_> {
             Expr::BinaryOp { left, op: BitwiseXor, right }
                 if is_operation(left) || is_operation(right) =>
             {
-                return Some(Request::AmbiguousPower);
+                return Some(Request::Unsupported(
+                    "`^` beside another operator without parentheses".into(),
+                ));
             }
             Expr::BinaryOp { left, op: BitwiseXor, right } => (Request::Power, pair(left, right)),
             Expr::BinaryOp { op: And | Or | Custom(_), .. } => return None,
@@ -317,9 +328,7 @@ impl ExprPlanner for TypingPlanner {
 impl Typer<'_> {
     fn plan(&self, request: Request, operand: Logical) -> Result<Logical> {
         match (request, operand) {
-            (Request::AmbiguousPower, _) => {
-                Err(unsupported("`^` beside another operator without parentheses"))
-            }
+            (Request::Unsupported(construct), _) => Err(unsupported(construct)),
             (Request::Number, digits) => {
                 coercion::text(&digits).and_then(number).map(lit).ok_or_else(decimal::overflow)
             }

@@ -303,14 +303,17 @@ impl Typer<'_> {
             sum: self.sum,
         };
         let column = Expr::Column(column.clone());
-        let Some(rows) = inner.type_of(&column).filter(|it| *it != Text) else { return Ok(()) };
-        if self.operand(expr) == Operand::Untyped {
+        let Some(rows) = inner.type_of(&column) else { return Ok(()) };
+        if self.operand(expr) == Operand::Untyped && rows != Text {
             *expr = self.resolve(std::mem::take(expr), rows)?;
         }
-        let Some(value) = self.type_of(expr).filter(|it| *it != rows) else { return Ok(()) };
-        let Some(to) = common(value, rows).map(|it| if it == Real { Double } else { it }) else {
-            return Ok(());
+        let to = match (self.type_of(expr), rows) {
+            (Some(Char(_)), _) if inner.is_varchar(&column) => Some(Char(0)),
+            (_, Char(_)) if self.is_varchar(expr) => Some(Char(0)),
+            (Some(value), _) if value != rows => common(value, rows),
+            _ => None,
         };
+        let Some(to) = to.map(|it| if it == Real { Double } else { it }) else { return Ok(()) };
         *expr = self.coerce(std::mem::take(expr), to)?;
         if rows != to {
             // Without the aliases, the engine confuses a column of the subquery with an outer column of the same name.
