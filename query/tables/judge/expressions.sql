@@ -187,6 +187,8 @@ SELECT id FROM p WHERE ts > '2024-01-01 10:00:00.7';
 ALTER TABLE p ALTER z TYPE timestamptz(0);
 SELECT z FROM p;
 SELECT data_type FROM information_schema.columns WHERE table_name = 'p';
+SELECT 1e23::float8 AS a, -63050394783186944::float8 AS b, 1.7976931348623157e308::float8 AS c, 9e9::real AS d;
+SELECT (g * 7919::bigint * 1000003 * 104729)::float8 AS a, (g * 1000003::bigint)::real AS b FROM generate_series(1, 2000) g;
 SELECT 10::float8 AS a, 1e20::float8 AS b, 1e-5::float8 AS c, 1234567::real AS d, 0.1::float(10)::float8 AS e;
 
 -- char(n)

@@ -180,18 +180,7 @@ impl Marker<'_> {
                 Request::Cast(ColumnType::from_sql(&it.data_type).ok()?),
                 Expr::Value(it.value.clone()),
             ),
-            Expr::Interval(it)
-                if it.leading_field.is_none() && matches!(*it.value, Expr::Value(_)) =>
-            {
-                (Request::Cast(ColumnType::Interval), take(&mut it.value))
-            }
-            // `PostgreSQL` drops the parts that are smaller than the field.
-            Expr::Interval(Interval { value, leading_field: Some(field), .. })
-                if *field != DateTimeField::Second
-                    && literal(value).is_some_and(|it| it.to_string().contains('.')) =>
-            {
-                return Some(Request::Unsupported(format!("a fraction before {field}")));
-            }
+            Expr::Interval(it) => interval(it)?,
             Expr::AtTimeZone { timestamp, time_zone } => {
                 (Request::AtTimeZone, pair(timestamp, time_zone))
             }
@@ -259,6 +248,20 @@ impl Marker<'_> {
             _ => return None,
         })
     }
+}
+
+/// Returns the request and the operand that replace an interval literal.
+fn interval(written: &mut Interval) -> Option<(Request, Expr)> {
+    let has_fraction = literal(&written.value).is_some_and(|it| it.to_string().contains('.'));
+    let request = match &written.leading_field {
+        None if matches!(*written.value, Expr::Value(_)) => Request::Cast(ColumnType::Interval),
+        // `PostgreSQL` drops the parts that are smaller than the field.
+        Some(field) if *field != DateTimeField::Second && has_fraction => {
+            Request::Unsupported(format!("a fraction before {field}"))
+        }
+        _ => return None,
+    };
+    Some((request, take(&mut written.value)))
 }
 
 fn is_call(table: &TableFactor) -> bool {

@@ -284,17 +284,33 @@ fn parse_float<F: FromStr + Into<f64> + Copy>(text: &str, to: ColumnType) -> Res
 
 /// Formats a float with the fewest digits that identify it. It has an exponent if it is small, or has more than `digits` digits.
 #[must_use]
-pub fn format_float(float: impl Display + LowerExp, digits: u32) -> String {
-    let scientific = format!("{float:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else {
-        return scientific.replace("inf", "Infinity");
-    };
-    match exponent.parse::<i64>() {
-        Ok(exponent) if !(-4..digits.into()).contains(&exponent) => {
-            format!("{mantissa}e{exponent:+03}")
+pub fn format_float<F: Display + LowerExp + FromStr + PartialEq>(float: F, digits: u32) -> String {
+    let mut scientific = format!("{float:e}");
+    loop {
+        let Some((mantissa, exponent)) = scientific.split_once('e') else {
+            return scientific.replace("inf", "Infinity");
+        };
+        let exponent: i64 = exponent.parse().expect("Rust has formatted it");
+        if (-4..digits.into()).contains(&exponent) {
+            return float.to_string();
         }
-        _ => float.to_string(),
+        // Unlike Rust, `PostgreSQL` never prints the number halfway between two floats, which can be short only if it is large.
+        let places = mantissa.split_once('.').map_or(0, |it| it.1.len());
+        if exponent < 0 || !is_halfway::<F>(mantissa, exponent) {
+            return format!("{mantissa}e{exponent:+03}");
+        }
+        scientific = format!("{float:.*e}", places + 1);
     }
+}
+
+/// Returns whether the numbers just above and just below a decimal number round to different floats.
+fn is_halfway<F: FromStr + PartialEq>(mantissa: &str, exponent: i64) -> bool {
+    let digits = mantissa.replace(['-', '.'], "");
+    let (number, len) = (digits.parse::<u128>().unwrap_or(1), digits.len());
+    let near = |number: u128, rest: &str| {
+        format!("0.{number:0len$}{rest}e{}", exponent + 1).parse::<F>().ok()
+    };
+    near(number, &format!("{:040}", 1)) != near(number - 1, &"9".repeat(40))
 }
 
 fn format(source: ColumnType, values: &ArrayRef, zone: Zone) -> Result<ArrayRef> {
