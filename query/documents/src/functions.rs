@@ -8,8 +8,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
-    Volatility,
+    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, TypeSignature, Volatility,
 };
 use sxd_xpath::Value;
 
@@ -71,60 +70,23 @@ pub fn functions() -> Vec<ScalarUDF> {
     ]
 }
 
-#[derive(Debug)]
-struct DocumentFunction {
-    name: &'static str,
-    signature: Signature,
-    output: DataType,
+fn invoke(
+    name: &str,
     kernel: Kernel,
-}
-
-impl PartialEq for DocumentFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for DocumentFunction {}
-
-impl std::hash::Hash for DocumentFunction {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
-
-impl ScalarUDFImpl for DocumentFunction {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> datafusion::common::Result<DataType> {
-        Ok(self.output.clone())
-    }
-
-    fn invoke_with_args(
-        &self,
-        call: ScalarFunctionArgs,
-    ) -> datafusion::common::Result<ColumnarValue> {
-        let is_constant = call.args.iter().all(|it| matches!(it, ColumnarValue::Scalar(_)));
-        let columns = call.args.iter().map(|it| {
-            it.cast_to(&DataType::Utf8View, None)?.into_array(match it {
-                ColumnarValue::Scalar(_) => 1,
-                ColumnarValue::Array(array) => array.len(),
-            })
-        });
-        let rows = if is_constant { 1 } else { call.number_rows };
-        let batch = Batch { columns: columns.collect::<datafusion::common::Result<_>>()?, rows };
-        let array = stacker::grow(STACK_BYTES, || (self.kernel)(&batch))
-            .map_err(|error| DataFusionError::Execution(format!("{}: {error}", self.name)))?;
-        if is_constant {
-            return ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar);
-        }
-        Ok(ColumnarValue::Array(array))
+    arguments: &[ColumnarValue],
+) -> datafusion::common::Result<ColumnarValue> {
+    let length = |it: &ColumnarValue| match it {
+        ColumnarValue::Scalar(_) => None,
+        ColumnarValue::Array(array) => Some(array.len()),
+    };
+    let columns = arguments.iter().map(|it| it.cast_to(&DataType::Utf8View, None)?.into_array(1));
+    let (columns, rows) =
+        (columns.collect::<datafusion::common::Result<_>>()?, arguments.iter().find_map(length));
+    let array = stacker::grow(STACK_BYTES, || kernel(&Batch { columns, rows: rows.unwrap_or(1) }))
+        .map_err(|error| DataFusionError::Execution(format!("{name}: {error}")))?;
+    match rows {
+        Some(_) => Ok(ColumnarValue::Array(array)),
+        None => ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar),
     }
 }
 
@@ -172,7 +134,8 @@ fn function(name: &'static str, output: DataType, kernel: Kernel) -> ScalarUDF {
         (2..=arguments_max).map(TypeSignature::String).collect(),
         Volatility::Immutable,
     );
-    DocumentFunction { name, signature, output, kernel }.into()
+    let body = Arc::new(move |arguments: &[ColumnarValue]| invoke(name, kernel, arguments));
+    SimpleScalarUDF::new_with_signature(name, signature, output, body).into()
 }
 
 fn texts(values: Vec<Option<String>>) -> ArrayRef {

@@ -29,6 +29,7 @@ pub mod failure;
 mod file;
 mod follow;
 mod found;
+mod function;
 mod gather;
 mod inference;
 mod insert;
@@ -57,4 +58,5 @@ mod views;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
+pub use function::scalar_function;
 pub use rules::{ExpandRowComparisons, canonical_interval, interval_length, interval_of_length};

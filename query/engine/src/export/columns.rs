@@ -8,11 +8,9 @@ use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
 use datafusion::functions::core::expr_fn::named_struct;
 use datafusion::logical_expr::dml::CopyTo;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
-    Signature, Volatility, lit,
-};
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, lit};
 
+use crate::function::scalar_function;
 use crate::json;
 use crate::mixed::Classes;
 use crate::rules::result_classes;
@@ -64,27 +62,9 @@ fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {
 }
 
 fn to_json(value: Expr, classes: Classes) -> Expr {
-    ScalarUDF::from(ToJson(classes, Signature::any(1, Volatility::Immutable))).call(vec![value])
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct ToJson(Classes, Signature);
-
-impl ScalarUDFImpl for ToJson {
-    fn name(&self) -> &'static str {
-        "to_json"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.1
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Utf8)
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let values = call.args[0].to_array(call.number_rows)?;
-        Ok(ColumnarValue::Array(Arc::new(json::encode(&values, &self.0)?)))
-    }
+    let signature = Signature::any(1, Volatility::Immutable);
+    scalar_function("to_json", signature, Some(DataType::Utf8), move |values| {
+        Ok(Arc::new(json::encode(&values[0], &classes)?))
+    })
+    .call(vec![value])
 }

@@ -9,11 +9,10 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Volatility, cast, create_udf, lit,
-};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit};
 
 use super::{call_parts, convert_aggregates, rewrite_expressions};
+use crate::function::conversion;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -77,36 +76,16 @@ fn flip_negative(bits: i64) -> i64 {
 fn rank(double: Expr) -> Expr {
     let each =
         |it: f64| flip_negative(if it.is_nan() { f64::NAN } else { it }.to_bits().cast_signed());
-    let all = Arc::new(move |arguments: &[ColumnarValue]| {
-        let doubles = &ColumnarValue::values_to_arrays(arguments)?[0];
-        Ok(ColumnarValue::Array(Arc::new(
-            doubles.as_primitive::<Float64Type>().unary::<_, Int64Type>(each),
-        )))
-    });
-    create_udf(
-        "rank_of_double",
-        vec![DataType::Float64],
-        DataType::Int64,
-        Volatility::Immutable,
-        all,
-    )
+    conversion("rank_of_double", [DataType::Float64, DataType::Int64], move |doubles| {
+        Ok(Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Int64Type>(each)))
+    })
     .call(vec![double])
 }
 
 fn unrank(rank: Expr) -> Expr {
     let each = |it| f64::from_bits(flip_negative(it).cast_unsigned());
-    let all = Arc::new(move |arguments: &[ColumnarValue]| {
-        let ranks = &ColumnarValue::values_to_arrays(arguments)?[0];
-        Ok(ColumnarValue::Array(Arc::new(
-            ranks.as_primitive::<Int64Type>().unary::<_, Float64Type>(each),
-        )))
-    });
-    create_udf(
-        "double_of_rank",
-        vec![DataType::Int64],
-        DataType::Float64,
-        Volatility::Immutable,
-        all,
-    )
+    conversion("double_of_rank", [DataType::Int64, DataType::Float64], move |ranks| {
+        Ok(Arc::new(ranks.as_primitive::<Int64Type>().unary::<_, Float64Type>(each)))
+    })
     .call(vec![rank])
 }

@@ -1,10 +1,10 @@
 //! Compares, sorts and groups intervals by their length, in which a month has 30 days and a day 24 hours. Arrow compares the
 //! months first, then the days, then the time.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, AsArray as _, BinaryArray, Decimal128Array, IntervalMonthDayNanoArray,
+    AsArray as _, BinaryArray, Decimal128Array, IntervalMonthDayNanoArray,
 };
 use datafusion::arrow::datatypes::{
     DataType, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
@@ -17,11 +17,12 @@ use datafusion::logical_expr::Operator::{
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, ColumnarValue, Distinct, Expr, ExprSchemable as _, LogicalPlan,
-    LogicalPlanBuilder, Projection, ScalarUDF, Volatility, create_udf, when,
+    Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
+    Projection, when,
 };
 
 use super::{call_parts, convert_aggregates, rewrite_expressions};
+use crate::function::conversion;
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const DAY_NS: i128 = 86_400_000_000_000;
@@ -200,32 +201,29 @@ fn group_by_keys(
 
 fn key(interval: Expr) -> Expr {
     const LENGTH: DataType = DataType::Decimal128(38, 0);
-    // Two calls are equal only if they share their function.
-    static KEY: LazyLock<ScalarUDF> = LazyLock::new(|| {
-        function("interval_key", [INTERVAL, LENGTH], |intervals| {
-            let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
-            let lengths: Decimal128Array = intervals.unary(interval_length);
-            Arc::new(lengths.with_data_type(LENGTH))
-        })
-    });
-    KEY.call(vec![interval.unalias()])
+    conversion("interval_key", [INTERVAL, LENGTH], |intervals| {
+        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+        let lengths: Decimal128Array = intervals.unary(interval_length);
+        Ok(Arc::new(lengths.with_data_type(LENGTH)))
+    })
+    .call(vec![interval.unalias()])
 }
 
 /// Converts an interval to bytes that sort like its length, and from which [`unpack`] restores it.
 fn pack(interval: Expr) -> Expr {
-    function("pack_interval", [INTERVAL, DataType::Binary], |intervals| {
+    conversion("pack_interval", [INTERVAL, DataType::Binary], |intervals| {
         let pack = |it: IntervalMonthDayNano| {
             let length = (interval_length(it) ^ i128::MIN).to_be_bytes();
             [&length[..], &it.months.to_be_bytes(), &it.days.to_be_bytes()].concat()
         };
         let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
-        Arc::new(intervals.iter().map(|it| it.map(pack)).collect::<BinaryArray>())
+        Ok(Arc::new(intervals.iter().map(|it| it.map(pack)).collect::<BinaryArray>()))
     })
     .call(vec![interval])
 }
 
 fn unpack(bytes: Expr) -> Expr {
-    function("unpack_interval", [DataType::Binary, INTERVAL], |bytes| {
+    conversion("unpack_interval", [DataType::Binary, INTERVAL], |bytes| {
         let unpack = |bytes: &[u8]| {
             let (length, rest) = bytes.split_first_chunk()?;
             let [months, days] = [rest.first_chunk()?, rest.last_chunk()?];
@@ -233,14 +231,7 @@ fn unpack(bytes: Expr) -> Expr {
             Some(interval_of_length(length, i32::from_be_bytes(*months), i32::from_be_bytes(*days)))
         };
         let intervals = bytes.as_binary::<i32>().iter().map(|it| unpack(it?));
-        Arc::new(intervals.collect::<IntervalMonthDayNanoArray>())
+        Ok(Arc::new(intervals.collect::<IntervalMonthDayNanoArray>()))
     })
     .call(vec![bytes])
-}
-
-fn function(name: &str, [from, to]: [DataType; 2], body: fn(&ArrayRef) -> ArrayRef) -> ScalarUDF {
-    let body = Arc::new(move |arguments: &[ColumnarValue]| {
-        Ok(ColumnarValue::Array(body(&ColumnarValue::values_to_arrays(arguments)?[0])))
-    });
-    create_udf(name, vec![from], to, Volatility::Immutable, body)
 }

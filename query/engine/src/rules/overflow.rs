@@ -18,11 +18,12 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
     ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TryCast, Volatility,
-    cast, create_udf, lit,
+    cast, lit,
 };
 use datafusion::physical_expr_common::datum::apply;
 
 use super::{call_parts, convert_aggregates, rewrite_expressions};
+use crate::function::conversion;
 
 /// The name of the function that [`lossless`] returns.
 pub(crate) const LOSSLESS: &str = "lossless";
@@ -71,18 +72,16 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 /// Casts a summand to a wider type with the same scale. Arrow's cast would rescale and validate each value, which takes
 /// longer than the sum.
 fn widen(value: Expr, from: DataType, to: DataType) -> Expr {
-    let wide = to.clone();
-    let convert = Arc::new(move |arguments: &[ColumnarValue]| {
-        let (values, wide) = (&ColumnarValue::values_to_arrays(arguments)?[0], wide.clone());
-        Ok(ColumnarValue::Array(if let Some(values) = values.as_primitive_opt::<Int64Type>() {
-            Arc::new(values.unary::<_, Decimal128Type>(i128::from).with_data_type(wide))
+    conversion("widen", [from, to.clone()], move |values| {
+        Ok(if let Some(values) = values.as_primitive_opt::<Int64Type>() {
+            Arc::new(values.unary::<_, Decimal128Type>(i128::from).with_data_type(to.clone()))
         } else if let Some(values) = values.as_primitive_opt::<Decimal128Type>() {
-            Arc::new(values.unary::<_, Decimal256Type>(i256::from_i128).with_data_type(wide))
+            Arc::new(values.unary::<_, Decimal256Type>(i256::from_i128).with_data_type(to.clone()))
         } else {
-            cast_with_options(values, &wide, &CastOptions::default())?
-        }))
-    });
-    create_udf("widen", vec![from], to, Volatility::Immutable, convert).call(vec![value])
+            cast_with_options(values, &to, &CastOptions::default())?
+        })
+    })
+    .call(vec![value])
 }
 
 /// Rounds as `PostgreSQL` and `DuckDB` do: a tie goes away from zero for a decimal, and to the even integer for a double.
@@ -94,14 +93,11 @@ fn nearest_integer(value: Expr, data_type: &DataType) -> Expr {
     if !data_type.is_floating() {
         return value;
     }
-    let to_even = Arc::new(|arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
-        let doubles = arrays[0].as_primitive::<Float64Type>();
-        Ok(ColumnarValue::Array(Arc::new(doubles.unary::<_, Float64Type>(f64::round_ties_even))))
-    });
-    let (from, to) = (vec![DataType::Float64], DataType::Float64);
-    let function = create_udf("round_ties_even", from, to, Volatility::Immutable, to_even);
-    function.call(vec![cast(value, DataType::Float64)])
+    conversion("round_ties_even", [DataType::Float64, DataType::Float64], |doubles| {
+        let doubles = doubles.as_primitive::<Float64Type>();
+        Ok(Arc::new(doubles.unary::<_, Float64Type>(f64::round_ties_even)))
+    })
+    .call(vec![cast(value, DataType::Float64)])
 }
 
 /// Rounds the numbers of a mixed value like doubles, so that one stray string in a column does not change its casts.
@@ -113,14 +109,11 @@ pub(super) fn round_mixed(value: Expr) -> Expr {
         let number = text.parse().ok().filter(is_exact);
         number.map_or(text.into(), |it| format!("{:.0}", it.round_ties_even()).into())
     }
-    let round = Arc::new(|arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
-        let texts = arrays[0].as_string_view().iter().map(|text| text.map(round));
-        Ok(ColumnarValue::Array(Arc::new(texts.collect::<StringViewArray>())))
-    });
-    let text = DataType::Utf8View;
-    create_udf(ROUND_MIXED, vec![text.clone()], text, Volatility::Immutable, round)
-        .call(vec![value])
+    conversion(ROUND_MIXED, [DataType::Utf8View, DataType::Utf8View], |texts| {
+        let texts = texts.as_string_view().iter().map(|text| text.map(round));
+        Ok(Arc::new(texts.collect::<StringViewArray>()))
+    })
+    .call(vec![value])
 }
 
 /// Makes a cast of a mixed value fail on a fraction again. The value becomes plain text, because a plan can be analyzed twice.
@@ -137,8 +130,7 @@ pub(super) fn undo_rounding(converted: &mut Expr) {
 pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Expr {
     let (name, target) = (format!("{function}_argument_as_{to}"), to.clone());
     let function = function.to_owned();
-    let convert = Arc::new(move |arguments: &[ColumnarValue]| {
-        let texts = &ColumnarValue::values_to_arrays(arguments)?[0];
+    conversion(&name, [DataType::Utf8View, to.clone()], move |texts| {
         let numbers = cast_with_options(texts, &target, &CastOptions::default())?;
         let mut rows = texts.as_string_view().iter().enumerate();
         if let Some(text) = rows.find_map(|(row, text)| text.filter(|_| numbers.is_null(row))) {
@@ -147,9 +139,8 @@ pub(super) fn mixed_as_number(value: Expr, function: &str, to: &DataType) -> Exp
                  put the number in quotes to get a mixed result, as in {function}(status, '0'), or use TRY_CAST(status AS DOUBLE)"
             );
         }
-        Ok(ColumnarValue::Array(numbers))
-    });
-    create_udf(&name, vec![DataType::Utf8View], to.clone(), Volatility::Immutable, convert)
+        Ok(numbers)
+    })
         .call(vec![value])
 }
 

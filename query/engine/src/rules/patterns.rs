@@ -6,11 +6,11 @@ use datafusion::arrow::array::{AsArray as _, StringArray};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, Like, LogicalPlan, Operator, Volatility, binary_expr, cast,
-    create_udf, lit,
+    BinaryExpr, Expr, Like, LogicalPlan, Operator, binary_expr, cast, lit,
 };
 
 use super::rewrite_expressions;
+use crate::function::conversion;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     rewrite_expressions(node, |mut expr| {
@@ -55,16 +55,13 @@ fn protect_regex(expr: &mut Expr) {
 type Symbol = (char, bool);
 
 fn translated(pattern: Expr, kind: &str, escape: char, translate: fn(&[Symbol]) -> String) -> Expr {
-    let all = Arc::new(move |arguments: &[ColumnarValue]| {
-        let patterns = &ColumnarValue::values_to_arrays(arguments)?[0];
+    let name = format!("{kind}_pattern_{}", u32::from(escape));
+    conversion(&name, [DataType::Utf8, DataType::Utf8], move |patterns| {
         let one = |pattern| Ok(translate(&symbols(pattern, escape)?));
         let all = patterns.as_string::<i32>().iter().map(|it| it.map(one).transpose());
-        Ok(ColumnarValue::Array(Arc::new(all.collect::<Result<StringArray>>()?)))
-    });
-    // Functions with the same name count as equal.
-    let name = format!("{kind}_pattern_{}", u32::from(escape));
-    create_udf(&name, vec![DataType::Utf8], DataType::Utf8, Volatility::Immutable, all)
-        .call(vec![cast(pattern, DataType::Utf8)])
+        Ok(Arc::new(all.collect::<Result<StringArray>>()?))
+    })
+    .call(vec![cast(pattern, DataType::Utf8)])
 }
 
 fn symbols(pattern: &str, escape: char) -> Result<Vec<Symbol>> {

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, Float64Array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
 use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Volatility, cast, create_udf, lit,
+    Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
 use super::{ResultConversion, convert_aggregates, rewrite_expressions};
+use crate::function::scalar_function;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -78,19 +79,19 @@ fn percentile(call: &mut Expr, result: &DataType) -> Option<ResultConversion> {
     call.params.args = vec![cast(value.clone(), DataType::Float64)];
     call.params.order_by.clear();
     call.func = array_agg_udaf();
-    let each = Arc::new(move |arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+    let each = move |arrays: &[ArrayRef]| -> Result<ArrayRef> {
         let rows = arrays[0].as_list::<i32>().iter().zip(arrays[1].as_primitive::<Float64Type>());
         let results = rows.map(|(values, fraction)| {
             let Some((values, fraction)) = values.zip(fraction) else { return Ok(None) };
             let values = values.as_primitive::<Float64Type>().iter().flatten().collect();
             interpolate(values, fraction, is_descending)
         });
-        Ok(ColumnarValue::Array(Arc::new(results.collect::<Result<Float64Array>>()?)))
-    });
+        Ok(Arc::new(results.collect::<Result<Float64Array>>()?))
+    };
     let name = if is_descending { "percentile_descending" } else { "percentile" };
     let types = vec![DataType::new_list(DataType::Float64, true), DataType::Float64];
-    let function = create_udf(name, types, DataType::Float64, Volatility::Immutable, each);
+    let signature = Signature::exact(types, Volatility::Immutable);
+    let function = scalar_function(name, signature, Some(DataType::Float64), each);
     Some(Box::new(move |values| cast(function.call(vec![values, fraction]), result)))
 }
 

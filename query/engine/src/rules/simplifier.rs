@@ -1,17 +1,20 @@
 //! Hides from `DataFusion`'s simplifier the expressions whose results it would change.
 
+use std::sync::Arc;
+
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{Case, InList};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Operator,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TryCast, Volatility, binary_expr, lit,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
+    Volatility, binary_expr, lit,
 };
 
 use super::floats::normalize_zero;
 use super::rewrite_expressions;
+use crate::function::scalar_function;
 
 /// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
 pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -161,28 +164,8 @@ fn hide(expr: &mut Expr) {
     *expr = opaque(std::mem::take(expr));
 }
 
+/// Wraps an expression in a function that returns its argument, and whose result is nullable.
 fn opaque(expr: Expr) -> Expr {
-    ScalarUDF::from(Opaque(Signature::any(1, Volatility::Immutable))).call(vec![expr])
-}
-
-/// A function that returns its argument. Its result is nullable, which is the default for functions.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Opaque(Signature);
-
-impl ScalarUDFImpl for Opaque {
-    fn name(&self) -> &'static str {
-        "opaque"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.0
-    }
-
-    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        Ok(arguments[0].clone())
-    }
-
-    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(call.args.swap_remove(0))
-    }
+    let signature = Signature::any(1, Volatility::Immutable);
+    scalar_function("opaque", signature, None, |it| Ok(Arc::clone(&it[0]))).call(vec![expr])
 }

@@ -5,8 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, Decimal256Array};
-use datafusion::arrow::compute::cast as cast_array;
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Decimal256Array};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, exec_datafusion_err, internal_err, plan_datafusion_err};
 use datafusion::functions::string::expr_fn::rtrim;
@@ -15,11 +14,12 @@ use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, Signature, Volatility,
-    WindowFunctionDefinition, cast, create_udf, lit, when,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, Signature, Volatility,
+    WindowFunctionDefinition, cast, lit, when,
 };
 
 use super::ResultConversion;
+use crate::function::conversion;
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
 use crate::mixed::{KeyConversion, TextClass, parse_summand};
 
@@ -56,8 +56,7 @@ pub(super) fn convert(
     if let Some(filter) = filter {
         *argument = when(filter.clone(), argument.clone()).end()?;
     }
-    let (text, parse) = (vec![DataType::Utf8View], Arc::new(summands));
-    let summand = create_udf("summand", text, SUMMAND, Volatility::Immutable, parse);
+    let summand = conversion("summand", [DataType::Utf8View, SUMMAND], summands);
     *argument = summand.call(vec![argument.clone()]);
     if function == "avg" {
         // A direct cast would round twice.
@@ -70,7 +69,7 @@ pub(super) fn convert(
     }))
 }
 
-fn summands(arguments: &[ColumnarValue]) -> Result<ColumnarValue> {
+fn summands(texts: &ArrayRef) -> Result<ArrayRef> {
     let parse = |text| {
         parse_summand(text).ok_or_else(|| {
             exec_datafusion_err!(
@@ -79,10 +78,9 @@ fn summands(arguments: &[ColumnarValue]) -> Result<ColumnarValue> {
             )
         })
     };
-    let texts = cast_array(&ColumnarValue::values_to_arrays(arguments)?[0], &DataType::Utf8View)?;
     let numbers = texts.as_string_view().iter().map(|text| text.map(parse).transpose());
     let numbers: Decimal256Array = numbers.collect::<Result<_>>()?;
-    Ok(ColumnarValue::Array(Arc::new(numbers.with_data_type(SUMMAND))))
+    Ok(Arc::new(numbers.with_data_type(SUMMAND)))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -16,10 +16,9 @@ use datafusion::catalog::{
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::datasource::MemTable;
 use datafusion::execution::SessionStateBuilder;
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility, col, lit, when,
-};
+use datafusion::logical_expr::{ScalarUDF, Signature, Volatility, col, lit, when};
 use datafusion::prelude::SessionContext;
+use pyralog_engine::scalar_function;
 use pyralog_engine::session::CATALOG;
 use serde_json::{Value, json};
 
@@ -247,9 +246,5 @@ fn text_function(
     name: &str,
     body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    let signature = Signature::variadic_any(Volatility::Stable);
-    let body = move |arguments: &[ColumnarValue]| {
-        body(&ColumnarValue::values_to_arrays(arguments)?).map(ColumnarValue::Array)
-    };
-    SimpleScalarUDF::new_with_signature(name, signature, DataType::Utf8, Arc::new(body)).into()
+    scalar_function(name, Signature::variadic_any(Volatility::Stable), Some(DataType::Utf8), body)
 }
