@@ -33,7 +33,10 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection, Window};
+use datafusion::logical_expr::{
+    Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery,
+    Window,
+};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -122,6 +125,37 @@ fn rewrite_expressions(
         expr => rewrite(expr),
     });
     Ok(rewritten?.data)
+}
+
+/// Returns the operands of a comparison, `BETWEEN` or an `IN` list. Other expressions have none.
+fn compared_operands(expr: &mut Expr) -> Vec<&mut Expr> {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
+            right,
+        }) => vec![left, right],
+        Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
+        Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Converts a value and the column of the subquery that it is compared with.
+fn convert_with_rows(
+    value: &mut Expr,
+    rows: &mut Subquery,
+    convert: impl Fn(Expr) -> Expr,
+) -> Result<()> {
+    let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
+    // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
+    let converted = LogicalPlanBuilder::from(Arc::clone(&rows.subquery))
+        .project([convert(column).alias("__value")])?
+        .alias("__compared")?;
+    *value = convert(std::mem::take(value));
+    rows.subquery = Arc::new(converted.build()?);
+    Ok(())
 }
 
 /// Converts the result of an aggregate function whose argument was converted.

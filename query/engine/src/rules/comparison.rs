@@ -10,15 +10,14 @@ use datafusion::logical_expr::expr::{
     AggregateFunction, Between, Case, InList, ScalarFunction, Sort,
 };
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
-    Operator, Subquery, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr,
-    cast, lit, not,
+    BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, Subquery, TryCast,
+    WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not,
 };
 
 use super::classes::{Scope, output_classes};
 use super::{
-    LOSSLESS, ResultConversion, call_parts, convert_aggregates, lists, overflow,
-    rewrite_expressions, sum,
+    LOSSLESS, ResultConversion, call_parts, compared_operands, convert_aggregates,
+    convert_with_rows, lists, overflow, rewrite_expressions, sum,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 
@@ -205,17 +204,7 @@ impl Scope<'_> {
     ///
     /// Other doubles keep that cast, because they may come from a literal with a fraction, which users expect to be exact.
     fn compare_as_doubles(&self, expr: &mut Expr) {
-        use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
-        let operands: Vec<&mut Expr> = match expr {
-            Expr::BinaryExpr(BinaryExpr {
-                left,
-                op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
-                right,
-            }) => vec![left, right],
-            Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
-            Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
-            _ => return,
-        };
+        let operands = compared_operands(expr);
         let is_double_column = |it: &Expr| {
             let is_field = matches!(it, Expr::ScalarFunction(it) if it.name() == "get_field");
             (is_field || matches!(it, Expr::Column(_) | Expr::OuterReferenceColumn(..)))
@@ -379,13 +368,7 @@ impl Scope<'_> {
         let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
         let operand = Scope::new(vec![&rows.subquery]).operand(&column);
         let convert = Self::conversion(self.operand(value), operand, is_equality)?;
-        // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
-        let converted = LogicalPlanBuilder::from(Arc::clone(&rows.subquery))
-            .project([convert(column).alias("__value")])?
-            .alias("__compared")?;
-        *value = convert(value.clone());
-        rows.subquery = Arc::new(converted.build()?);
-        Ok(())
+        convert_with_rows(value, rows, convert)
     }
 
     /// Splits an `IN` list into one list for each kind of operand, because each kind needs its own conversion.

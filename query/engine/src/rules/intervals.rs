@@ -11,17 +11,15 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::{Column, JoinConstraint, Result, not_impl_err};
 use datafusion::functions_aggregate::expr_fn::min;
-use datafusion::logical_expr::Operator::{
-    Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq,
-};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder,
-    Projection, when,
+    Aggregate, Distinct, Expr, ExprSchemable as _, LogicalPlan, Projection, when,
 };
 
-use super::{call_parts, convert_aggregates, rewrite_expressions};
+use super::{
+    call_parts, compared_operands, convert_aggregates, convert_with_rows, rewrite_expressions,
+};
 use crate::function::conversion;
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -81,11 +79,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             | Expr::SetComparison(SetComparison { expr: value, subquery, .. })
                 if needs_key(value) =>
             {
-                let column = Expr::Column(subquery.subquery.schema().qualified_field(0).into());
-                let keys = LogicalPlanBuilder::from(Arc::clone(&subquery.subquery))
-                    .project([key(column).alias("__value")])?;
-                subquery.subquery = Arc::new(keys.alias("__compared")?.build()?);
-                use_keys(vec![value]);
+                convert_with_rows(value, subquery, key)?;
             }
             Expr::ScalarFunction(call) if call.args.first().is_some_and(needs_key) => {
                 match (call.name(), &call.args[..]) {
@@ -159,13 +153,6 @@ fn rewrite_groups(
 /// Returns the operands that an expression compares or orders.
 fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
-        Expr::BinaryExpr(BinaryExpr {
-            left,
-            op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
-            right,
-        }) => vec![left, right],
-        Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
-        Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
         Expr::Case(it) => {
             let conditions = it.when_then_expr.iter_mut().map(|it| &mut it.0);
             conditions.chain(&mut it.expr).map(Box::as_mut).collect()
@@ -179,7 +166,7 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
             let sorts = it.params.order_by.iter_mut().map(|it| &mut it.expr);
             sorts.chain(&mut it.params.partition_by).collect()
         }
-        _ => Vec::new(),
+        other => compared_operands(other),
     }
 }
 
