@@ -50,6 +50,15 @@ pub const LARGE_COMMIT_TIME_MAX: Duration = Duration::from_mins(15);
 /// The time without progress after which another writer aborts a large commit. It exceeds a failover of the log.
 pub const STALLED_COMMIT_TIME: Duration = Duration::from_secs(15);
 
+/// Consecutive rejected appends after which a process claims the next one. A claim costs an append itself.
+pub const LOSSES_MAX: u32 = 2;
+
+/// Attempts to append a claim. Each follows a rejection at once, so the first usually succeeds.
+pub const CLAIM_ATTEMPTS: u32 = 4;
+
+/// The time for which other processes respect a claim. It covers catching up and sending [`APPEND_BYTES_MAX`].
+pub const CLAIM_TIME: Duration = Duration::from_secs(1);
+
 /// The time for which a commit with an unknown outcome is resolved, before it is reported as uncertain.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -205,9 +214,20 @@ pub const COUNTEREXAMPLES_MAX: usize = 1000;
 /// Steps of a migration. Each can rewrite a table.
 pub const MIGRATION_STEPS_MAX: usize = 100;
 
+/// Bytes of each commit in which a change of definitions stages its rows. Other writers wait for it for some milliseconds.
+pub const STAGING_BYTES: u64 = 1 << 20;
+
+/// Changed rows in a round of catching up, up to which the cutover follows. It blocks writers for about as many.
+pub const CUTOVER_CHANGES_MAX: u64 = 1000;
+
+/// Rounds of catching up, after which the cutover follows even if the writers are faster.
+pub const CATCH_UP_ROUNDS_MAX: usize = 8;
+
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
+const _: () =
+    assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX < BUFFERED_BYTES_MAX);
 const _: () = assert!(((ROW_BYTES_MAX + KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

@@ -3,6 +3,9 @@
 //! All waiting transactions share one conditional append. If another process has appended first, the task catches up and
 //! validates them again.
 //!
+//! A busy process appends again before another has caught up. A process that loses repeatedly therefore appends a *claim*, which
+//! needs no validation. While the log ends with a claim, the other processes wait. Correctness does not depend on that.
+//!
 //! A transaction that exceeds one append is written as a transaction of the log. While that is open, readers see the log
 //! end before it, so every conditional append fails. All processes use the same transactional id, so at most one such
 //! transaction is open, and a blocked writer can abort one that has stalled.
@@ -16,6 +19,7 @@ use pyralog_client::{
     ClientError, Codec, ConditionalConfig, ConditionalOutcome, ConditionalWriter, ErrorCode,
     Offset, PartitionId, Record, TransactionConfig, TransactionalProducer,
 };
+use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::failure::Failure;
 use pyralog_state::replay;
 use pyralog_wire::message::{FetchFrom, ReadLevel};
@@ -25,12 +29,13 @@ use tokio::time::{Instant, sleep};
 use super::database::Follower;
 use super::ingest::StagedChanges;
 use super::run;
-use super::store::{COMMIT_KEY, CommitRecord, Snapshot, Store};
+use super::store::{CLAIM_KEY, COMMIT_KEY, CommitRecord, Snapshot, Store};
 use super::transaction::Transaction;
 use crate::cell::{self, Bytes, StorageId};
-use crate::error::{Result, conflict, fail, storage};
+use crate::error::{Result, conflict, fail, not_committed, storage};
 use crate::limits::{
-    APPEND_BYTES_MAX, LARGE_COMMIT_TIME_MAX, RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
+    APPEND_BYTES_MAX, CLAIM_ATTEMPTS, CLAIM_TIME, LARGE_COMMIT_TIME_MAX, LOSSES_MAX,
+    RESOLVE_TIME_MAX, STALLED_COMMIT_TIME,
 };
 
 /// The key of the record that opens a large transaction. Readers ignore it.
@@ -39,11 +44,16 @@ const OPEN_KEY: &[u8] = b"\xF7open";
 /// The interval at which the task checks on a large transaction.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
+/// Builds a transaction on the latest snapshot, while other writers are blocked. It must not wait for a commit.
+pub(crate) type Exclusive = Box<dyn FnOnce(Arc<Snapshot>) -> Result<Transaction> + Send + Sync>;
+
 /// A transaction that waits for its commit. It is listed in [`Follower::committing`] until it is dropped.
 pub(super) struct CommitRequest {
     follower: Arc<Follower>,
     number: u64,
     transaction: Arc<Transaction>,
+    /// The source of the changes, if `transaction` has none.
+    exclusive: Option<Exclusive>,
     reply: Option<oneshot::Sender<Result<()>>>,
 }
 
@@ -52,6 +62,10 @@ pub(super) struct Committer {
     writer: ConditionalWriter,
     /// The end of the log at the last rejected append, and the time at which it was first reported.
     blocked: Option<(u64, Instant)>,
+    /// The consecutive appends that other processes have forestalled.
+    losses: u32,
+    /// The offset after this process's last claim.
+    claim_end: u64,
 }
 
 /// A large transaction whose records are in the log.
@@ -66,19 +80,25 @@ impl SentTransaction {
     /// Waits until the committed records are visible, and applies their staged copy to the store.
     async fn adopt(self, follower: &Follower, store: &mut Store, deadline: Instant) -> Result<()> {
         let Some(staged) = self.staged else { return Ok(()) };
-        let (mut from, mut start) = (Offset::new(self.base.offset), None);
-        while Instant::now() < deadline {
-            let range = (FetchFrom::Offset(from), Some(from));
-            let read = replay(&follower.transport, range, ReadLevel::Linearizable, |_, record| {
-                start = start.or((record.key == Some(OPEN_KEY)).then(|| record.offset.get() + 1));
-            });
-            from = read.await?;
-            if let Some(start) = start {
-                return store.adopt(staged, &self.base, start..start + self.records).await;
+        let find = async |wanted: &[u8], mut from: Offset| {
+            let mut found = None;
+            while found.is_none() && Instant::now() < deadline {
+                let (range, before) = ((FetchFrom::Offset(from), Some(from)), from);
+                let read =
+                    replay(&follower.transport, range, ReadLevel::Linearizable, |_, record| {
+                        found = found.or((record.key == Some(wanted)).then(|| record.offset.get()));
+                    });
+                from = read.await?;
+                if from == before {
+                    sleep(POLL_PAUSE / 10).await;
+                }
             }
-            sleep(POLL_PAUSE / 10).await;
-        }
-        Ok(())
+            found.ok_or_else(|| storage("a commit has not become visible"))
+        };
+        let open = find(OPEN_KEY, Offset::new(self.base.offset)).await?;
+        // Claims of other processes can be among the records.
+        let end = find(COMMIT_KEY, Offset::new(open + 1 + self.records)).await?;
+        store.adopt(staged, &self.base, self.records, end).await
     }
 }
 
@@ -86,6 +106,7 @@ impl CommitRequest {
     pub(super) fn new(
         follower: &Arc<Follower>,
         transaction: Transaction,
+        exclusive: Option<Exclusive>,
         reply: oneshot::Sender<Result<()>>,
     ) -> Self {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
@@ -94,7 +115,7 @@ impl CommitRequest {
         follower
             .committing
             .send_if_modified(|all| all.insert(number, Arc::clone(&transaction)).is_some());
-        Self { follower: Arc::clone(follower), number, transaction, reply: Some(reply) }
+        Self { follower: Arc::clone(follower), number, transaction, exclusive, reply: Some(reply) }
     }
 
     fn finish(&mut self, outcome: Result<()>) {
@@ -115,7 +136,7 @@ impl Committer {
             ..ConditionalConfig::default()
         };
         let writer = follower.client.conditional_writer(&follower.log, config).await?;
-        Ok(Self { follower, writer, blocked: None })
+        Ok(Self { follower, writer, blocked: None, losses: 0, claim_end: 0 })
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CommitRequest>) {
@@ -129,12 +150,12 @@ impl Committer {
             let mut bytes = 0;
             let fitting = waiting.iter().take_while(|request| {
                 bytes += request.transaction.writes.bytes();
-                bytes <= APPEND_BYTES_MAX
+                bytes <= APPEND_BYTES_MAX && request.exclusive.is_none()
             });
             let count = fitting.count();
             let mut group: Vec<_> = waiting.drain(..count.max(1)).collect();
             let outcome = match count {
-                0 => Box::pin(self.commit_large(&group[0].transaction)).await,
+                0 => Box::pin(self.commit_large(&mut group[0])).await,
                 _ => self.commit_group(&mut group).await,
             };
             for request in &mut group {
@@ -146,12 +167,14 @@ impl Committer {
     /// Commits the valid transactions of a group, and rejects and removes the others.
     async fn commit_group(&mut self, group: &mut Vec<CommitRequest>) -> Result<()> {
         loop {
-            let (latest, mut changes) = (self.follower.latest(), Vec::new());
+            let (latest, mut changes) = (self.wait_for_turn().await?, Vec::new());
             group.retain_mut(|request| {
                 let added = add_if_valid(&request.transaction, &latest, &mut changes);
                 added.map_err(|failure| request.finish(Err(failure))).is_ok()
             });
-            if group.is_empty() || self.append(&latest, changes).await? {
+            // An empty commit ends a claim.
+            if group.is_empty() && !self.has_claim(&latest) || self.append(&latest, changes).await?
+            {
                 return Ok(());
             }
         }
@@ -170,12 +193,47 @@ impl Committer {
         let ConditionalOutcome::Rejected { end } = appended.await.map_err(commit_failure)? else {
             // The commit stands even if this fails. The next snapshot then reads it from the log.
             self.follower.apply_own(latest.offset, &changes).await.ok();
+            self.losses = 0;
             return Ok(true);
         };
+        self.losses += 1;
+        if self.losses >= LOSSES_MAX {
+            self.losses = 0;
+            self.claim(end).await.map_err(|error| not_committed(commit_failure(error)))?;
+        }
         if self.follower.snapshot().await?.offset == latest.offset {
+            self.losses = 0;
             self.wait_for_large(end.get()).await?;
         }
         Ok(false)
+    }
+
+    /// Tries to append a claim to the log, which has reached `end`.
+    async fn claim(&mut self, mut end: Offset) -> std::result::Result<(), ClientError> {
+        for _ in 0..CLAIM_ATTEMPTS {
+            match self.writer.append(end, [Record::keyed(CLAIM_KEY, &[])]).await? {
+                ConditionalOutcome::Rejected { end: later } => end = later,
+                ConditionalOutcome::Appended(offsets) => {
+                    self.claim_end = offsets.end.get();
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_claim(&self, latest: &Snapshot) -> bool {
+        latest.is_claimed && latest.offset == self.claim_end
+    }
+
+    /// Returns the newest known snapshot, once no other process has a recent claim.
+    async fn wait_for_turn(&self) -> Result<Arc<Snapshot>> {
+        let (mut latest, deadline) = (self.follower.latest(), Instant::now() + CLAIM_TIME);
+        while latest.is_claimed && !self.has_claim(&latest) && Instant::now() < deadline {
+            sleep(POLL_PAUSE / 20).await;
+            latest = self.follower.snapshot().await?;
+        }
+        Ok(latest)
     }
 
     /// Waits briefly for another process's large transaction, which has reached `end`, and aborts it if it has stalled.
@@ -192,17 +250,17 @@ impl Committer {
         Ok(())
     }
 
-    async fn commit_large(&mut self, transaction: &Transaction) -> Result<()> {
+    async fn commit_large(&mut self, request: &mut CommitRequest) -> Result<()> {
         // An append succeeds only once no other large transaction is open. Starting a producer earlier would abort that one.
         loop {
-            let latest = self.follower.snapshot().await?;
-            transaction.validate(&latest)?;
+            let latest = self.wait_for_turn().await?;
+            request.transaction.validate(&latest)?;
             if self.append(&latest, Vec::new()).await.map_err(not_committed)? {
                 break;
             }
         }
         let mut producer = self.producer().await?;
-        let sent = match self.send_large(&mut producer, transaction).await {
+        let sent = match self.send_large(&mut producer, request).await {
             Ok(sent) => sent,
             Err(failure) => {
                 producer.abort().await.ok(); // Otherwise the next blocked writer aborts it.
@@ -242,13 +300,17 @@ impl Committer {
     async fn send_large(
         &self,
         producer: &mut TransactionalProducer,
-        transaction: &Transaction,
+        request: &mut CommitRequest,
     ) -> Result<SentTransaction> {
         let log = &self.follower.log;
         producer.begin().await.map_err(aborted)?;
         producer.send(log, Record::keyed(OPEN_KEY, &[])).await.map_err(aborted)?;
         producer.flush().await.map_err(aborted)?;
         let latest = self.follower.snapshot().await?;
+        let transaction = match request.exclusive.take() {
+            Some(build) => Arc::new(run_blocking(|| build(Arc::clone(&latest)))?),
+            None => Arc::clone(&request.transaction),
+        };
         transaction.validate(&latest)?;
         let (staged, now, mut records) =
             (StagedChanges::start(&latest), self.follower.client.now(), 0);
@@ -335,11 +397,6 @@ fn aborted(error: ClientError) -> Failure {
         Some(ErrorCode::SessionFenced | ErrorCode::TransactionAborted) => conflict(),
         _ => error.into(),
     }
-}
-
-/// Reports an uncertain append that has no changes as an ordinary failure.
-fn not_committed(failure: Failure) -> Failure {
-    if failure.sqlstate() == Some("08007") { failure.with_sqlstate("08006") } else { failure }
 }
 
 fn uncertain(cause: impl std::fmt::Display) -> Failure {
