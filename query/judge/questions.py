@@ -96,7 +96,8 @@ class Questions:
         reference = f"{CODE_NUMBER} {compare} {number}"
         if compare in ("=", "<>"):
             reference = f"CASE WHEN code IS NOT NULL THEN coalesce({reference}, {compare == '<>'}) END"
-        time = f"2026-03-0{self.random.randint(1, 2)}{self.random.choice([' 10:00:00', 'T03:30:00+02:00', ''])}"
+        clock = self.random.choice([" 10:00:00", " 9:30", "T03:30:00+02:00", ""])
+        time = f"2026-03-0{self.random.randint(1, 2)}{clock}"
         return self.random.choice(
             [
                 either(f"(code {compare} {number})", f"({reference})"),
@@ -124,6 +125,22 @@ class Questions:
             f"SELECT id, {self.number()} AS n FROM {TABLE}{self.where()} "
             f"ORDER BY n {order}NULLS LAST, id LIMIT {limit} OFFSET {skip}"
         )
+
+    def hidden_column(self) -> str:
+        """Sort by an expression in which an alias may have the name of an input column."""
+        name = self.random.choice([*NUMBERS[1:], "n"])
+        key = f"{name} {self.random.choice('+-*')} {self.number(1)}"
+        return (
+            f"SELECT id, {self.number(1)} AS {name} FROM {TABLE}{self.where()} "
+            f"ORDER BY {key} NULLS LAST, id LIMIT {self.random.randint(1, 50)}"
+        )
+
+    def arithmetic(self) -> str:
+        """Divide decimals, and add a time to a date."""
+        divisor, hours = self.random.choice([3, 7, 11]), self.random.randint(-50, 50)
+        quotient = f"CAST(CAST(small AS DECIMAL(20, 2)) / {divisor} AS DECIMAL(30, 8))"
+        time = f"DATE '2026-03-02' + INTERVAL '{hours} hours'"
+        return f"SELECT id, CAST({quotient} AS TEXT) AS q, {time} > seen AS t FROM {TABLE}{self.where()}"
 
     def groups(self) -> str:
         """Group by one or two keys."""
@@ -247,6 +264,6 @@ class Questions:
         kinds: list[Callable[[], str]] = [
             self.rows, self.first_rows, self.groups, self.groups, self.join, self.window, self.sets, self.nested,
             self.messy, self.messy, self.mixed_order, self.mixed_order, self.mixed_numbers,
-            lambda: subquery(self.random), lambda: subquery(self.random),
+            self.hidden_column, self.arithmetic, lambda: subquery(self.random), lambda: subquery(self.random),
         ]  # fmt: skip
         return self.random.choice(kinds)()

@@ -40,7 +40,7 @@ def queries() -> Iterator[str]:
 
 
 def are_equal(ours: object, theirs: object) -> bool:
-    """Compare two values. DataFusion's decimal quotients have six digits after the point."""
+    """Compare two values. Pyralog's averages of these decimals have six digits after the point."""
     if isinstance(theirs, float | Decimal) and isinstance(ours, int | float):
         return math.isclose(ours, theirs, rel_tol=1e-9, abs_tol=1e-6)
     return str(ours) == str(theirs)

@@ -52,6 +52,7 @@ pub mod statement;
 mod stores;
 mod syntax;
 mod table;
+mod time_text;
 mod to_char;
 mod usage;
 mod views;

@@ -84,6 +84,9 @@ pub const SUMMAND_PRECISION: u8 = 66;
 /// The number of those digits that follow the decimal point. They hold all 17 digits of a double of at least 10^-20.
 pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
 
+/// The least number of decimal places in a quotient of decimals. `PostgreSQL` gives a quotient below 1 as many.
+pub const QUOTIENT_FRACTION_DIGITS: u8 = 20;
+
 /// The maximum number of column names in one statement that are resolved case-insensitively.
 pub const NAMES_MAX: usize = 256;
 

@@ -30,6 +30,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
+use crate::time_text::{starts_with_date, to_rfc_3339};
 
 /// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
 const EXPONENT_BIAS: i64 = 1 << 34;
@@ -219,19 +220,45 @@ impl KeyConversion {
 
 /// Parses a number as a decimal with [`SUMMAND_FRACTION_DIGITS`]. Returns `None` unless the result is exact.
 pub(crate) fn parse_summand(text: &str) -> Option<i256> {
+    let (sign, digits, magnitude) = significant_digits(text)?;
+    let len = u8::try_from(magnitude + i64::from(SUMMAND_FRACTION_DIGITS)).ok();
+    let len = usize::from(len.filter(|len| *len <= SUMMAND_PRECISION)?);
+    (digits.len() <= len).then(|| i256::from_string(&format!("{sign}0{digits:0<len$}")))?
+}
+
+/// Returns the position of a number's last significant digit after the point, or `None` if `text` is not a number.
+pub(crate) fn fraction_digits(text: &str) -> Option<i64> {
+    let (_, digits, magnitude) = significant_digits(text.trim())?;
+    Some((i64::try_from(digits.len()).ok()? - magnitude).max(0))
+}
+
+/// Rewrites a number without an exponent. Returns `None` for other text, and for a number that is too large for any decimal.
+pub(crate) fn without_exponent(text: &str) -> Option<String> {
+    let (sign, digits, magnitude) = significant_digits(text.trim())?;
+    let zeros = usize::from(u8::try_from(magnitude.abs()).ok()?);
+    if magnitude <= 0 {
+        return Some(format!("{sign}0.{:0<zeros$}{digits}0", ""));
+    }
+    let digits = format!("{digits:0<zeros$}0");
+    Some(format!("{sign}{}.{}", &digits[..zeros], &digits[zeros..]))
+}
+
+/// Returns the sign of a number, its digits without zeros at either end, and the position of the point among them.
+fn significant_digits(text: &str) -> Option<(&str, String, i64)> {
+    let (sign, unsigned) = text.split_at(usize::from(text.starts_with('-')));
     let mut key = String::new();
     write_number(text, &mut key)?;
+    if key.starts_with('1') {
+        key.clear();
+        write_number(unsigned, &mut key)?;
+    }
     let (exponent, digits) = match key.split_at(1) {
-        ("2", _) => return Some(i256::ZERO),
-        ("1", _) => return parse_summand(&text[1..])?.checked_neg(),
+        ("2", _) => return Some(("", String::new(), 0)),
         ("3", rest) => rest.split_at(9),
         _ => return None,
     };
     let magnitude = i64::from_str_radix(exponent, 16).ok()? - EXPONENT_BIAS;
-    let len = u8::try_from(magnitude + i64::from(SUMMAND_FRACTION_DIGITS)).ok();
-    let len = usize::from(len.filter(|len| *len <= SUMMAND_PRECISION)?);
-    let digits = digits.strip_suffix('!').filter(|digits| digits.len() <= len)?;
-    i256::from_string(&format!("{digits:0<len$}"))
+    Some((sign, digits.strip_suffix('!')?.to_owned(), magnitude))
 }
 
 /// Writes the key of a decimal number. Writes nothing if `text` is not a number.
@@ -272,18 +299,20 @@ fn write_number(text: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-fn starts_with_date(text: &[u8]) -> bool {
-    matches!(text, [_, _, _, _, b'-', _, _, b'-', _, _, ..])
-}
-
-/// Returns whether a string is a date or a timestamp in the form of RFC 3339. The offset is optional.
+/// Returns whether a string is a date or a timestamp in the form of ISO 8601. The seconds and the offset are optional.
 pub(crate) fn is_timestamp(text: &[u8]) -> bool {
+    let is_valid = |text: &str| string_to_datetime(&Utc, text).is_ok();
     starts_with_date(text)
-        && std::str::from_utf8(text).is_ok_and(|text| string_to_datetime(&Utc, text).is_ok())
+        && std::str::from_utf8(text)
+            .is_ok_and(|text| is_valid(text) || to_rfc_3339(text).is_some_and(|it| is_valid(&it)))
 }
 
 /// Parses a timestamp, which is in `zone` unless it has an offset.
 pub(crate) fn parse_timestamp(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
+    parse_rfc_3339(text, zone).or_else(|| parse_rfc_3339(&to_rfc_3339(text)?, zone))
+}
+
+fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     if !starts_with_date(text.as_bytes()) {
         return None;
     }

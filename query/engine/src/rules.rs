@@ -1,6 +1,9 @@
 //! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
 
+mod arithmetic;
 mod asof;
+mod calls;
+mod casts;
 mod classes;
 mod clauses;
 mod comparison;
@@ -9,6 +12,7 @@ mod floats;
 mod instants;
 mod intervals;
 mod lists;
+mod order;
 mod overflow;
 mod parameters;
 mod patterns;
@@ -44,9 +48,11 @@ use datafusion::sql::parser::Statement;
 
 use crate::statement::{try_visit, visit};
 
+pub(crate) use arithmetic::{ExactArithmetic, MarkDecimalCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
+pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
 pub use rows::ExpandRowComparisons;
@@ -61,6 +67,7 @@ pub(crate) use text::AggregateAsText;
 pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
     try_visit(statement, &mut using::MergeUsingColumns)?;
+    visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
     visit(statement, &mut sets::SeparateImplicitCasts);
     Ok(())
@@ -82,6 +89,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("order_by_interval", intervals::order_windows)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("compare_intervals", intervals::rewrite)),
+        Arc::new(Rule("normalize_text", casts::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),

@@ -2,6 +2,7 @@
 
 mod embedding;
 mod missing;
+mod planning;
 mod resolve;
 mod rights;
 mod schemas;
@@ -12,9 +13,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
-use datafusion::common::{
-    Column, DataFusionError, Result, ScalarValue, SchemaError, TableReference,
-};
+use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
 use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
@@ -40,12 +39,12 @@ pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
 use crate::joins::{physical_rules, with_join_estimates};
 use crate::json::functions::{self as json_functions, JsonPlanner};
-use crate::limits::{NAMES_MAX, RUNS_MAX};
+use crate::limits::RUNS_MAX;
 use crate::rules;
 use crate::scan::records_read;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
-use crate::statement::{analyzed, exclude_value_column, quote_subscript, rename, visit};
+use crate::statement::{analyzed, exclude_value_column};
 use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
@@ -156,6 +155,7 @@ impl Session {
         let options = config.options_mut();
         options.sql_parser.enable_ident_normalization = false;
         options.sql_parser.collect_spans = true;
+        options.execution.time_zone = Some("UTC".to_owned());
         options.explain.physical_plan_only = true;
         // The check also compares field metadata, which logical and physical expressions propagate differently.
         options.execution.skip_physical_aggregate_schema_check = true;
@@ -496,58 +496,6 @@ impl Session {
             }
         }
         Ok(())
-    }
-
-    /// Plans a statement. An unquoted column name without an exact match is resolved case-insensitively.
-    pub(crate) async fn plan(
-        &self,
-        mut statement: Statement,
-        rewrite: Option<&StatementRewrite>,
-    ) -> Result<LogicalPlan> {
-        let state = self.context.state();
-        rules::before_planning(&mut statement)?;
-        if let Some(StatementRewrite(Some(rewrite))) = rewrite {
-            rewrite(self, &mut statement);
-        }
-        visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
-        for _ in 0..NAMES_MAX {
-            let error = match state.statement_to_plan(statement.clone()).await {
-                Ok(plan) => return rules::correct_set_operations(plan),
-                Err(error) => error,
-            };
-            let DataFusionError::SchemaError(missing, _) = error.find_root() else {
-                return Err(error);
-            };
-            let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
-                return Err(error);
-            };
-            // The qualifier may itself be a column, with the name as one of its nested fields.
-            let written =
-                [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
-            let found = written.into_iter().flatten().find_map(|written| {
-                let names = valid_fields.iter().map(Column::name);
-                let mut alike: Vec<&str> =
-                    names.filter(|name| name.eq_ignore_ascii_case(written)).collect();
-                alike.sort_unstable();
-                alike.dedup();
-                let [name] = alike[..] else { return None };
-                (name != written).then_some((written, name))
-            });
-            let Some((written, name)) = found else {
-                let before = statement.clone();
-                quote_subscript(&mut statement, &field.name);
-                if statement == before {
-                    return Err(error);
-                }
-                continue;
-            };
-            let before = statement.to_string();
-            rename(&mut statement, written, name);
-            if statement.to_string() == before {
-                return Err(error); // The name was quoted, so it is case-sensitive.
-            }
-        }
-        rules::correct_set_operations(state.statement_to_plan(statement).await?)
     }
 
     pub(crate) fn settings(&self) -> &Settings {

@@ -20,6 +20,7 @@ use super::{
     convert_with_rows, lists, overflow, rewrite_expressions, sum,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
+use crate::time_text::to_rfc_3339;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
@@ -422,7 +423,8 @@ impl Scope<'_> {
 
     fn operand(&self, expr: &Expr) -> Operand {
         if let Expr::Literal(value, _) = expr
-            && value.try_as_str().flatten().is_some_and(|text| is_timestamp(text.as_bytes()))
+            && let Some(text) = value.try_as_str().flatten()
+            && is_timestamp(to_rfc_3339(text).as_deref().unwrap_or(text).as_bytes())
         {
             return Operand::Timestamp;
         }

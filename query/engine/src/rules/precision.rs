@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
-use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use datafusion::arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DataType, Float64Type, IntervalMonthDayNanoType, IntervalUnit,
+    TimeUnit,
+};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::logical_expr::utils::merge_schema;
@@ -11,20 +14,28 @@ use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
-use super::{ResultConversion, convert_aggregates, rewrite_expressions};
-use crate::function::scalar_function;
+use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
+use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        Ok(duration_part(&expr, &schema).unwrap_or(expr))
+        Ok(duration_part(&expr, &schema).or_else(|| interval_epoch(&expr, &schema)).unwrap_or(expr))
     })?;
-    convert_aggregates(node, |call, result| Ok(percentile(call, result)))
+    convert_aggregates(node, |call, result| {
+        Ok(percentile(call, result).or_else(|| average(call, result, &schema)))
+    })
 }
 
-/// Rejects a default of `lag` or `lead` that would lose its fraction.
+/// Rejects a default of `lag` or `lead` that would lose its fraction, and a null offset, which would count as 1.
 fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
+    if let Expr::WindowFunction(call) = expr
+        && let (name @ ("lag" | "lead"), [_, offset, ..]) = (call.fun.name(), &call.params.args[..])
+        && offset.as_literal().is_some_and(ScalarValue::is_null)
+    {
+        return plan_err!("the offset of {name} cannot be null");
+    }
     if let Expr::WindowFunction(call) = expr
         && let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &call.params.args[..])
         && let Some(ScalarValue::Float64(Some(default))) = default.as_literal()
@@ -36,6 +47,42 @@ fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Replaces `extract(epoch …)` from an interval, which would count a year as 360 days instead of 365.25.
+fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
+    if value.get_type(schema).ok()? != INTERVAL
+        || !part.as_literal()?.try_as_str()??.eq_ignore_ascii_case("epoch")
+    {
+        return None;
+    }
+    #[expect(clippy::cast_precision_loss, reason = "the result is a double")]
+    let epoch = conversion("interval_epoch", [INTERVAL, DataType::Float64], |intervals| {
+        let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
+        Ok(Arc::new(intervals.unary::<_, Float64Type>(|it| {
+            let days = f64::from(it.months / 12) * 365.25 + f64::from(it.months % 12 * 30);
+            (days + f64::from(it.days)) * 86_400.0 + it.nanoseconds as f64 / 1e9
+        })))
+    });
+    Some(epoch.call(vec![value.clone()]))
+}
+
+/// Rounds the average of decimals, which would be truncated, by computing one more place.
+fn average(call: &mut Expr, result: &DataType, schema: &DFSchema) -> Option<ResultConversion> {
+    let ("avg", [value], _) = call_parts(call)? else { return None };
+    let DataType::Decimal128(precision, scale) = value.get_type(schema).ok()? else { return None };
+    // The average has four more digits than its argument.
+    let wider = if precision + 5 <= DECIMAL128_MAX_PRECISION {
+        DataType::Decimal128
+    } else {
+        DataType::Decimal256
+    };
+    *value = cast(value.clone(), wider(precision + 1, scale + 1));
+    let result = result.clone();
+    Some(Box::new(move |average| cast(average, result)))
 }
 
 /// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down.

@@ -1,4 +1,4 @@
-//! Corrects `EXCEPT ALL`, `INTERSECT ALL` and the `UNION` of a recursive query.
+//! Corrects `EXCEPT ALL`, `INTERSECT ALL`, `NATURAL JOIN` and the `UNION` of a recursive query.
 //!
 //! These operations are recognized in the output of the SQL planner, not by an analyzer rule. The analyzer also runs on
 //! optimized plans, in which the same nodes can have another meaning.
@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, JoinType, NullEquality, Result, plan_err};
+use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality, Result, plan_err};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
     Distinct, Expr, ExprFunctionExt as _, Join, LogicalPlan, LogicalPlanBuilder, Projection,
@@ -19,6 +19,7 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::classes::is_work_table;
 use super::overflow::lossless_with_hint;
+use crate::schema::SYSTEM;
 
 /// The value on both sides of an extra equality that marks a join for [`number_duplicates`].
 const DUPLICATE_NUMBER: &str = "__duplicate_number";
@@ -70,6 +71,11 @@ pub(crate) fn correct_set_operations(plan: LogicalPlan) -> Result<LogicalPlan> {
                 join.on.push((lit(DUPLICATE_NUMBER), lit(DUPLICATE_NUMBER)));
                 Ok(Transformed::yes(LogicalPlan::Join(join)))
             }
+            // A natural join of logs would compare the records' offsets and times, and their keys, which are often null.
+            LogicalPlan::Join(mut join) if is_natural_join_of_logs(&join) => {
+                join.on.retain(|(left, _)| !is_built_in(left));
+                Ok(Transformed::yes(LogicalPlan::Join(join)))
+            }
             LogicalPlan::RecursiveQuery(query) => check_casts(query).map(Transformed::yes),
             node => Ok(Transformed::no(node)),
         }
@@ -88,6 +94,16 @@ fn reject_work_table(subquery: &LogicalPlan) -> Result<TreeNodeRecursion> {
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
     Ok(TreeNodeRecursion::Continue)
+}
+
+fn is_built_in(key: &Expr) -> bool {
+    key.try_as_col().is_some_and(|it| SYSTEM.contains(&it.name.as_str()))
+}
+
+/// Returns whether a join shares all built-in columns. `SELECT *` may have omitted `value`.
+fn is_natural_join_of_logs(join: &Join) -> bool {
+    join.join_constraint == JoinConstraint::Using
+        && join.on.iter().filter(|it| is_built_in(&it.0)).count() + 1 >= SYSTEM.len()
 }
 
 /// Returns whether a join is an `EXCEPT ALL` or `INTERSECT ALL` whose left input can have duplicates.

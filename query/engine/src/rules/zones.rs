@@ -3,8 +3,9 @@
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::Result;
 use datafusion::functions::datetime::to_local_time;
+use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit};
 
 use super::rewrite_expressions;
 
@@ -23,6 +24,16 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         {
             let instant = cast(seconds.clone(), DataType::Timestamp(TimeUnit::Second, zone));
             return Ok(cast(instant, expr.get_type(&schema)?));
+        }
+        // A double does not hold the nanoseconds of a recent time.
+        if let Expr::ScalarFunction(call) = &expr
+            && let ("to_timestamp", [seconds]) = (call.name(), &call.args[..])
+            && matches!(seconds.get_type(&schema), Ok(DataType::Float64))
+            && let Ok(DataType::Timestamp(unit, zone)) = expr.get_type(&schema)
+        {
+            let ticks = cast(round(vec![seconds.clone() * lit(1e6)]), DataType::Int64);
+            let instant = cast(ticks, DataType::Timestamp(TimeUnit::Microsecond, zone.clone()));
+            return Ok(cast(instant, DataType::Timestamp(unit, zone)));
         }
         if let Expr::Cast(Cast { expr: value, field })
         | Expr::TryCast(TryCast { expr: value, field }) = &mut expr

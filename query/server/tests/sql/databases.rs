@@ -63,13 +63,15 @@ impl Shop {
 #[test]
 fn queries_that_the_engine_would_misread_are_rejected() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, n NUMERIC(8, 2))");
-    for (query, cause) in [
-        ("SELECT -id AS id FROM t ORDER BY id + 0", "both a column and a result"),
-        ("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t", "RANGE offset"),
-    ] {
-        let failure = shop.run(query).unwrap_err();
-        assert!(failure.contains(cause), "{failure}");
-    }
+    let failure =
+        shop.run("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t").unwrap_err();
+    assert!(failure.contains("RANGE offset"), "{failure}");
+}
+
+#[test]
+fn an_alias_does_not_hide_a_column_inside_a_sort_key() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)");
+    shop.check("SELECT -id AS id FROM t ORDER BY id + 0", "id\n-1\n-2\n");
 }
 
 #[test]

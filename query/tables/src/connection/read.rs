@@ -290,7 +290,7 @@ impl Connection {
         let (rights, planner) =
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
         let mut attached = Attached::new(session, statement);
-        names::resolve(&mut attached.statement, &view.transaction.catalog)?;
+        names::resolve(&mut attached.statement, &view.transaction.catalog);
         let named = session.referenced(&attached.statement)?;
         if reads_clock(statement) {
             attached.add_functions(vec![clock(view.transaction.time_us, &session.time_zone())]);

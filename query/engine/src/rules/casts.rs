@@ -1,0 +1,67 @@
+//! Makes casts from text accept all the forms of times and numbers that comparisons accept.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, StringViewArray};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
+
+use super::rewrite_expressions;
+use crate::function::conversion;
+use crate::mixed::without_exponent;
+use crate::time_text::{starts_with_date, to_rfc_3339};
+
+/// Returns the text that Arrow can parse, or `None` to keep the text.
+type Normalizer = fn(&str) -> Option<String>;
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    rewrite_expressions(node, |mut expr| {
+        let (Expr::Cast(Cast { expr: value, field })
+        | Expr::TryCast(TryCast { expr: value, field })) = &mut expr
+        else {
+            return Ok(expr);
+        };
+        let (name, normalize): (_, Normalizer) = match field.data_type() {
+            DataType::Timestamp(..) | DataType::Date32 => ("normalize_time", time),
+            DataType::Decimal128(..) | DataType::Decimal256(..) => ("normalize_number", number),
+            _ => return Ok(expr),
+        };
+        if value.get_type(&schema).is_ok_and(|it| it.is_string())
+            && value
+                .as_literal()
+                .is_none_or(|it| it.try_as_str().flatten().and_then(normalize).is_some())
+        {
+            **value = normalized(name, normalize, std::mem::take(&mut **value));
+        }
+        Ok(expr)
+    })
+}
+
+fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {
+    conversion(name, [DataType::Utf8View, DataType::Utf8View], move |all| {
+        let texts = all.as_string_view();
+        if texts.iter().flatten().all(|it| normalize(it).is_none()) {
+            return Ok(Arc::clone(all));
+        }
+        let texts = texts.iter().map(|it| it.map(|it| normalize(it).map_or(it.into(), Cow::from)));
+        Ok(Arc::new(texts.collect::<StringViewArray>()))
+    })
+    .call(vec![cast(text, DataType::Utf8View)])
+}
+
+fn time(text: &str) -> Option<String> {
+    let has_seconds = |time: &[u8]| {
+        matches!(time, [_, b'0'..=b'2', _, b':', _, _, b':', _, _, ..]) && time[1..3] != *b"24"
+    };
+    let is_complete = starts_with_date(text.as_bytes())
+        && (text.len() == 10 || has_seconds(&text.as_bytes()[10..]));
+    if is_complete { None } else { to_rfc_3339(text) }
+}
+
+fn number(text: &str) -> Option<String> {
+    if text.contains(['e', 'E']) { without_exponent(text) } else { None }
+}

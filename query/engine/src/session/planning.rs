@@ -1,0 +1,81 @@
+//! Turns a statement whose tables are registered into a logical plan.
+
+use std::sync::Arc;
+
+use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference};
+use datafusion::execution::FunctionRegistry as _;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement;
+
+use super::{Session, StatementRewrite};
+use crate::limits::NAMES_MAX;
+use crate::rules;
+use crate::statement::{quote_subscript, rename, visit};
+
+impl Session {
+    /// Plans a statement.
+    pub(crate) async fn plan(
+        &self,
+        mut statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        rules::before_planning(&mut statement)?;
+        let plan = |statement| Box::pin(self.plan_names(statement, rewrite));
+        rules::prefer_input_columns(&mut statement, plan).await?;
+        plan(statement).await
+    }
+
+    /// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
+    async fn plan_names(
+        &self,
+        mut statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        let mut state = self.context.state();
+        if let Some(StatementRewrite(Some(rewrite))) = rewrite {
+            rewrite(self, &mut statement);
+        } else {
+            visit(&mut statement, &mut rules::MarkDecimalCasts);
+            state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
+        }
+        visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
+        for _ in 0..NAMES_MAX {
+            let error = match state.statement_to_plan(statement.clone()).await {
+                Ok(plan) => return rules::correct_set_operations(plan),
+                Err(error) => error,
+            };
+            let DataFusionError::SchemaError(missing, _) = error.find_root() else {
+                return Err(error);
+            };
+            let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
+                return Err(error);
+            };
+            // The qualifier may itself be a column, with the name as one of its nested fields.
+            let written =
+                [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
+            let found = written.into_iter().flatten().find_map(|written| {
+                let names = valid_fields.iter().map(Column::name);
+                let mut alike: Vec<&str> =
+                    names.filter(|name| name.eq_ignore_ascii_case(written)).collect();
+                alike.sort_unstable();
+                alike.dedup();
+                let [name] = alike[..] else { return None };
+                (name != written).then_some((written, name))
+            });
+            let Some((written, name)) = found else {
+                let before = statement.clone();
+                quote_subscript(&mut statement, &field.name);
+                if statement == before {
+                    return Err(error);
+                }
+                continue;
+            };
+            let before = statement.to_string();
+            rename(&mut statement, written, name);
+            if statement.to_string() == before {
+                return Err(error); // The name was quoted, so it is case-sensitive.
+            }
+        }
+        rules::correct_set_operations(state.statement_to_plan(statement).await?)
+    }
+}
