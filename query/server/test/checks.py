@@ -372,6 +372,16 @@ def check_sqlalchemy_reflection(server: Server) -> None:
     engine.dispose()
 
 
+def check_alembic_sees_no_logs(server: Server) -> None:
+    engine = sqlalchemy.create_engine(server.url("postgresql+psycopg"))
+    with engine.connect() as connection:
+        connection.exec_driver_sql("CREATE TABLE alembic_version (version_num varchar(32) PRIMARY KEY)")
+        inspector = sqlalchemy.inspect(connection)
+        assert inspector.get_table_names() == ["alembic_version"]
+        assert "status" in [column["name"] for column in inspector.get_columns("access")]
+    engine.dispose()
+
+
 def check_psql(server: Server) -> None:
     wrong = []
     for command, expected in [

@@ -21,6 +21,22 @@ KEYS = """SELECT c.table_name, constraint_name, constraint_type, column_name, is
     FROM information_schema.table_constraints c JOIN information_schema.key_column_usage k USING (constraint_name)
     JOIN (SELECT table_name AS t, column_name AS n, is_nullable, data_type FROM information_schema.columns) a
     ON t = c.table_name AND n = k.column_name WHERE c.table_schema = 'public' ORDER BY 1, 2"""
+# Queries that combine the catalog with tables, or sort by a column that an alias hides.
+CATALOG = """CREATE TABLE parts (id int PRIMARY KEY, a int, b text, UNIQUE (b, a))
+INSERT INTO parts VALUES (1, 30, 'parts'), (2, 20, 'parts_pkey'), (3, 10, 'none')
+SELECT count(*) FROM parts WHERE EXISTS (SELECT 1 FROM pg_index)
+SELECT id, c.relkind::text FROM parts JOIN pg_catalog.pg_class c ON c.relname = b ORDER BY id
+SELECT id, (SELECT count(*) FROM pg_attribute WHERE attrelid = 'parts'::regclass AND attnum > id) FROM parts ORDER BY 1
+SELECT ARRAY(SELECT k FROM generate_subscripts(indkey, 1) k) FROM pg_index WHERE indrelid = 'parts'::regclass ORDER BY 1
+SELECT ARRAY(SELECT pg_get_indexdef(indexrelid, k + 1, true) FROM generate_subscripts(indkey, 1) AS k ORDER BY k) \
+    FROM pg_index WHERE indrelid = '"parts"'::regclass AND NOT indisprimary
+SELECT count(*) FROM information_schema.sequences WHERE sequence_name = 'parts_id_seq'
+SELECT id, -a AS a FROM parts ORDER BY CASE WHEN a > 25 THEN 0 ELSE 1 END, id DESC
+SELECT id, -a AS a FROM parts ORDER BY parts.a
+SELECT id % 2, sum(a) AS a FROM parts GROUP BY 1 ORDER BY -max(a)
+SELECT a::text FROM parts ORDER BY -a
+DELETE FROM parts WHERE id = (SELECT 4 - id AS id FROM parts ORDER BY id * 1 LIMIT 1) RETURNING id
+DROP TABLE parts"""
 
 
 class Base(DeclarativeBase):
@@ -124,6 +140,13 @@ def forms(system: System) -> Iterator[object]:
             yield sql, columns, rows if "ORDER BY" in sql else sorted(rows, key=repr), result.command_tuples
 
 
+def catalog(system: System) -> Iterator[object]:
+    with system.connect() as connection:
+        for sql in CATALOG.splitlines():
+            cursor = connection.execute(sql)
+            yield sql, cursor.description and cursor.fetchall()
+
+
 def django(system: System) -> Iterator[object]:
     command = [sys.executable, "-B", str(Path(__file__).with_name("django_app.py")), system.url()]
     yield from subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE).stdout.splitlines()
@@ -131,7 +154,7 @@ def django(system: System) -> Iterator[object]:
 
 def judge(ours: System, theirs: System, _: Namespace) -> int:
     failures = 0
-    for run in (application, forms, django):
+    for run in (application, forms, catalog, django):
         for found, expected in zip_longest(run(ours), run(theirs)):
             if repr(found) != repr(expected):
                 failures += 1

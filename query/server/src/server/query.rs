@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::Runtimes;
 use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
-use super::system::System;
+use super::system::{System, session_with_catalog};
 use super::user::User;
 use crate::arguments::{placeholders, prepare_json};
 use crate::limits::{HELD_BYTES, SHORT_TIME_MAX, SILENCE_MAX};
@@ -229,9 +229,12 @@ impl Query {
         mode: Option<ShortMode>,
         pipe: &mut Pipe,
     ) -> Result<(), Failure> {
-        let mut session = match (&self.system, &self.statement) {
+        let mut session = match (&self.system, &mut self.statement) {
             (Some(system), Some(statement)) => {
                 system.session(user, statement, &self.session).await?
+            }
+            (None, Some(statement)) if self.session.is_postgres => {
+                session_with_catalog(user, statement, &self.session).await?
             }
             _ => user.session()?,
         };

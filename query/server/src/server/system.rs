@@ -23,14 +23,14 @@ use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ContextModifier, Expr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, Visit,
-    visit_relations,
+    visit_relations, visit_relations_mut,
 };
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::setup_pg_catalog;
 use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
 use datafusion_pg_catalog::sql::rules::{
-    CurrentUserVariableToSessionUserFunctionCall, SqlStatementRewriteRule as _,
-    StripCallableQualifier,
+    CurrentUserVariableToSessionUserFunctionCall, RewriteRegCastToSubquery,
+    SqlStatementRewriteRule as _, StripCallableQualifier,
 };
 use futures_util::stream::{self, StreamExt as _};
 use pyralog_client::{Rights, Scope};
@@ -175,7 +175,7 @@ impl System {
                 ["pg_catalog" | "information_schema", _] | ["pg_get_keywords" | "pg_indexes"] => {
                     reads_catalog = true;
                 }
-                ["unnest"] => {}
+                ["unnest" | "generate_subscripts"] => {}
                 [name] if ctes.contains(&name) || self.context.table_function(name).is_ok() => {}
                 _ => return ControlFlow::Break(()),
             }
@@ -293,6 +293,41 @@ impl System {
         self.tables.0.change(|known| *known = tables);
         Ok(())
     }
+}
+
+/// Returns an engine session for a statement on logs or tables. It has the schema `pg_catalog` if the statement reads that too.
+///
+/// # Errors
+/// Fails if the log server is unavailable.
+pub(super) async fn session_with_catalog(
+    user: &User,
+    statement: &mut Statement,
+    connection: &ConnectionSession,
+) -> Result<Session, Failure> {
+    let (session, mut reads_catalog) = (user.session()?, false);
+    let Statement::Statement(sql) = statement else { return Ok(session) };
+    let _flow: ControlFlow<()> = visit_relations_mut(sql, |name| {
+        reads_catalog |= rewrite::qualify(name);
+        ControlFlow::Continue(())
+    });
+    if !reads_catalog {
+        return Ok(session);
+    }
+    // The other rules of the compatibility parser can change results.
+    **sql =
+        RewriteRegCastToSubquery::new().rewrite(StripCallableQualifier.rewrite((**sql).clone()));
+    let system = Box::pin(user.system()?.session(user, statement, connection)).await?;
+    let (from, to) = (system.context(), session.context());
+    let schema = from.catalog(CATALOG).and_then(|it| it.schema("pg_catalog"));
+    if let Some((catalog, schema)) = to.catalog(CATALOG).zip(schema) {
+        catalog.register_schema("pg_catalog", schema).map_err(|error| explain(&error))?;
+    }
+    for (name, function) in from.state().scalar_functions() {
+        if to.udf(name).is_err() {
+            to.register_udf(function.as_ref().clone());
+        }
+    }
+    Ok(session)
 }
 
 fn has_relation(node: &impl Visit, matches: impl Fn(&ObjectName) -> bool) -> bool {

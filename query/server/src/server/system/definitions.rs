@@ -67,9 +67,10 @@ impl Definitions {
     }
 
     /// Returns whether logs are listed as foreign tables, which migration tools leave alone. The clients of the default
-    /// database expect them among the ordinary tables.
+    /// database expect them among the ordinary tables, unless it is managed by Alembic, which would propose to drop them.
     pub(super) fn has_foreign_logs(&self) -> bool {
         self.database != pyralog_tables::DEFAULT_DATABASE
+            || self.table_names.iter().any(|name| name == "alembic_version")
     }
 
     pub(super) fn add_database(&mut self, name: &str) {

@@ -27,7 +27,7 @@ use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
 /// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
-const TABLES: [(&str, &str, &str); 15] = [
+const TABLES: [(&str, &str, &str); 16] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_tables", ""),
@@ -37,6 +37,8 @@ const TABLES: [(&str, &str, &str); 15] = [
     ("pg_catalog", "pg_constraint", "conkey[] confkey[]"),
     ("pg_catalog", "pg_indexes", "schemaname tablename indexname tablespace indexdef"),
     ("information_schema", "tables", ""),
+    // All sequences belong to identity columns, which `PostgreSQL` omits here.
+    ("information_schema", "sequences", "sequence_catalog sequence_schema sequence_name data_type"),
     ("information_schema", "columns", "is_identity is_generated generation_expression"),
     (
         "information_schema",

@@ -4,15 +4,17 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArguments, Ident, Query, Select, SelectItem, SetExpr, Statement as Sql,
-    TableAlias, TableFactor, Value, VisitorMut, visit_expressions_mut,
+    Expr, Function, FunctionArg, FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter,
+    LambdaSyntax, ObjectName, ObjectNamePart, OneOrManyWithParens, Query, Select, SelectItem,
+    SetExpr, Statement as Sql, TableAlias, TableFactor, Value, VisitorMut, visit_expressions_mut,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
 
 use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
-use pyralog_engine::statement::visit;
+use pyralog_engine::statement::{call, visit};
 
 /// Replaces the recursive query with which asyncpg looks up array types. Only built-in types exist, and asyncpg knows their elements.
 const ASYNCPG_TYPES: &str = "SELECT t.oid, 'pg_catalog' AS ns, t.typname AS name,
@@ -209,11 +211,8 @@ impl VisitorMut for Rewriter {
     }
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        // The compatibility parser qualifies only the tables that it knows.
-        if let TableFactor::Table { name, .. } = table
-            && name.to_string() == "pg_indexes"
-        {
-            *name = vec![Ident::new("pg_catalog"), Ident::new("pg_indexes")].into();
+        if let TableFactor::Table { name, .. } = table {
+            qualify(name);
         }
         if let TableFactor::Table { name, alias, .. } = table
             && name.to_string() == "pg_catalog.pg_settings"
@@ -244,11 +243,11 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(subscripts) = subscripts(expr) {
-            *expr = subscripts;
+        if let Some(list) = subscripts(expr).or_else(|| mapped_subscripts(expr)) {
+            *expr = list;
         }
         let is_null = match expr {
-            // The lists that tools build with `ARRAY(SELECT …)` are all empty.
+            // The other lists that tools build with `ARRAY(SELECT …)` are all empty.
             Expr::Function(call) => matches!(call.args, FunctionArguments::Subquery(_)),
             Expr::Subquery(subquery) => rewrite_lookup(subquery),
             _ => column_name(expr).is_some_and(is_missing),
@@ -268,6 +267,17 @@ impl VisitorMut for Rewriter {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// Adds the schema to the name of a catalog table. Returns whether it is one.
+pub(super) fn qualify(name: &mut ObjectName) -> bool {
+    let is_known = |it: &str| it == "pg_indexes" || PG_CATALOG_TABLES.contains(&it);
+    if let [ObjectNamePart::Identifier(table)] = &name.0[..]
+        && is_known(&table.value)
+    {
+        *name = vec![Ident::new("pg_catalog"), table.clone()].into();
+    }
+    matches!(&name.0[..], [ObjectNamePart::Identifier(schema), _] if schema.value == "pg_catalog")
 }
 
 /// Rewrites a scalar subquery that looks up a row by its OID, because `DataFusion` plans a correlated subquery only if it
@@ -302,13 +312,47 @@ fn name_class(expr: &mut Expr) {
     }
 }
 
-/// Translates a call of `generate_subscripts`. The subscripts of `indkey` start at 0, and those of arrays at 1.
+/// Translates a call of `generate_subscripts`.
 fn subscripts(expr: &Expr) -> Option<Expr> {
-    let Expr::Function(call) = expr else { return None };
-    let FunctionArguments::List(list) = &call.args else { return None };
-    let array = list.args.first().filter(|_| call.name.to_string() == "generate_subscripts")?;
+    let Expr::Function(function) = expr else { return None };
+    let FunctionArguments::List(list) = &function.args else { return None };
+    Some(call("unnest", vec![subscript_list(&function.name, &list.args)?]))
+}
+
+/// Translates `ARRAY(SELECT … FROM generate_subscripts(…) k ORDER BY k)`.
+fn mapped_subscripts(expr: &Expr) -> Option<Expr> {
+    let Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) = expr else {
+        return None;
+    };
+    let select = query.body.as_select()?;
+    let ([from], [SelectItem::UnnamedExpr(body)]) = (&select.from[..], &select.projection[..])
+    else {
+        return None;
+    };
+    let TableFactor::Table { name, args: Some(args), alias: Some(alias), .. } = &from.relation
+    else {
+        return None;
+    };
+    let (number, text) = (&alias.name, query.to_string());
+    let text = text.strip_suffix(&format!(" ORDER BY {number}")).unwrap_or(&text);
+    // The query must have no other clause.
+    (text == format!("SELECT {body} FROM {}", from.relation)).then_some(())?;
+    let lambda = LambdaFunction {
+        params: OneOrManyWithParens::One(LambdaFunctionParameter {
+            name: number.clone(),
+            data_type: None,
+        }),
+        body: Box::new(body.clone()),
+        syntax: LambdaSyntax::Arrow,
+    };
+    Some(call("array_transform", vec![subscript_list(name, &args.args)?, Expr::Lambda(lambda)]))
+}
+
+/// Returns the results of `generate_subscripts` as a list. The subscripts of `indkey` start at 0, and those of arrays at 1.
+fn subscript_list(function: &ObjectName, arguments: &[FunctionArg]) -> Option<Expr> {
+    let array = arguments.first().filter(|_| function.to_string() == "generate_subscripts")?;
     let first = u8::from(!array.to_string().ends_with("indkey"));
-    expression(&format!("unnest(range({first}, CAST(cardinality({array}) AS BIGINT) + {first}))"))
+    expression(&format!("range({first}, CAST(cardinality({array}) AS BIGINT) + {first})"))
 }
 
 fn expression(sql: &str) -> Option<Expr> {
