@@ -1,6 +1,9 @@
 //! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
 
+mod arithmetic;
 mod asof;
+mod calls;
+mod casts;
 mod classes;
 mod clauses;
 mod comparison;
@@ -9,7 +12,7 @@ mod floats;
 mod instants;
 mod intervals;
 mod lists;
-mod numeric;
+mod order;
 mod overflow;
 mod parameters;
 mod patterns;
@@ -34,7 +37,10 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection, Window};
+use datafusion::logical_expr::{
+    Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery,
+    Window,
+};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
@@ -42,10 +48,11 @@ use datafusion::sql::parser::Statement;
 
 use crate::statement::{try_visit, visit};
 
+pub(crate) use arithmetic::{ExactArithmetic, MarkDecimalCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
-pub(crate) use numeric::ScaleNumericCasts;
+pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
 pub use rows::ExpandRowComparisons;
@@ -60,6 +67,7 @@ pub(crate) use text::AggregateAsText;
 pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
     try_visit(statement, &mut using::MergeUsingColumns)?;
+    visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
     visit(statement, &mut sets::SeparateImplicitCasts);
     Ok(())
@@ -73,7 +81,6 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(classes::MarkOuterReferences),
         // The next rule recomputes the schemas of all nodes.
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
-        Arc::new(Rule("check_numeric_casts", numeric::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
@@ -82,6 +89,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("order_by_interval", intervals::order_windows)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("compare_intervals", intervals::rewrite)),
+        Arc::new(Rule("normalize_text", casts::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),
@@ -125,6 +133,37 @@ fn rewrite_expressions(
         expr => rewrite(expr),
     });
     Ok(rewritten?.data)
+}
+
+/// Returns the operands of a comparison, `BETWEEN` or an `IN` list. Other expressions have none.
+fn compared_operands(expr: &mut Expr) -> Vec<&mut Expr> {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: Eq | NotEq | IsDistinctFrom | IsNotDistinctFrom | Lt | LtEq | Gt | GtEq,
+            right,
+        }) => vec![left, right],
+        Expr::Between(it) => vec![&mut it.expr, &mut it.low, &mut it.high],
+        Expr::InList(it) => it.list.iter_mut().chain([&mut *it.expr]).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Converts a value and the column of the subquery that it is compared with.
+fn convert_with_rows(
+    value: &mut Expr,
+    rows: &mut Subquery,
+    convert: impl Fn(Expr) -> Expr,
+) -> Result<()> {
+    let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
+    // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
+    let converted = LogicalPlanBuilder::from(Arc::clone(&rows.subquery))
+        .project([convert(column).alias("__value")])?
+        .alias("__compared")?;
+    *value = convert(std::mem::take(value));
+    rows.subquery = Arc::new(converted.build()?);
+    Ok(())
 }
 
 /// Converts the result of an aggregate function whose argument was converted.

@@ -297,7 +297,7 @@ impl Connection {
         let (rights, planner) =
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
         let mut attached = Attached::new(session, statement);
-        names::resolve(&mut attached.statement, &view.transaction.catalog)?;
+        names::resolve(&mut attached.statement, &view.transaction.catalog);
         let named = session.referenced(&attached.statement)?;
         attached.add_clock(session, view)?;
         let mut references = named.clone();

@@ -16,10 +16,9 @@ use datafusion::catalog::{
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::datasource::MemTable;
 use datafusion::execution::SessionStateBuilder;
-use datafusion::logical_expr::{
-    ColumnarValue, ScalarUDF, Signature, SimpleScalarUDF, Volatility, col, lit, when,
-};
+use datafusion::logical_expr::{ScalarUDF, Signature, Volatility, col, lit, when};
 use datafusion::prelude::SessionContext;
+use pyralog_engine::scalar_function;
 use pyralog_engine::session::CATALOG;
 use serde_json::{Value, json};
 
@@ -28,7 +27,7 @@ use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
 /// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
-const TABLES: [(&str, &str, &str); 15] = [
+const TABLES: [(&str, &str, &str); 16] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_tables", ""),
@@ -38,6 +37,8 @@ const TABLES: [(&str, &str, &str); 15] = [
     ("pg_catalog", "pg_constraint", "conkey[] confkey[]"),
     ("pg_catalog", "pg_indexes", "schemaname tablename indexname tablespace indexdef"),
     ("information_schema", "tables", ""),
+    // All sequences belong to identity columns, which `PostgreSQL` omits here.
+    ("information_schema", "sequences", "sequence_catalog sequence_schema sequence_name data_type"),
     ("information_schema", "columns", "is_identity is_generated generation_expression"),
     (
         "information_schema",
@@ -247,9 +248,5 @@ fn text_function(
     name: &str,
     body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    let signature = Signature::variadic_any(Volatility::Stable);
-    let body = move |arguments: &[ColumnarValue]| {
-        body(&ColumnarValue::values_to_arrays(arguments)?).map(ColumnarValue::Array)
-    };
-    SimpleScalarUDF::new_with_signature(name, signature, DataType::Utf8, Arc::new(body)).into()
+    scalar_function(name, Signature::variadic_any(Volatility::Stable), Some(DataType::Utf8), body)
 }
