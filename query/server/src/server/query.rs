@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::Runtimes;
 use super::queue::{Class, Permit, Slot};
 use super::session::{ConnectionSession, Variables, parse_command, view_command};
-use super::system::System;
+use super::system::{System, session_with_catalog};
 use super::user::User;
 use crate::arguments::{placeholders, prepare_json};
 use crate::limits::{HELD_BYTES, SHORT_TIME_MAX, SILENCE_MAX};
@@ -229,9 +229,12 @@ impl Query {
         mode: Option<ShortMode>,
         pipe: &mut Pipe,
     ) -> Result<(), Failure> {
-        let mut session = match (&self.system, &self.statement) {
+        let mut session = match (&self.system, &mut self.statement) {
             (Some(system), Some(statement)) => {
                 system.session(user, statement, &self.session).await?
+            }
+            (None, Some(statement)) if self.session.is_postgres => {
+                session_with_catalog(user, statement, &self.session).await?
             }
             _ => user.session()?,
         };
@@ -239,13 +242,13 @@ impl Query {
             self.session.apply_to(&mut session, statement).await?;
         }
         pyralog_tables::install(&session)?;
-        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
-            pyralog_tables::enable_json(&session, statement);
-        }
         let tables = self.session.tables(&user.shared);
+        if let Some(statement) = self.statement.as_mut().filter(|_| self.system.is_some()) {
+            Box::pin(tables.prepare_for_catalog(&session, statement)).await?;
+        }
         // In the default database, a query without tables keeps the types that it has had in all releases.
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
-            && session.referenced(statement)?.is_empty()
+            && pyralog_tables::has_no_tables(&session.referenced(statement)?)
             && tables.has_own_database().await
         {
             pyralog_tables::POSTGRES_TYPES.enable(session.context());

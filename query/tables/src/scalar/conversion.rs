@@ -28,7 +28,9 @@ use crate::error::{Result, arrow, fail};
 impl ColumnType {
     /// Returns whether `CAST` converts values of a type to this type.
     pub(crate) fn has_cast_from(self, source: Self) -> bool {
-        let is_integer = |it| matches!(it, SmallInt | Integer | BigInt);
+        if let Self::Rounded(..) = self {
+            return self.unrounded().has_cast_from(source);
+        }
         self == source
             || self.is_text()
             || source.is_text()
@@ -38,7 +40,7 @@ impl ColumnType {
                 (source, self),
                 (Timestamp | TimestampTz | Interval, Time) | (Time, Interval)
             )
-            || (self, is_integer(source)) == (Boolean, true)
+            || self == Boolean && source.is_integer()
             || (source, self) == (Boolean, Integer)
     }
 
@@ -50,6 +52,10 @@ impl ColumnType {
         let target = self.arrow(time_zone);
         if values.data_type().is_null() {
             return Ok(new_null_array(&target, values.len()));
+        }
+        if let Self::Rounded(_, places) = self {
+            let to = self.unrounded();
+            return to.round(&to.convert(values, time_zone)?, 10_i64.pow(6 - u32::from(places)));
         }
         if self == Self::Jsonb {
             return crate::json::canonical(values);
@@ -87,6 +93,23 @@ impl ColumnType {
             }
             _ => strict_cast(&values, &target),
         }
+    }
+
+    /// Rounds times to a multiple of `step_us`. A tie goes away from zero, which is the year 2000 for a timestamp.
+    fn round(self, values: &ArrayRef, step_us: i64) -> Result<ArrayRef> {
+        const YEAR_2000_US: i64 = 10_957 * DAY_US;
+        let round = |it: i64| (it + it.signum() * (step_us / 2)) / step_us * step_us;
+        if self == Interval {
+            return map::<IntervalMonthDayNanoType, IntervalMonthDayNanoType>(values, |it| {
+                interval::new(it.months.into(), it.days.into(), round(it.nanoseconds / 1000))
+            });
+        }
+        let rounded = map::<Int64Type, Int64Type>(&self.micros(values)?, |it| match self {
+            Time if round(it) == DAY_US => Err(crate::error::unsupported("the time 24:00")),
+            Time => Ok(round(it)),
+            _ => Ok(round(calendar::checked(Some(it))? - YEAR_2000_US) + YEAR_2000_US),
+        });
+        strict_cast(&rounded?, values.data_type())
     }
 
     /// Returns dates, times or timestamps of this type as microseconds.
@@ -260,17 +283,34 @@ fn parse_float<F: FromStr + Into<f64> + Copy>(text: &str, to: ColumnType) -> Res
 }
 
 /// Formats a float with the fewest digits that identify it. It has an exponent if it is small, or has more than `digits` digits.
-fn format_float(float: impl Display + LowerExp, digits: u32) -> String {
-    let scientific = format!("{float:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else {
-        return scientific.replace("inf", "Infinity");
-    };
-    match exponent.parse::<i64>() {
-        Ok(exponent) if !(-4..digits.into()).contains(&exponent) => {
-            format!("{mantissa}e{exponent:+03}")
+#[must_use]
+pub fn format_float<F: Display + LowerExp + FromStr + PartialEq>(float: F, digits: u32) -> String {
+    let mut scientific = format!("{float:e}");
+    loop {
+        let Some((mantissa, exponent)) = scientific.split_once('e') else {
+            return scientific.replace("inf", "Infinity");
+        };
+        let exponent: i64 = exponent.parse().expect("Rust has formatted it");
+        if (-4..digits.into()).contains(&exponent) {
+            return float.to_string();
         }
-        _ => float.to_string(),
+        // Unlike Rust, `PostgreSQL` never prints the number halfway between two floats, which can be short only if it is large.
+        let places = mantissa.split_once('.').map_or(0, |it| it.1.len());
+        if exponent < 0 || !is_halfway::<F>(mantissa, exponent) {
+            return format!("{mantissa}e{exponent:+03}");
+        }
+        scientific = format!("{float:.*e}", places + 1);
     }
+}
+
+/// Returns whether the numbers just above and just below a decimal number round to different floats.
+fn is_halfway<F: FromStr + PartialEq>(mantissa: &str, exponent: i64) -> bool {
+    let digits = mantissa.replace(['-', '.'], "");
+    let (number, len) = (digits.parse::<u128>().unwrap_or(1), digits.len());
+    let near = |number: u128, rest: &str| {
+        format!("0.{number:0len$}{rest}e{}", exponent + 1).parse::<F>().ok()
+    };
+    near(number, &format!("{:040}", 1)) != near(number - 1, &"9".repeat(40))
 }
 
 fn format(source: ColumnType, values: &ArrayRef, zone: Zone) -> Result<ArrayRef> {

@@ -135,6 +135,11 @@ impl Decimal {
         self.aligned(other, i256::checked_rem)
     }
 
+    /// Divides and drops the fraction.
+    pub(crate) fn quotient(self, other: Self) -> Option<Self> {
+        Some(Self { scale: 0, ..self.aligned(other, i256::checked_div)? })
+    }
+
     pub(crate) fn multiply(self, other: Self) -> Option<Self> {
         Some(Self {
             digits: self.digits.checked_mul(other.digits)?,
@@ -188,6 +193,20 @@ impl Decimal {
             let number = Self { digits: digits?, scale: scale.into() };
             Some(if is_plain { number.trimmed() } else { number })
         }))
+    }
+
+    /// Applies a function to the pairs of values of which neither is null. It returns `None` if the result has too many digits.
+    pub(crate) fn zip<T>(
+        numbers: &dyn Array,
+        others: impl IntoIterator<Item = Option<T>>,
+        to: ColumnType,
+        function: impl Fn(Self, T) -> Result<Option<Self>>,
+    ) -> Result<ArrayRef> {
+        let compute = |(a, b)| function(a, b)?.ok_or_else(overflow);
+        Self::write(
+            Self::read(numbers).zip(others).map(|(a, b)| a.zip(b).map(compute).transpose()),
+            to,
+        )
     }
 
     /// Returns an array of a numeric type. Only a declared scale rounds.

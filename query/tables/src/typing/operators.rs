@@ -6,8 +6,9 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator::{
-    self, Divide, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, Minus, Modulo,
-    Multiply, NotEq, Plus, StringConcat,
+    self, Divide, Eq, Gt, GtEq, ILikeMatch, IsDistinctFrom, IsNotDistinctFrom, LikeMatch, Lt, LtEq,
+    Minus, Modulo, Multiply, NotEq, NotILikeMatch, NotLikeMatch, Plus, RegexIMatch, RegexMatch,
+    RegexNotIMatch, RegexNotMatch, StringConcat,
 };
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Expr, binary_expr, lit};
@@ -19,9 +20,10 @@ use crate::column_type::ColumnType::{
     TimestampTz,
 };
 use crate::error::{Result, fail};
+use crate::limits::WIDE_NUMERIC_DIGITS;
 use crate::scalar::calendar::{self, DAY_US, Zone};
-use crate::scalar::decimal::{self, Decimal};
-use crate::scalar::{interval, zip};
+use crate::scalar::decimal::Decimal;
+use crate::scalar::{interval, map, zip};
 
 fn division_by_zero() -> Failure {
     fail("22012", "division by zero")
@@ -50,6 +52,8 @@ impl Typer<'_> {
                     (left, right) = (self.coerce(left, to)?, self.coerce(right, to)?);
                 }
             }
+            RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch | LikeMatch | ILikeMatch
+            | NotLikeMatch | NotILikeMatch => self.pad(&mut left),
             Plus | Minus | Multiply | Divide | Modulo => return self.arithmetic(left, op, right),
             _ => {}
         }
@@ -104,10 +108,9 @@ impl Typer<'_> {
         };
         let (a, b) = (self.operand(&left), self.operand(&right));
         let (left, right) = (resolve(left, b)?, resolve(right, a)?);
-        let is_integer = |it| matches!(it, SmallInt | Integer | BigInt);
         match (self.type_of(&left), self.type_of(&right)) {
             (None | Some(Text), _) | (_, None | Some(Text)) => Ok(binary_expr(left, op, right)),
-            (Some(a), Some(b)) if is_integer(a) && is_integer(b) => {
+            (Some(a), Some(b)) if a.is_integer() && b.is_integer() => {
                 Ok(binary_expr(left, op, right))
             }
             (Some(a), Some(b)) if a.digits().and(b.digits()).is_some() => {
@@ -176,22 +179,67 @@ impl Typer<'_> {
         if op != Modulo && matches!(result, ColumnType::Numeric(..=38, _)) {
             return Ok(binary_expr(left, op, right));
         }
-        let compute = move |a: Decimal, b: Decimal| {
-            let result = match op {
-                Plus => a.add(b),
-                Minus => a.add(b.negated()),
-                Multiply => a.multiply(b),
-                _ if b.is_zero() => return Err(division_by_zero()),
-                Divide => a.divide(b),
-                _ => a.remainder(b),
-            };
-            result.ok_or_else(decimal::overflow)
-        };
         Ok(self.call((op, result), vec![left, right], move |operands| {
-            let pairs = Decimal::read(&operands[0]).zip(Decimal::read(&operands[1]));
-            Decimal::write(
-                pairs.map(|(a, b)| a.zip(b).map(|(a, b)| compute(a, b)).transpose()),
-                result,
+            Decimal::zip(&operands[0], Decimal::read(&operands[1]), result, |a, b| match op {
+                Plus => Ok(a.add(b)),
+                Minus => Ok(a.add(b.negated())),
+                Multiply => Ok(a.multiply(b)),
+                _ if b.is_zero() => Err(division_by_zero()),
+                Divide => Ok(a.divide(b)),
+                _ => Ok(a.remainder(b)),
+            })
+        }))
+    }
+
+    /// Plans `div`, which is the quotient of two numerics without its fraction.
+    pub(super) fn quotient(&self, left: Expr, right: Expr) -> Result<Expr> {
+        let operands = vec![self.exact_number(left)?, self.exact_number(right)?];
+        let result = ColumnType::numeric(WIDE_NUMERIC_DIGITS.into(), 0);
+        Ok(self.call(("div", result), operands, move |operands| {
+            Decimal::zip(&operands[0], Decimal::read(&operands[1]), result, |a, b| {
+                if b.is_zero() { Err(division_by_zero()) } else { Ok(a.quotient(b)) }
+            })
+        }))
+    }
+
+    fn exact_number(&self, value: Expr) -> Result<Expr> {
+        match self.type_of(&value) {
+            Some(other) if other.digits().is_none() => {
+                Err(fail("42883", format!("div does not take a value of type {other}")))
+            }
+            _ => self.resolve(value, ColumnType::PlainNumeric),
+        }
+    }
+
+    pub(super) fn sign(&self, value: Expr) -> Result<Expr> {
+        let result = match self.type_of(&value) {
+            Some(from) if from.is_decimal() => ColumnType::Numeric(1, 0),
+            Some(other) if !other.is_number() => {
+                return Err(fail("42883", format!("sign does not take a value of type {other}")));
+            }
+            _ => Double,
+        };
+        let zone = Arc::clone(&self.time_zone);
+        Ok(self.call(("sign", result), vec![self.coerce(value, Double)?], move |values| {
+            let sign = |it: f64| Ok(f64::from(i8::from(it > 0.0) - i8::from(it < 0.0)));
+            result.convert(&map::<Float64Type, Float64Type>(&values[0], sign)?, &zone)
+        }))
+    }
+
+    /// Plans `age`, which is a difference in months, days and time.
+    pub(super) fn age(&self, end: Expr, start: Expr) -> Result<Expr> {
+        let types = [&end, &start].map(|it| self.type_of(it));
+        if let Some(other) = types.into_iter().flatten().find(|it| !it.is_moment()) {
+            return Err(fail("42883", format!("age does not take a value of type {other}")));
+        }
+        let is_local = types.contains(&Some(Timestamp)) && !types.contains(&Some(TimestampTz));
+        let from = if is_local { Timestamp } else { TimestampTz };
+        let (zone, operands) =
+            (self.zone(from)?, vec![self.coerce(end, from)?, self.coerce(start, from)?]);
+        Ok(self.call(("age", Interval), operands, move |operands| {
+            zip::<Int64Type, Int64Type, IntervalMonthDayNanoType>(
+                &[from.micros(&operands[0])?, from.micros(&operands[1])?],
+                |end, start| zone.age(end, start),
             )
         }))
     }
