@@ -51,7 +51,7 @@ impl VisitorMut for MarkDecimalCasts {
     }
 }
 
-/// Returns the text of a number that has a decimal point and no exponent.
+/// Returns the text of a number that has a decimal point or a negative exponent, in a form without an exponent.
 fn fraction_literal(expr: &ast::Expr) -> Option<String> {
     match expr {
         ast::Expr::Nested(inner) => fraction_literal(inner),
@@ -62,6 +62,7 @@ fn fraction_literal(expr: &ast::Expr) -> Option<String> {
             Value::Number(it, _) if it.contains('.') && !it.contains(['e', 'E', '_']) => {
                 Some(it.clone())
             }
+            Value::Number(it, _) if it.contains('-') => Some(it.parse::<f64>().ok()?.to_string()),
             _ => None,
         },
         _ => None,

@@ -46,9 +46,10 @@ fn a_query_without_a_table_has_the_time_of_the_transaction() {
 #[test]
 fn values_have_the_text_of_postgresql_in_the_default_database() {
     connected(&LINES, async |client| {
-        let sql = "SELECT 10.0, 1e20, '1.123456789012345678'::numeric, '{1,2}'::int[], g
+        let sql =
+            "SELECT 10.0, 1e20, '1.123456789012345678'::numeric, 1e-12::numeric, '{1,2}'::int[], g
                    FROM generate_series(7, 7) g";
-        let expected = ["10", "1e+20", "1.123456789012345678", "{1,2}", "7"];
+        let expected = ["10", "1e+20", "1.123456789012345678", "0.000000000001", "{1,2}", "7"];
         assert_eq!(first_row(client, sql).await, expected);
         let sql = "SELECT (a || '.123456789012345678')::numeric FROM access";
         assert_eq!(client.simple_query(sql).await.unwrap_err().code().unwrap().code(), "22003");

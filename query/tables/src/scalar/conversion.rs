@@ -284,13 +284,16 @@ fn parse_float<F: FromStr + Into<f64> + Copy>(text: &str, to: ColumnType) -> Res
 
 /// Formats a float with the fewest digits that identify it. It has an exponent if it is small, or has more than `digits` digits.
 #[must_use]
-pub fn format_float<F: Display + LowerExp + FromStr + PartialEq>(float: F, digits: u32) -> String {
+pub fn format_float<F: Display + LowerExp + FromStr + PartialEq + Copy>(
+    float: F,
+    digits: u32,
+) -> String {
     let mut scientific = format!("{float:e}");
     loop {
         let Some((mantissa, exponent)) = scientific.split_once('e') else {
             return scientific.replace("inf", "Infinity");
         };
-        let exponent: i64 = exponent.parse().expect("Rust has formatted it");
+        let exponent: i64 = exponent.parse().unwrap_or_default();
         if (-4..digits.into()).contains(&exponent) {
             return float.to_string();
         }
