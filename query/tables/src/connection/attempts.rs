@@ -62,6 +62,7 @@ impl<'a> Attempts<'a> {
         }
         let gate = Arc::clone(&view.database.gate);
         let planner = self.definitions.as_ref().filter(|_| online::is_possible(&view.transaction));
+        let is_online = planner.is_some();
         let result = match result {
             Ok(outcome) if let Some(planner) = planner => {
                 Box::pin(online::commit(view, planner)).await.map(|()| outcome)
@@ -80,7 +81,8 @@ impl<'a> Attempts<'a> {
                         || self.began.elapsed() < RETRY_TIME_MAX) =>
             {
                 self.conflicts += 1;
-                if self.conflicts >= SHARED_ATTEMPTS_MAX && self.exclusive.is_none() {
+                // An online change conflicts only with other changes of definitions, so it gains nothing from stopping writers.
+                if self.conflicts >= SHARED_ATTEMPTS_MAX && self.exclusive.is_none() && !is_online {
                     self.exclusive = Some(gate.write_owned().await);
                 }
                 Ok(None)

@@ -36,6 +36,8 @@ pub(crate) struct Follower {
     pub(crate) folder: Arc<StoreFolder>,
     pub(super) transport: StateLog,
     pub(super) store: Mutex<Store>,
+    /// The runtime of commits, whose threads have normal priority.
+    runtime: Handle,
     reads: SharedRead,
     latest: SharedCell<Option<Arc<Snapshot>>>,
     /// The transactions of this process that are being committed, by number.
@@ -45,12 +47,31 @@ pub(crate) struct Follower {
 impl Follower {
     /// Returns a snapshot that includes every commit that was acknowledged before the call. Concurrent calls share a read of
     /// the log.
-    pub(crate) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
+    pub(crate) async fn snapshot(self: &Arc<Self>) -> Result<Arc<Snapshot>> {
         self.snapshot_after(Arrival::now()).await
     }
 
     /// Returns a snapshot that includes every commit that was acknowledged before `arrival`.
-    async fn snapshot_after(&self, arrival: Arrival) -> Result<Arc<Snapshot>> {
+    async fn snapshot_after(self: &Arc<Self>, arrival: Arrival) -> Result<Arc<Snapshot>> {
+        self.at_normal_priority(|this| async move { this.read_after(arrival).await }).await
+    }
+
+    /// Runs work that locks the store. On a thread of low priority, it would delay every commit while the CPUs are busy.
+    async fn at_normal_priority<
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    >(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> F,
+    ) -> Result<T> {
+        let work = work(Arc::clone(self));
+        if Handle::current().id() == self.runtime.id() {
+            return work.await;
+        }
+        self.runtime.spawn(work).await.map_err(storage)?
+    }
+
+    async fn read_after(&self, arrival: Arrival) -> Result<Arc<Snapshot>> {
         let read = || async {
             let store = &mut *self.store.lock().await;
             loop {
@@ -133,8 +154,8 @@ impl Follower {
     }
 
     /// Writes the store's buffers to its files, so that the next process need not read those records again.
-    pub(crate) async fn flush(&self) -> Result<()> {
-        self.store.lock().await.persist()
+    pub(crate) async fn flush(self: &Arc<Self>) -> Result<()> {
+        self.at_normal_priority(|this| async move { this.store.lock().await.persist() }).await
     }
 
     /// Prepares the store for the end of the process.
@@ -143,13 +164,13 @@ impl Follower {
     }
 
     /// Removes the history before `horizon`.
-    pub(crate) async fn forget(&self, horizon: u64) -> Result<()> {
-        loop {
-            let store = &mut *self.store.lock().await;
-            if !run_blocking(|| store.forget(horizon))? {
-                return Ok(());
-            }
-        }
+    pub(crate) async fn forget(self: &Arc<Self>, horizon: u64) -> Result<()> {
+        let step = |this: Arc<Self>| async move {
+            let store = &mut *this.store.lock().await;
+            run_blocking(|| store.forget(horizon))
+        };
+        while self.at_normal_priority(step).await? {}
+        Ok(())
     }
 }
 
@@ -172,6 +193,7 @@ impl Database {
             folder: Arc::clone(&store.folder),
             transport,
             store: Mutex::new(store),
+            runtime: runtime.clone(),
             reads: SharedRead::default(),
             latest: SharedCell::default(),
             committing: watch::Sender::default(),
