@@ -14,10 +14,11 @@ import faults
 import hermitage
 import migrations
 import orm
+import sparql
 import speed
 from servers import start_postgres, start_pyralog
 
-JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm)}
+JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql)}
 
 
 def interrupt(*_: object) -> None:

@@ -1,5 +1,7 @@
 //! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats.
 
+pub(crate) mod syntax;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,6 +19,8 @@ pub struct CopyFrom {
     /// The file to read, or `None` for the client's data.
     pub file: Option<PathBuf>,
     pub(crate) format: CopyFormat,
+    /// The options for an RDF store.
+    pub(crate) rdf: pyralog_rdf::LoadOptions,
 }
 
 #[derive(Clone, Debug)]
