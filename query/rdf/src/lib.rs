@@ -6,6 +6,7 @@
 pub mod limits;
 
 mod budget;
+mod correct;
 mod dataset;
 mod load;
 mod query;

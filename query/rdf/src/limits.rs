@@ -18,3 +18,6 @@ pub const TERM_BYTES: usize = 96;
 
 /// Bytes of an entity in RDF/XML, after the expansion of the entities within it. Entities abbreviate namespaces.
 pub const ENTITY_BYTES_MAX: usize = 4096;
+
+/// Patterns of a query after those within `GRAPH ?g` have been copied for each graph, where that is necessary. Each takes about 1 KiB.
+pub const GRAPH_COPIES_MAX: usize = 50_000;

@@ -8,6 +8,7 @@ use sparesults::{QueryResultsFormat, QueryResultsSerializer};
 use spareval::{QueryEvaluator, QueryResults};
 use spargebra::Query;
 
+use crate::correct::correct;
 use crate::dataset::Dataset;
 use crate::term::encode;
 use crate::{Budget, Error, Request, Result, Store};
@@ -36,8 +37,14 @@ fn evaluate(
     receive: impl FnOnce(QueryResults<'_>) -> Result<()>,
 ) -> Result<()> {
     budget.run(|meter| {
+        let mut query = request.query()?;
+        let (Query::Select { pattern, dataset, .. }
+        | Query::Construct { pattern, dataset, .. }
+        | Query::Describe { pattern, dataset, .. }
+        | Query::Ask { pattern, dataset, .. }) = &mut query;
+        correct(pattern, dataset.as_ref(), &*store)?;
         let dataset = Dataset { store, meter: Rc::clone(meter) };
-        receive(QueryEvaluator::new().prepare(&request.query()?).execute(dataset)?)
+        receive(QueryEvaluator::new().prepare(&query).execute(dataset)?)
     })
 }
 

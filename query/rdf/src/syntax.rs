@@ -12,6 +12,8 @@ use crate::{Error, Result};
 pub struct Request {
     /// The text.
     pub text: String,
+    /// The IRI against which relative ones are resolved, unless the text has `BASE`.
+    pub base: Option<String>,
     /// The graphs whose union is the default graph, as the protocol's `default-graph-uri` and `using-graph-uri` name them.
     pub default_graphs: Vec<String>,
     /// The named graphs, likewise.
@@ -26,8 +28,7 @@ impl Request {
     }
 
     pub(crate) fn query(&self) -> Result<Query> {
-        check_size(&self.text)?;
-        let mut query = SparqlParser::new().parse_query(&self.text).map_err(invalid)?;
+        let mut query = self.parser()?.parse_query(&self.text).map_err(invalid)?;
         let (Query::Select { dataset, .. }
         | Query::Construct { dataset, .. }
         | Query::Describe { dataset, .. }
@@ -37,8 +38,7 @@ impl Request {
     }
 
     pub(crate) fn update(&self) -> Result<Update> {
-        check_size(&self.text)?;
-        let mut update = SparqlParser::new().parse_update(&self.text).map_err(invalid)?;
+        let mut update = self.parser()?.parse_update(&self.text).map_err(invalid)?;
         for operation in &mut update.operations {
             if let (GraphUpdateOperation::DeleteInsert { using, .. }, Some(dataset)) =
                 (operation, self.dataset()?)
@@ -50,6 +50,11 @@ impl Request {
             }
         }
         Ok(update)
+    }
+
+    fn parser(&self) -> Result<SparqlParser> {
+        check_size(&self.text)?;
+        self.base.iter().try_fold(SparqlParser::new(), SparqlParser::with_base_iri).map_err(invalid)
     }
 
     fn dataset(&self) -> Result<Option<QueryDataset>> {

@@ -9,6 +9,7 @@ use spargebra::algebra::GraphTarget;
 use spargebra::{GraphUpdateOperation as Operation, term};
 
 use crate::budget::Meter;
+use crate::correct::correct;
 use crate::dataset::Dataset;
 use crate::limits::TERM_BYTES;
 use crate::term::{GRAPH, encode_quad};
@@ -40,11 +41,12 @@ pub fn update(request: &Request, store: &mut impl MutableStore, budget: &Budget)
                     let quad = Quad::new(it.subject, it.predicate, it.object, graph(it.graph_name));
                     updater.set(&encode_quad(quad), false)
                 })?,
-                Operation::DeleteInsert { delete, insert, using, pattern } => {
+                Operation::DeleteInsert { delete, insert, using, mut pattern } => {
                     let (evaluator, base, deletes) =
                         (QueryEvaluator::new(), update.base_iri.clone(), !delete.is_empty());
                     let dataset =
                         Dataset { store: updater.store.snapshot(), meter: Rc::clone(meter) };
+                    correct(&mut pattern, using.as_ref(), &*dataset.store)?;
                     let prepared =
                         evaluator.prepare_delete_insert(delete, insert, base, using, &pattern);
                     updater.apply(prepared.execute(dataset)?, deletes)?;

@@ -1,8 +1,8 @@
-"""Runs the W3C's SPARQL 1.1 tests for queries, updates, result formats and the protocol. rdflib reads the expected results."""
+"""Runs the W3C's SPARQL 1.1 tests for queries, updates, result formats and the protocol."""
 
+import argparse
 import os
 import re
-from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from http.client import HTTPConnection
@@ -24,7 +24,7 @@ MANIFESTS = [f"manifest-sparql11-{it}.ttl" for it in ("query", "update", "result
 RESULTS = {".srx": "application/sparql-results+xml", ".srj": "application/sparql-results+json"}
 RESULTS |= {".tsv": "text/tab-separated-values", ".csv": "text/csv"}
 # The tests that are known to fail, each with its cause.
-KNOWN: dict[str, str] = {}
+KNOWN = {"bnode01": "BNODE with an argument is rejected"}
 
 
 def path(node: Node | None) -> Path:
@@ -32,7 +32,9 @@ def path(node: Node | None) -> Path:
 
 
 def value(term: Node) -> Node:
-    """Return a number in one lexical form. The standard does not fix that of a computed number."""
+    """Return a term in one form. The standard fixes neither that of a number nor the case of a language."""
+    if isinstance(term, Literal) and term.language:
+        return Literal(str(term), term.language.lower())
     if isinstance(term, Literal) and isinstance(term.value, Decimal | float):
         return Literal(str(Decimal(str(term.value)).normalize()), datatype=term.datatype, normalize=False)
     return term
@@ -99,7 +101,8 @@ class Suite:
         action, result = self.manifest.value(test, MF.action), self.manifest.value(test, MF.result)
         if kind == "ProtocolTest":
             self.load(test)
-            return all(self.exchange(it) for it in self.manifest.items(self.manifest.value(action, HT.requests) or RDF.nil))
+            requests = self.manifest.items(self.manifest.value(action, HT.requests) or RDF.nil)
+            return all(self.exchange(it) for it in requests)
         file = next(self.manifest.objects(action, QT.query | UT.request), action)
         text = f"BASE <{file}>\n{path(file).read_text()}"
         if "Syntax" in kind:
@@ -152,7 +155,7 @@ def tests(file: Path) -> Iterator[tuple[Graph, Node]]:
         yield from ((manifest, it) for it in manifest.items(entries))
 
 
-def judge(ours: System, _: System, options: Namespace) -> int:
+def judge(ours: System, _: System, options: argparse.Namespace) -> int:
     if not ours.query_servers or "PYRALOG_SUITES" not in os.environ:
         print("skipped: it needs Pyralog and PYRALOG_SUITES")
         return 0

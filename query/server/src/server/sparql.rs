@@ -73,6 +73,8 @@ pub(super) async fn run(
     Path(store): Path<String>,
     request: Request,
 ) -> Result<Response, HttpError> {
+    let host = request.headers().get(header::HOST).and_then(|it| it.to_str().ok());
+    let base = host.map(|host| format!("http://{host}{}", request.uri().path()));
     let (accepted, parameters) = (accepted(request.headers()), parameters(request).await?);
     let all = |wanted: &str| {
         parameters.iter().filter(|it| it.0 == wanted).map(|it| it.1.clone()).collect::<Vec<_>>()
@@ -87,7 +89,7 @@ pub(super) async fn run(
         }
     };
     let ([default_graphs, named_graphs], is_update) = (graphs.map(all), accepted.is_none());
-    let request = SparqlRequest { text: text.clone(), default_graphs, named_graphs };
+    let request = SparqlRequest { text: text.clone(), base, default_graphs, named_graphs };
     let command = Some(Box::new(Command::Sparql(SparqlCommand { store, request, accepted })));
     let session = ConnectionSession::default();
     if let Some(name) = all("database").first() {
