@@ -17,6 +17,8 @@ mod overflow;
 mod parameters;
 mod patterns;
 mod precision;
+mod quotients;
+mod rounding;
 mod rows;
 mod sets;
 mod simplifier;
@@ -48,7 +50,7 @@ use datafusion::sql::parser::Statement;
 
 use crate::statement::{try_visit, visit};
 
-pub(crate) use arithmetic::{ExactArithmetic, MarkDecimalCasts};
+pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
@@ -67,6 +69,7 @@ pub(crate) use text::AggregateAsText;
 pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
     try_visit(statement, &mut using::MergeUsingColumns)?;
+    visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
     visit(statement, &mut sets::SeparateImplicitCasts);
@@ -84,10 +87,13 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
+        Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
         // Coercion rejects a window that is ordered by an interval.
         Arc::new(Rule("order_by_interval", intervals::order_windows)),
         Arc::new(TypeCoercion::new()),
+        Arc::new(Rule("keep_integers", rounding::keep_integers)),
+        Arc::new(Rule("round_quotients", quotients::rewrite)),
         Arc::new(Rule("compare_intervals", intervals::rewrite)),
         Arc::new(Rule("normalize_text", casts::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),

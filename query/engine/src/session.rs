@@ -155,7 +155,6 @@ impl Session {
         let options = config.options_mut();
         options.sql_parser.enable_ident_normalization = false;
         options.sql_parser.collect_spans = true;
-        options.execution.time_zone = Some("UTC".to_owned());
         options.explain.physical_plan_only = true;
         // The check also compares field metadata, which logical and physical expressions propagate differently.
         options.execution.skip_physical_aggregate_schema_check = true;

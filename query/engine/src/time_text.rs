@@ -10,6 +10,9 @@ pub(crate) fn starts_with_date(text: &[u8]) -> bool {
 /// Returns a date or a timestamp in the form of RFC 3339. The time zone, if any, is copied without a check.
 pub(crate) fn to_rfc_3339(text: &str) -> Option<String> {
     let mut rest = text.trim_ascii();
+    if rest.eq_ignore_ascii_case("epoch") {
+        return Some("1970-01-01T00:00:00Z".to_owned());
+    }
     let separator = char::from(*rest.as_bytes().get(4).filter(|it| b"-/".contains(it))?);
     let year = rest[..4].parse::<u16>().ok()?;
     rest = &rest[4..];
@@ -53,6 +56,7 @@ mod tests {
             ("2026-03-01T09+01:00:00", Some("2026-03-01T09:00:00+01:00")),
             ("2026-02-28 24:00:00.Z", Some("2026-03-01T00:00:00Z")),
             ("2026-3-1 09:30:01.25", Some("2026-03-01T09:30:01.25")),
+            ("Epoch", Some("1970-01-01T00:00:00Z")),
             ("2026-02-30", None),
             ("2026-03/01", None),
             ("2026-03-01 100", None),

@@ -392,6 +392,7 @@ def check_psql(server: Server) -> None:
         ("\\dt+", "public|access|table"),
         ("\\d+ access", "status|bigint"),
         ("\\df", ""),
+        ("SELECT cardinality(ARRAY(SELECT e.enumlabel FROM pg_enum e WHERE e.enumtypid = t.oid)) FROM pg_type t", "0"),
         ("\\l", "|"),
         ("SELECT 1 AS a; SELECT path FROM access WHERE ok", "1\n/\n"),
         ("SELECT INTERVAL '14 months 1 day 90 minutes'", "1 year 2 mons 1 day 01:30:00"),

@@ -1,15 +1,17 @@
-//! Gives decimals and dates result types that lose no digits and no time of day, in statements on logs and files.
+//! Corrects explicit casts and the arithmetic of decimals and dates, in statements on logs and files.
 //!
-//! An analyzer rule cannot change types, so these corrections apply before and during planning.
+//! An analyzer rule can neither change types nor recognize an explicit cast, so these corrections apply before and during planning.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use chrono::TimeDelta;
-use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::{
-    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType,
-    IntervalUnit, TimeUnit,
+    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DataType, IntervalUnit, TimeUnit,
 };
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
@@ -17,38 +19,68 @@ use datafusion::logical_expr::{
     ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
-    self, BinaryOperator, ExactNumberInfo, UnaryOperator, Value, VisitorMut,
+    self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
+    UnaryOperator, Value, VisitorMut,
 };
 
-use crate::limits::QUOTIENT_FRACTION_DIGITS;
-use crate::mixed::fraction_digits;
+use super::quotients::{decimal_scale, wide_decimal};
+use super::rounding::check_fits_double;
+use crate::limits::FACTOR_FRACTION_DIGITS;
+use crate::mixed::{fraction_digits, without_exponent};
 
 /// The operator that marks a cast to `NUMERIC` without a precision. Its right operand is unused.
 const PLAIN_NUMERIC: &str = "$numeric";
 
-/// Keeps a literal that is cast to a decimal from becoming a double first, and marks casts for [`ExactArithmetic`].
-pub(crate) struct MarkDecimalCasts;
+/// The operator that marks the other casts to exact numbers.
+const EXACT_NUMBER: &str = "$exact";
 
-impl VisitorMut for MarkDecimalCasts {
+/// The operator that marks the first argument of `trunc`, `floor` and `ceil`.
+const TRUNCATED: &str = "$truncated";
+
+/// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
+pub(crate) struct MarkExactCasts;
+
+impl VisitorMut for MarkExactCasts {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        use ast::DataType::{Decimal, Numeric};
-        let ast::Expr::Cast { expr: value, data_type: Decimal(size) | Numeric(size), .. } = expr
-        else {
+        use ast::DataType::{
+            BigInt, Decimal, Int, Int2, Int4, Int8, Integer, Numeric, SmallInt, TinyInt,
+        };
+        if let ast::Expr::Floor { expr: value, .. } | ast::Expr::Ceil { expr: value, .. } = expr {
+            mark(value, TRUNCATED);
+        }
+        if let ast::Expr::Function(call) = expr
+            && ["trunc", "floor", "ceil"].contains(&&*call.name.to_string().to_lowercase())
+            && let FunctionArguments::List(list) = &mut call.args
+            && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(value))) = list.args.first_mut()
+        {
+            mark(value, TRUNCATED);
+        }
+        let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
             return ControlFlow::Continue(());
         };
-        if let Some(digits) = fraction_literal(value) {
-            **value = ast::Expr::value(Value::SingleQuotedString(digits));
-        }
-        if *size == ExactNumberInfo::None {
-            let null = || Box::new(ast::Expr::value(Value::Null));
-            let op = BinaryOperator::Custom(PLAIN_NUMERIC.to_owned());
-            let left = Box::new(std::mem::replace(expr, *null()));
-            *expr = ast::Expr::BinaryOp { left, op, right: null() };
-        }
+        let marker = match data_type {
+            Decimal(size) | Numeric(size) => {
+                if let Some(digits) = fraction_literal(value) {
+                    **value = ast::Expr::value(Value::SingleQuotedString(digits));
+                }
+                if *size == ExactNumberInfo::None { PLAIN_NUMERIC } else { EXACT_NUMBER }
+            }
+            TinyInt(_) | SmallInt(_) | Int(_) | Integer(_) | BigInt(_) | Int2(_) | Int4(_)
+            | Int8(_) => EXACT_NUMBER,
+            _ => return ControlFlow::Continue(()),
+        };
+        mark(expr, marker);
         ControlFlow::Continue(())
     }
+}
+
+fn mark(expr: &mut ast::Expr, marker: &str) {
+    let null = || Box::new(ast::Expr::value(Value::Null));
+    let left = Box::new(std::mem::replace(expr, *null()));
+    *expr =
+        ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(marker.to_owned()), right: null() };
 }
 
 /// Returns the text of a number that has a decimal point or a negative exponent, in a form without an exponent.
@@ -69,7 +101,7 @@ fn fraction_literal(expr: &ast::Expr) -> Option<String> {
     }
 }
 
-/// Plans the division of decimals, the sum of a date and an interval, and the marked casts.
+/// Plans quotients and products of decimals, the sum of a date and an interval, and the marked expressions.
 #[derive(Debug)]
 pub(crate) struct ExactArithmetic;
 
@@ -81,11 +113,39 @@ impl ExprPlanner for ExactArithmetic {
     ) -> Result<PlannerResult<RawBinaryExpr>> {
         match &expr.op {
             BinaryOperator::Custom(name) if name == PLAIN_NUMERIC => {
-                return Ok(PlannerResult::Planned(plain_numeric(expr.left, schema)));
+                return exact_cast(plain_numeric(expr.left, schema), schema)
+                    .map(PlannerResult::Planned);
             }
-            BinaryOperator::Divide => {
-                if let Some(quotient) = divide(&expr.left, &expr.right, schema) {
-                    return Ok(PlannerResult::Planned(quotient));
+            BinaryOperator::Custom(name) if name == EXACT_NUMBER => {
+                return exact_cast(expr.left, schema).map(PlannerResult::Planned);
+            }
+            BinaryOperator::Custom(name) if name == TRUNCATED => {
+                let is_long =
+                    matches!(expr.left.get_type(schema), Ok(DataType::Int64 | DataType::UInt64));
+                return Ok(PlannerResult::Planned(if is_long {
+                    Step::FitsDouble.of(expr.left)
+                } else {
+                    expr.left
+                }));
+            }
+            BinaryOperator::Divide
+                if [&expr.right, &expr.left]
+                    .iter()
+                    .any(|it| decimal_scale(it, schema).is_some()) =>
+            {
+                return Ok(PlannerResult::Planned(Step::Precise.of(expr.left / expr.right)));
+            }
+            BinaryOperator::Multiply => {
+                if let Some(right) = decimal_scale(&expr.right, schema)
+                    && let Some(left) = decimal_scale(&expr.left, schema)
+                    && decimal_scale(&(expr.left.clone() * expr.right.clone()), schema)
+                        .is_none_or(|it| it > 2 * FACTOR_FRACTION_DIGITS)
+                {
+                    let fit =
+                        |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));
+                    return Ok(PlannerResult::Planned(
+                        fit(expr.left, left) * fit(expr.right, right),
+                    ));
                 }
             }
             BinaryOperator::Plus | BinaryOperator::Minus => {
@@ -133,37 +193,26 @@ fn is_whole_days(interval: &Expr) -> bool {
     }
 }
 
-/// Returns the number of digits before and after the point of an exact numeric type.
-fn digits(data_type: &DataType) -> Option<(u8, u8)> {
-    match *data_type {
-        DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => {
-            let scale = u8::try_from(scale).ok()?;
-            Some((precision.checked_sub(scale)?, scale))
+/// Makes a cast to an integer round text, and a cast to a decimal use all places of a quotient.
+fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Result<Expr> {
+    if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
+        &mut converted
+    {
+        if field.data_type().is_integer() {
+            if value.get_type(schema).is_ok_and(|it| it.is_string()) {
+                **value = Step::RoundText.of(std::mem::take(&mut **value));
+            }
+        } else if value.exists(|it| Ok(Step::Precise.argument(it).is_some()))? {
+            **value = Step::Precise.of(std::mem::take(&mut **value));
         }
-        _ => data_type.is_integer().then_some((20, 0)),
     }
+    Ok(converted)
 }
 
-fn wide_decimal(whole: u8, scale: u8) -> DataType {
-    DataType::Decimal256((whole + scale).min(DECIMAL256_MAX_PRECISION), scale.cast_signed())
-}
-
-/// Returns the rounded quotient of two exact numbers, of which at least one is a decimal. Arrow truncates it four places
-/// after those of the dividend.
-fn divide(dividend: &Expr, divisor: &Expr, schema: &DFSchema) -> Option<Expr> {
-    let right = divisor.get_type(schema).ok()?;
-    let (divisor_whole, divisor_scale) = digits(&right)?;
-    let left = dividend.get_type(schema).ok().filter(|it| it.is_decimal() || right.is_decimal())?;
-    let (whole, scale) = digits(&left).filter(|it| it.1 + 4 <= DECIMAL256_MAX_PRECISION)?;
-    let quotient =
-        cast(dividend.clone(), wide_decimal(whole, scale.max(QUOTIENT_FRACTION_DIGITS - 3)))
-            / cast(divisor.clone(), wide_decimal(divisor_whole, divisor_scale));
-    Some(cast(quotient, wide_decimal(whole + divisor_scale, scale.max(QUOTIENT_FRACTION_DIGITS))))
-}
-
-/// Makes a cast to `NUMERIC` keep all digits of a decimal or a literal, and fail if it would round other text.
+/// Makes a cast to `NUMERIC` keep all digits of a decimal or a literal, and a `CAST` fail if it would round other text.
 fn plain_numeric(mut converted: Expr, schema: &DFSchema) -> Expr {
-    let convert = if matches!(converted, Expr::Cast(_)) { cast } else { try_cast };
+    let may_fail = matches!(converted, Expr::Cast(_));
+    let convert = if may_fail { cast } else { try_cast };
     let (Expr::Cast(Cast { expr: value, .. }) | Expr::TryCast(TryCast { expr: value, .. })) =
         &mut converted
     else {
@@ -183,47 +232,100 @@ fn plain_numeric(mut converted: Expr, schema: &DFSchema) -> Expr {
         {
             return convert((**value).clone(), from);
         }
-        (_, Ok(from)) if from.is_string() => {
-            let check = CheckFraction(Signature::any(1, Volatility::Immutable));
-            **value = ScalarUDF::from(check).call(vec![std::mem::take(&mut **value)]);
+        (_, Ok(from)) if from.is_string() && may_fail => {
+            **value = Step::CheckFraction.of(std::mem::take(&mut **value));
         }
         _ => {}
     }
     converted
 }
 
-/// A function that returns its text, but fails if that is a number with more places than `NUMERIC` has.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct CheckFraction(Signature);
+/// A function of one argument that does not appear in the name of a result column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Step {
+    /// Returns its text, but fails if that is a number with more places than `NUMERIC` has.
+    CheckFraction,
+    /// Returns its argument, but fails if that is an integer that a double cannot hold.
+    FitsDouble,
+    /// Rounds a number in text to an integer. A tie goes away from zero.
+    RoundText,
+    /// Returns its argument. It marks a quotient, or a cast of one, for [`super::quotients`].
+    Precise,
+}
 
-impl ScalarUDFImpl for CheckFraction {
-    fn name(&self) -> &'static str {
-        "check_fraction"
+impl Step {
+    fn of(self, value: Expr) -> Expr {
+        ScalarUDF::from(StepFunction(self, Signature::any(1, Volatility::Immutable)))
+            .call(vec![value])
     }
 
-    // The name of a result column does not mention a cast.
+    /// Returns the argument of `expr`, if that is a call of this function.
+    pub(super) fn argument(self, expr: &Expr) -> Option<&Expr> {
+        let Expr::ScalarFunction(call) = expr else { return None };
+        call.args.first().filter(|_| call.name() == self.name())
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::CheckFraction => "check_fraction",
+            Self::FitsDouble => "fits_double",
+            Self::RoundText => "round_text",
+            Self::Precise => "precise",
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct StepFunction(Step, Signature);
+
+impl ScalarUDFImpl for StepFunction {
+    fn name(&self) -> &'static str {
+        self.0.name()
+    }
+
     fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
         Ok(arguments[0].schema_name().to_string())
     }
 
     fn signature(&self) -> &Signature {
-        &self.0
+        &self.1
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Utf8View)
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        let is_identity = matches!(self.0, Step::Precise | Step::FitsDouble);
+        Ok(if is_identity { arguments[0].clone() } else { DataType::Utf8View })
     }
 
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let texts =
-            call.args[0].cast_to(&DataType::Utf8View, None)?.into_array(call.number_rows)?;
-        let is_rounded = |it: &&str| fraction_digits(it) > Some(DECIMAL_DEFAULT_SCALE.into());
-        match texts.as_string_view().iter().flatten().find(is_rounded) {
-            Some(text) => exec_err!(
-                "the value '{text}' has more than the {DECIMAL_DEFAULT_SCALE} decimal places of NUMERIC\n\
-                 give a precision and a scale, as in NUMERIC(38, 20), or cast it to DOUBLE"
-            ),
-            None => Ok(ColumnarValue::Array(texts)),
+    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        if self.0 == Step::FitsDouble {
+            check_fits_double(&call.args[0].to_array(1)?)?;
         }
+        if matches!(self.0, Step::Precise | Step::FitsDouble) {
+            return Ok(call.args.swap_remove(0));
+        }
+        let all = call.args[0].cast_to(&DataType::Utf8View, None)?.into_array(call.number_rows)?;
+        let texts = all.as_string_view();
+        let is_rounded = |it: &&str| fraction_digits(it) > Some(DECIMAL_DEFAULT_SCALE.into());
+        if self.0 == Step::CheckFraction {
+            if let Some(text) = texts.iter().flatten().find(is_rounded) {
+                return exec_err!(
+                    "the value '{text}' has more than the {DECIMAL_DEFAULT_SCALE} decimal places of NUMERIC\n\
+                     give a precision and a scale, as in NUMERIC(38, 20), or cast it to DOUBLE"
+                );
+            }
+        } else if texts.iter().flatten().any(|it| nearest_integer(it).is_some()) {
+            let round = |it| nearest_integer(it).map_or(it.into(), Cow::from);
+            let texts: StringViewArray = texts.iter().map(|it| it.map(round)).collect();
+            return Ok(ColumnarValue::Array(Arc::new(texts)));
+        }
+        Ok(ColumnarValue::Array(all))
     }
+}
+
+/// Rounds a number that has a fraction or an exponent. Returns `None` for other text.
+fn nearest_integer(text: &str) -> Option<String> {
+    let number = text.contains(['.', 'e', 'E']).then(|| without_exponent(text))??;
+    let (whole, fraction) = number.split_once('.')?;
+    let carry = i128::from(fraction >= "5") * if whole.starts_with('-') { -1 } else { 1 };
+    Some(whole.parse::<i128>().ok()?.checked_add(carry)?.to_string())
 }

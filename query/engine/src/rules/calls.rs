@@ -1,4 +1,4 @@
-//! Separates calls that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
+//! Separates calls and grouping keys that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
 //!
 //! The planner identifies these calls by names that omit both. It rejects two aggregates with the same name, and computes only
 //! the first of two such calls of `unnest`.
@@ -8,9 +8,11 @@ use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Query, Value, VisitorMut,
-    visit_expressions_mut,
+    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, Query,
+    Select, SelectItem, SetExpr, Value, VisitMut, VisitorMut, visit_expressions_mut,
 };
+
+use super::clauses::is_same;
 
 /// The functions that are separated also without a window.
 const FUNCTIONS: [&str; 8] = ["unnest", "count", "sum", "avg", "min", "max", "median", "array_agg"];
@@ -49,18 +51,103 @@ impl VisitorMut for SeparateCalls {
             && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(value))) = list.args.first_mut()
             && number > 0
         {
-            // The condition is always true, and only changes the name.
-            let literal = Expr::value(Value::Number(number.to_string(), false));
-            let condition = Expr::IsNotNull(Box::new(literal));
-            *value = Expr::Case {
-                case_token: AttachedToken::empty(),
-                end_token: AttachedToken::empty(),
-                operand: None,
-                conditions: vec![CaseWhen { condition, result: value.clone() }],
-                else_result: None,
-            };
+            *value = renamed(value.clone(), number);
         }
         Continue(())
+    }
+}
+
+/// Visits a statement before it is planned, and separates keys such as those of `GROUP BY ts::date, ts::time`.
+pub(crate) struct SeparateGroupKeys;
+
+impl VisitorMut for SeparateGroupKeys {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let SetExpr::Select(select) = &mut *query.body {
+            for (number, key) in separate_keys(select).iter().enumerate() {
+                rename_all(&mut query.order_by, key, number);
+            }
+        }
+        Continue(())
+    }
+
+    // The operands of a set operation are not queries.
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        separate_keys(select);
+        Continue(())
+    }
+}
+
+/// Renames the longer of each two keys with the same name. Returns the renamed keys, in the order of their numbers.
+fn separate_keys(select: &mut Select) -> Vec<Expr> {
+    let mut separated = Vec::new();
+    for number in 0..group_keys(select).len() {
+        let mut keys = group_keys(select);
+        keys.sort_by_cached_key(|it| it.to_string().len());
+        let mut first = BTreeMap::new();
+        let second =
+            keys.into_iter().find(|it| *first.entry(planned_name(it)).or_insert(*it) != *it);
+        let Some(key) = second.cloned() else { break };
+        for item in &mut select.projection {
+            if matches!(item, SelectItem::UnnamedExpr(it) if *it == key) {
+                let alias = Ident::with_quote('"', key.to_string());
+                *item = SelectItem::ExprWithAlias { expr: key.clone(), alias };
+            }
+        }
+        rename_all(select, &key, number);
+        separated.push(key);
+    }
+    separated
+}
+
+/// Returns the keys of `GROUP BY`. A position or an alias stands for its expression.
+fn group_keys(select: &Select) -> Vec<&Expr> {
+    let selected = select.projection.iter().map_while(|item| match item {
+        SelectItem::UnnamedExpr(expr) => Some((expr, None)),
+        SelectItem::ExprWithAlias { expr, alias } => Some((expr, Some(alias))),
+        _ => None,
+    });
+    let GroupByExpr::Expressions(keys, _) = &select.group_by else {
+        return selected.map(|it| it.0).collect();
+    };
+    let keys = keys.iter().flat_map(|key| match key {
+        Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => {
+            sets.iter().flatten().collect()
+        }
+        key => vec![key],
+    });
+    keys.map(|key| {
+        let mut items = selected.clone().zip(1_usize..);
+        let item = items.find(|((_, alias), position)| match key {
+            Expr::Identifier(name) => alias.is_some_and(|it| is_same(it, name)),
+            Expr::Value(it) => it.to_string() == position.to_string(),
+            _ => false,
+        });
+        item.map_or(key, |it| it.0.0)
+    })
+    .collect()
+}
+
+fn rename_all(node: &mut impl VisitMut, key: &Expr, number: usize) {
+    let _flow: ControlFlow<()> = visit_expressions_mut(node, |expr| {
+        if expr == key {
+            *expr = renamed(key.clone(), number);
+        }
+        Continue(())
+    });
+}
+
+/// Wraps a value in a `CASE` whose condition is always true, which only changes its name.
+fn renamed(result: Expr, number: usize) -> Expr {
+    let condition =
+        Expr::IsNotNull(Box::new(Expr::value(Value::Number(number.to_string(), false))));
+    Expr::Case {
+        case_token: AttachedToken::empty(),
+        end_token: AttachedToken::empty(),
+        operand: None,
+        conditions: vec![CaseWhen { condition, result }],
+        else_result: None,
     }
 }
 

@@ -96,7 +96,13 @@ impl VisitorMut for CheckClauses {
         if let Some(WindowType::WindowSpec(window)) = &mut call.over {
             inherit(window, self.windows.last().map_or(&[], Vec::as_slice))?;
         }
-        reject([(call.parameters != FunctionArguments::None, "a second list of arguments")])
+        reject([
+            (call.parameters != FunctionArguments::None, "a second list of arguments"),
+            (
+                matches!(call.args, FunctionArguments::Subquery(_)),
+                "ARRAY(SELECT …)\nwrite (SELECT array_agg(x ORDER BY x) FROM …)",
+            ),
+        ])
     }
 }
 

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
     WindowFrame, WindowFrameBound, WindowFrameUnits, binary_expr, cast, lit, not,
 };
 
+use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
 use super::{
     LOSSLESS, ResultConversion, call_parts, compared_operands, convert_aggregates,
@@ -153,6 +154,13 @@ impl Scope<'_> {
         sum::replace_placeholder(&mut expr);
         lists::unwrap_union(&mut expr)?;
         self.compare_as_doubles(&mut expr);
+        self.reject_relative_times(&mut expr)?;
+        // The cast around a mixed value rounds it by another rule.
+        if let Some(value) = Step::RoundText.argument(&expr)
+            && self.operand(value) == Operand::Text(TextClass::Mixed)
+        {
+            return Ok(value.clone());
+        }
         if matches!(expr, Expr::Case(_)) && self.classes(&expr).own() >= TextClass::Times {
             self.cast_results_to_text(&mut expr);
         }
@@ -198,6 +206,22 @@ impl Scope<'_> {
             _ => {}
         }
         self.rewrite_comparison(expr)
+    }
+
+    /// Rejects the order of a timestamp in a string and a word that `PostgreSQL` reads as a time. Both would count as text.
+    fn reject_relative_times(&self, expr: &mut Expr) -> Result<()> {
+        let is_order = matches!(expr, Expr::Between(_))
+            || matches!(expr, Expr::BinaryExpr(it) if it.op.swap().is_some_and(|op| op != it.op));
+        let operands = compared_operands(expr);
+        let mut words = operands.iter().filter_map(|it| it.as_literal()?.try_as_str()?);
+        let relative = ["now", "today", "tomorrow", "yesterday"];
+        if is_order
+            && let Some(word) = words.find(|it| relative.contains(&&*it.to_lowercase()))
+            && operands.iter().any(|it| self.operand(it) == Operand::Text(TextClass::Times))
+        {
+            return plan_err!("'{word}' is not a timestamp\nuse now() or current_date");
+        }
+        Ok(())
     }
 
     /// Casts the decimals that are compared with a column of doubles to doubles, as `PostgreSQL` does. `DataFusion` would

@@ -22,6 +22,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::physical_expr_common::datum::apply;
 
+use super::arithmetic::Step;
 use super::{call_parts, convert_aggregates, rewrite_expressions};
 use crate::function::conversion;
 
@@ -139,11 +140,12 @@ pub(super) fn round_mixed(value: Expr) -> Expr {
     .call(vec![value])
 }
 
-/// Makes a cast of a mixed value fail on a fraction again. The value becomes plain text, because a plan can be analyzed twice.
+/// Makes a cast of text or a mixed value fail on a fraction again. The value becomes plain text, because a plan can be analyzed twice.
 pub(super) fn undo_rounding(converted: &mut Expr) {
     if let Expr::Cast(Cast { expr, .. }) = converted
+        && let is_text = Step::RoundText.argument(expr).is_some()
         && let Expr::ScalarFunction(call) = &mut **expr
-        && call.name() == ROUND_MIXED
+        && (is_text || call.name() == ROUND_MIXED)
     {
         **expr = cast(call.args.swap_remove(0), DataType::Utf8);
     }

@@ -1,13 +1,19 @@
 //! Corrects the conversions in which `DataFusion` ignores or misapplies the time zone.
 
-use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use std::sync::Arc;
+
+use datafusion::arrow::compute;
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::Result;
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit};
+use datafusion::logical_expr::{
+    Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarFunctionArgs, ScalarUDF, TryCast, cast, lit,
+};
 
 use super::rewrite_expressions;
+use crate::function::scalar_function;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -35,6 +41,16 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             let instant = cast(ticks, DataType::Timestamp(TimeUnit::Microsecond, zone.clone()));
             return Ok(cast(instant, DataType::Timestamp(unit, zone)));
         }
+        if let Expr::ScalarFunction(call) = &expr
+            && call.name().starts_with("to_timestamp")
+            && call
+                .args
+                .first()
+                .is_some_and(|it| it.get_type(&schema).is_ok_and(|it| it.is_string()))
+            && let Ok(result @ DataType::Timestamp(_, Some(_))) = expr.get_type(&schema)
+        {
+            return Ok(with_zone(Arc::clone(&call.func), result).call(call.args.clone()));
+        }
         if let Expr::Cast(Cast { expr: value, field })
         | Expr::TryCast(TryCast { expr: value, field }) = &mut expr
             && matches!(field.data_type(), DataType::Timestamp(_, None))
@@ -43,5 +59,23 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             **value = to_local_time().call(vec![std::mem::take(&mut **value)]);
         }
         Ok(expr)
+    })
+}
+
+/// Wraps a function such as `to_timestamp`, whose result for a column of text lacks the time zone of its type.
+fn with_zone(function: Arc<ScalarUDF>, result: DataType) -> ScalarUDF {
+    let (name, signature) = (format!("zoned_{}", function.name()), function.signature().clone());
+    let (field, options) = (Arc::new(Field::new(&name, result.clone(), true)), Arc::default());
+    scalar_function(&name, signature, Some(result), move |arguments| {
+        let number_rows = arguments[0].len();
+        let call = ScalarFunctionArgs {
+            args: arguments.iter().cloned().map(Into::into).collect(),
+            arg_fields: Vec::new(),
+            number_rows,
+            return_field: Arc::clone(&field),
+            config_options: Arc::clone(&options),
+        };
+        let times = function.inner().invoke_with_args(call)?.into_array(number_rows)?;
+        Ok(compute::cast(&compute::cast(&times, &DataType::Int64)?, field.data_type())?)
     })
 }

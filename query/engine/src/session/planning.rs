@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference};
-use datafusion::execution::FunctionRegistry as _;
+use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
 
+use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -20,22 +21,37 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         rules::before_planning(&mut statement)?;
-        let plan = |statement| Box::pin(self.plan_names(statement, rewrite));
+        let mut state = self.context.state();
+        let has_zone = state.config_options().execution.time_zone.is_some();
+        let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        if is_on_tables && !has_zone {
+            time_zone::apply(&mut state, "UTC")?;
+        }
+        let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
         rules::prefer_input_columns(&mut statement, plan).await?;
-        plan(statement).await
+        // Without a time zone, `now()` and `TIMESTAMPTZ` print no offset, and `AT TIME ZONE` would take them for local times.
+        if !is_on_tables && !has_zone && time_zone::has_conversion(&mut statement) {
+            let mut state = state.clone();
+            time_zone::apply(&mut state, IMPLIED_ZONE)?;
+            let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
+            if time_zone::converts_implied_zone(&zoned)? {
+                return Ok(zoned);
+            }
+        }
+        Box::pin(self.plan_names(state, statement, rewrite)).await
     }
 
     /// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
     async fn plan_names(
         &self,
+        mut state: SessionState,
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        let mut state = self.context.state();
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         } else {
-            visit(&mut statement, &mut rules::MarkDecimalCasts);
+            visit(&mut statement, &mut rules::MarkExactCasts);
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);

@@ -1,11 +1,26 @@
 //! The time zone of a session.
 
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
 use datafusion::arrow::array::timezone::Tz;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::execution::{FunctionRegistry as _, SessionState};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr as SqlExpr, Set, Statement as SqlStatement};
+use datafusion::sql::sqlparser::ast::{
+    Expr as SqlExpr, Set, Statement as SqlStatement, VisitorMut,
+};
 
 use super::Session;
-use crate::failure::Failure;
+use crate::failure::{Failure, explain};
+use crate::statement::try_visit;
+
+/// UTC, in another spelling than the zone of `_time`. It is for statements in a session without a time zone.
+pub(super) const IMPLIED_ZONE: &str = "+00:00";
 
 impl Session {
     /// Returns the time zone in which the session shows times, and reads times that have no offset.
@@ -26,18 +41,57 @@ impl Session {
             Failure::usage(format!("unknown time zone `{zone}`"))
                 .hint("use a name such as 'Europe/Berlin', or an offset such as '+02:00'")
         })?;
-        let state = self.context.state_ref();
-        state.write().config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
-        // Functions such as `now` copy the time zone when they are created.
-        let config = self.context.copied_config();
-        let functions: Vec<_> = state.read().scalar_functions().values().cloned().collect();
-        for function in
-            functions.iter().filter_map(|it| it.inner().with_updated_config(config.options()))
-        {
-            self.context.register_udf(function);
-        }
-        Ok(())
+        apply(&mut self.context.state_ref().write(), zone).map_err(|error| explain(&error))
     }
+}
+
+/// Sets the time zone of a state and of its functions.
+pub(super) fn apply(state: &mut SessionState, zone: &str) -> Result<()> {
+    state.config_mut().options_mut().execution.time_zone = Some(zone.to_owned());
+    // Functions such as `now` copy the time zone when they are created.
+    let functions = state.scalar_functions().values();
+    let updated: Vec<_> =
+        functions.filter_map(|it| it.inner().with_updated_config(state.config_options())).collect();
+    updated.into_iter().try_for_each(|it| state.register_udf(Arc::new(it)).map(drop))
+}
+
+/// Returns whether a statement has `AT TIME ZONE`.
+pub(super) fn has_conversion(statement: &mut Statement) -> bool {
+    struct Search;
+    impl VisitorMut for Search {
+        type Break = ();
+
+        fn pre_visit_expr(&mut self, expr: &mut SqlExpr) -> ControlFlow<()> {
+            if matches!(expr, SqlExpr::AtTimeZone { .. }) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        }
+    }
+    try_visit(statement, &mut Search).is_err()
+}
+
+/// Returns whether a plan converts a time in [`IMPLIED_ZONE`] to a zone other than UTC.
+pub(super) fn converts_implied_zone(plan: &LogicalPlan) -> Result<bool> {
+    let mut converts = false;
+    plan.apply_with_subqueries(|node| {
+        let schema = merge_schema(&node.inputs());
+        node.apply_expressions(|expr| {
+            converts |= expr.exists(|expr| {
+                let Expr::Cast(cast) = expr else { return Ok(false) };
+                let DataType::Timestamp(_, Some(to)) = cast.field.data_type() else {
+                    return Ok(false);
+                };
+                let Ok(DataType::Timestamp(_, Some(from))) = cast.expr.get_type(&schema) else {
+                    return Ok(false);
+                };
+                Ok(&*from == IMPLIED_ZONE && ![IMPLIED_ZONE, "UTC"].contains(&&**to))
+            })?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(converts)
 }
 
 /// Returns the time zone that a statement sets.

@@ -83,6 +83,18 @@ const REPLACEMENTS: [(&str, &str); 10] = [
 /// Catalog tables that have no row for any column.
 const EMPTY_FOR_COLUMNS: [&str; 2] = ["pg_sequence", "pg_collation"];
 
+/// Fragments of the subqueries with which psql lists labels, privileges and other objects that do not exist here.
+const EMPTY_LISTS: [&str; 8] = [
+    "WHERE e.enumtypid = t.oid",
+    "AND attacl IS NOT NULL",
+    "polroles",
+    "WHERE m.member = r.oid",
+    "WHERE t.oid = r.contypid",
+    "unnest(evttags)",
+    "WHERE mm.mapcfg = m.mapcfg",
+    "pr.prattrs",
+];
+
 /// Rewrites the text of a catalog query before it is parsed.
 pub(super) fn text(sql: &str) -> String {
     if sql.contains("WITH RECURSIVE typeinfo_tree") {
@@ -243,12 +255,16 @@ impl VisitorMut for Rewriter {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(list) = subscripts(expr).or_else(|| mapped_subscripts(expr)) {
+        if let Some(list) =
+            subscripts(expr).or_else(|| mapped_subscripts(expr)).or_else(|| empty_list(expr))
+        {
             *expr = list;
         }
         let is_null = match expr {
-            // The other lists that tools build with `ARRAY(SELECT …)` are all empty.
-            Expr::Function(call) => matches!(call.args, FunctionArguments::Subquery(_)),
+            // psql appends this list to a missing column.
+            Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) => {
+                query.to_string().contains("unnest(tc.reloptions)")
+            }
             Expr::Subquery(subquery) => rewrite_lookup(subquery),
             _ => column_name(expr).is_some_and(is_missing),
         };
@@ -310,6 +326,18 @@ fn name_class(expr: &mut Expr) {
     {
         *expr = name;
     }
+}
+
+/// Translates an `ARRAY(SELECT …)` that is known to be empty. The planner rejects the others.
+fn empty_list(expr: &Expr) -> Option<Expr> {
+    let Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) = expr else {
+        return None;
+    };
+    let text = query.to_string();
+    EMPTY_LISTS
+        .iter()
+        .any(|it| text.contains(it))
+        .then(|| expression("CAST(make_array() AS TEXT[])"))?
 }
 
 /// Translates a call of `generate_subscripts`.

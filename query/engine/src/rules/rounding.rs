@@ -1,0 +1,118 @@
+//! Corrects the rounding of literals, long integers and timestamps.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
+use datafusion::arrow::compute;
+use datafusion::arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, TimeUnit, TimestampMicrosecondType,
+};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit, try_cast,
+};
+
+use super::arithmetic::Step;
+use super::rewrite_expressions;
+use crate::function::conversion;
+
+/// Rewrites a node before types are coerced, while all casts are explicit.
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    rewrite_expressions(node, |mut expr| {
+        round_timestamp(&mut expr, &schema);
+        let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
+        Ok(round_literal(call).unwrap_or(expr))
+    })
+}
+
+/// Removes the detour through a double from `CAST(trunc(n) AS BIGINT)`. It needs the coerced type of `n`.
+pub(super) fn keep_integers(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    rewrite_expressions(node, |mut expr| {
+        if let Expr::Cast(Cast { expr: value, field })
+        | Expr::TryCast(TryCast { expr: value, field }) = &mut expr
+            && (field.data_type().is_integer() || field.data_type().is_decimal())
+            && let Expr::ScalarFunction(call) = &**value
+            && let [Expr::Cast(double)] = &call.args[..]
+            && let Some(integer) = Step::FitsDouble.argument(&double.expr)
+            && integer.get_type(&schema)?.is_integer()
+        {
+            **value = integer.clone();
+        }
+        Ok(expr)
+    })
+}
+
+/// Fails if an array has an integer that a double cannot hold.
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "this detects the loss"
+)]
+pub(super) fn check_fits_double(values: &ArrayRef) -> Result<()> {
+    if values.data_type().is_integer() {
+        let integers = compute::cast(values, &DataType::Decimal128(20, 0))?;
+        let mut integers = integers.as_primitive::<Decimal128Type>().iter().flatten();
+        if let Some(integer) = integers.find(|it| *it as f64 as i128 != *it) {
+            return exec_err!(
+                "trunc, floor and ceil return a DOUBLE, which cannot hold all digits of {integer}\n\
+                 cast the argument to DECIMAL(20, 0) to keep them, or to DOUBLE"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Rounds or truncates a literal by its decimal digits. The double that is nearest to 1.005 is less than that.
+fn round_literal(call: &ScalarFunction) -> Option<Expr> {
+    let ("round" | "trunc", [value, places]) = (call.name(), &call.args[..]) else { return None };
+    let (ScalarValue::Float64(Some(value)), ScalarValue::Int64(Some(count))) =
+        (value.as_literal()?, places.as_literal()?)
+    else {
+        return None;
+    };
+    let text = value.to_string();
+    let scale = i8::try_from(text.split_once('.')?.1.len()).ok()?;
+    if *count >= scale.into() {
+        return Some(lit(*value));
+    }
+    if text.len() > DECIMAL128_MAX_PRECISION.into() || *count < 0 {
+        return None;
+    }
+    let decimal = cast(lit(text), DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale));
+    // Arrow converts text to the nearest double, but not a long decimal.
+    let rounded = cast(call.func.call(vec![decimal, places.clone()]), DataType::Utf8);
+    Some(cast(rounded, DataType::Float64))
+}
+
+/// Makes a cast to a timestamp in seconds or milliseconds round. A tie goes away from 1970, as in `DuckDB`.
+fn round_timestamp(expr: &mut Expr, schema: &DFSchema) {
+    use TimeUnit::{Microsecond, Millisecond, Second};
+    let convert = if matches!(expr, Expr::Cast(_)) { cast } else { try_cast };
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) =
+        expr
+    else {
+        return;
+    };
+    let DataType::Timestamp(unit @ (Second | Millisecond), zone) = field.data_type() else {
+        return;
+    };
+    let zone = match value.get_type(schema) {
+        Ok(DataType::Timestamp(from, zone)) if from > *unit => zone,
+        Ok(from) if from.is_string() => zone.clone(),
+        _ => return,
+    };
+    let step: i64 = if *unit == Second { 1_000_000 } else { 1000 };
+    let fine = DataType::Timestamp(Microsecond, zone);
+    let round =
+        conversion(&format!("round_time_{step}"), [fine.clone(), fine.clone()], move |all| {
+            let nearest = |it: i64| it.saturating_add(it.signum() * step / 2) / step * step;
+            let times = all.as_primitive::<TimestampMicrosecondType>();
+            let times = times.unary::<_, TimestampMicrosecondType>(nearest);
+            Ok(Arc::new(times.with_data_type(all.data_type().clone())))
+        });
+    **value = round.call(vec![convert(std::mem::take(&mut **value), fine)]);
+}
