@@ -150,9 +150,13 @@ impl Session {
     pub(crate) async fn view_table(
         &self,
         View { definition, goal, folder }: &View,
+        reader: &mut Statement,
         may_write: bool,
     ) -> Result<Arc<dyn TableProvider>, Stopped> {
-        let query = Box::pin(self.plan(definition.query.clone(), None)).await?;
+        let (query, zone) = match Box::pin(self.plan_with_zone(&definition.query, reader)).await? {
+            Some(query) => (query, "implied".to_owned()),
+            None => (Box::pin(self.plan(definition.query.clone(), None)).await?, self.time_zone()),
+        };
         if definition.fields.is_some() {
             return Ok(Arc::new(ViewTable::new(query, None)));
         }
@@ -176,7 +180,7 @@ impl Session {
             return Ok(Arc::new(ViewResult(plan)));
         }
         // Days and timestamps without an offset depend on the time zone.
-        let meaning = format!("{} {}", self.time_zone(), definition.text);
+        let meaning = format!("{zone} {}", definition.text);
         let place = (folder.as_str(), meaning.as_str());
         let mut materialized = MaterializedPlan::find(plan, place, self.settings().threads)?;
         if !definition.is_past {

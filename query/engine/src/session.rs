@@ -390,7 +390,10 @@ impl Session {
             if let ResolvedTable::View(view) = found {
                 let declared = view.definition.fields.as_deref().unwrap_or_default();
                 self.register(tables, &view.definition.query, declared, ambiguous)?;
-                views.push((reference, Box::pin(self.view_table(view, may_write)).await?));
+                views.push((
+                    reference,
+                    Box::pin(self.view_table(view, &mut statement, may_write)).await?,
+                ));
             }
         }
         self.register(tables, &statement, &[], ambiguous)?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::LogicalPlan;
@@ -17,11 +18,39 @@ impl Session {
     /// Plans a statement.
     pub(crate) async fn plan(
         &self,
+        statement: Statement,
+        rewrite: Option<&StatementRewrite>,
+    ) -> Result<LogicalPlan> {
+        Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await
+    }
+
+    /// Plans the query of a stored view, if `reader` has `AT TIME ZONE` and the view's columns lack a zone that it may need.
+    pub(crate) async fn plan_with_zone(
+        &self,
+        query: &Statement,
+        reader: &mut Statement,
+    ) -> Result<Option<LogicalPlan>> {
+        let mut state = self.context.state();
+        if state.config_options().execution.time_zone.is_some()
+            || !time_zone::has_conversion(reader)
+        {
+            return Ok(None);
+        }
+        time_zone::apply(&mut state, IMPLIED_ZONE)?;
+        let plan = Box::pin(self.plan_in(state, query.clone(), None)).await?;
+        let has_zone = plan.schema().fields().iter().any(|field| {
+            matches!(field.data_type(), DataType::Timestamp(_, Some(it)) if &**it == IMPLIED_ZONE)
+        });
+        Ok(has_zone.then_some(plan))
+    }
+
+    async fn plan_in(
+        &self,
+        mut state: SessionState,
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         rules::before_planning(&mut statement)?;
-        let mut state = self.context.state();
         let has_zone = state.config_options().execution.time_zone.is_some();
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         if is_on_tables && !has_zone {
