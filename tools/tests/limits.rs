@@ -9,9 +9,6 @@
 #[path = "../../query/documents/src/limits.rs"]
 mod documents;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
-#[path = "../../query/rdf/src/limits.rs"]
-mod rdf;
-#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/tables/src/limits.rs"]
 mod tables;
 
@@ -140,7 +137,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 23] = [
+const DATABASES: [(&str, u64, &str); 20] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -161,9 +158,6 @@ const DATABASES: [(&str, u64, &str); 23] = [
     ("Nodes that a JSONPath query visits", documents::PATH_NODES_MAX as u64, ""),
     ("Nodes that an XPath evaluation visits", documents::XPATH_WORK_MAX as u64, ""),
     ("Data that a patch copies or moves", documents::PATCH_BYTES_MAX as u64, "bytes"),
-    ("Tokens of a SPARQL request, apart from `VALUES` and `DATA`", rdf::TOKENS_MAX as u64, ""),
-    ("Nesting of a SPARQL request", rdf::NESTING_MAX as u64, ""),
-    ("Entity in RDF/XML", rdf::ENTITY_BYTES_MAX as u64, "bytes"),
 ];
 
 /// The name, value, unit and reason of a limit.

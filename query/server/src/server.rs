@@ -24,7 +24,6 @@ mod query;
 mod queue;
 mod rpc;
 mod session;
-mod sparql;
 mod system;
 mod user;
 
@@ -297,7 +296,6 @@ async fn refresh(shared: &Shared) {
 fn routes(shared: Arc<Shared>) -> Router {
     Router::new()
         .route("/sql", post(http::run_query))
-        .route("/sparql/{store}", get(sparql::run).post(sparql::run))
         .route("/rpc", get(rpc::connect))
         .route("/logs", get(overview::logs))
         .route("/logs/{log}", get(overview::log))

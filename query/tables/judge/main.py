@@ -14,11 +14,10 @@ import faults
 import hermitage
 import migrations
 import orm
-import sparql
 import speed
 from servers import start_postgres, start_pyralog
 
-JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql)}
+JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm)}
 
 
 def interrupt(*_: object) -> None:

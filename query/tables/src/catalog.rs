@@ -39,8 +39,6 @@ pub enum Model {
     Collection,
     /// Keys and values, with the columns `key`, `value`, `version` and `expires_at`.
     Keyspace,
-    /// Quads, with the columns `s`, `p`, `o`, `datatype` and `g`.
-    Rdf,
 }
 
 /// The definition of a table.

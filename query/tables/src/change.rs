@@ -16,7 +16,7 @@ use pyralog_engine::statement::{
 };
 
 use crate::array_literal::unnested_rows;
-use crate::catalog::{Fill, Identity, Model, Privilege, Table};
+use crate::catalog::{Fill, Identity, Privilege, Table};
 use crate::column_type::ColumnType;
 use crate::compared::compared_parameters;
 use crate::dialect::{
@@ -307,9 +307,6 @@ impl Change {
         parameters: &[DataType],
     ) -> Result<Self> {
         let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
-        if table.model == Model::Rdf && !matches!(sql, Sql::Delete(_)) {
-            return Err(crate::rdf::not_a_table(table));
-        }
         let overrides = matches!(sql, Sql::Insert(it) if it.columns.iter().any(|it| last_name(it) == INSERT_OVERRIDING));
         let table = &if overrides { overridden(table) } else { Arc::clone(table) };
         let scope = Scope { planner, tables: &[(&clauses.alias, table)], parameters };

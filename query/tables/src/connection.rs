@@ -4,7 +4,6 @@ mod attempts;
 mod compound;
 mod control;
 mod online;
-mod rdf;
 mod read;
 mod run_point;
 mod schema;
@@ -28,7 +27,6 @@ use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 pub use control::TransactionStatus;
 use control::{Modes, OpenTransaction};
-pub use rdf::SparqlCommand;
 pub use run_point::PointRequest;
 pub(crate) use short::not_short;
 pub use short::{ShortMode, is_not_short};
@@ -149,7 +147,6 @@ impl Connection {
                     .map(|()| Outcome::done("SET CONSTRAINTS"));
             }
             Command::Copy(copy) => return self.copy_file(session, copy, &rights).await,
-            Command::Sparql(command) => return self.sparql_update(command, &rights).await,
             Command::Schema(command) => {
                 return self.schema_command(session, command, &rights).await;
             }

@@ -1,7 +1,5 @@
 //! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats.
 
-pub(crate) mod syntax;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,8 +17,6 @@ pub struct CopyFrom {
     /// The file to read, or `None` for the client's data.
     pub file: Option<PathBuf>,
     pub(crate) format: CopyFormat,
-    /// The options for an RDF store.
-    pub(crate) rdf: pyralog_rdf::LoadOptions,
 }
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Databases: tables, document collections, keyspaces and RDF stores, with transactions across all of them.
+//! Databases: tables, document collections and keyspaces, with transactions across all of them.
 //!
 //! ```text
 //! connection --> ddl, change, point --> writer, access --> storage --> the database's log
@@ -37,7 +37,6 @@ mod maintenance;
 mod names;
 mod point;
 mod provider;
-mod rdf;
 mod rewrite;
 mod row_subquery;
 mod rows;
@@ -58,8 +57,7 @@ pub use column_type::{
     ColumnType, TYPE_KEY, TimeType, is_plain_numeric, pad, padded_length, parse_bytea,
 };
 pub use connection::{
-    Connection, CopyInput, Interface, PointRequest, ShortMode, SparqlCommand, TransactionStatus,
-    is_not_short,
+    Connection, CopyInput, Interface, PointRequest, ShortMode, TransactionStatus, is_not_short,
 };
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
@@ -67,7 +65,6 @@ pub use dialect::install;
 pub use execution::Outcome;
 pub use json::JSONB;
 pub use point::Shape;
-pub use pyralog_rdf::Request as SparqlRequest;
 pub use scalar::format_float;
 pub use scalar::interval::format as format_interval;
 pub use shared_read::{Arrival, SharedRead};

@@ -10,16 +10,14 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::parser::{IsOptional, Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
-use pyralog_rdf::Request;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
-use crate::connection::SparqlCommand;
-use crate::copy::{CopyFrom, syntax::copy_from};
+use crate::copy::{CopyFormat, CopyFrom};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
 use crate::error::{Result, unsupported};
@@ -47,7 +45,7 @@ pub enum Command {
     ShowDatabases,
     /// `USE`.
     Use(String),
-    /// `CREATE COLLECTION`, `CREATE KEYSPACE` or `CREATE RDF STORE`, as the table that it creates.
+    /// `CREATE COLLECTION` or `CREATE KEYSPACE`, as the table that it creates.
     CreateModel(Model, Box<CreateTable>),
     /// `CREATE CHANGEFEED FOR table [INTO log]`.
     CreateFeed(ObjectName, Option<String>),
@@ -63,8 +61,6 @@ pub enum Command {
     Vacuum,
     /// A statement for schema categories, migrations or rewrites.
     Schema(SchemaCommand),
-    /// `SPARQL store 'update'`, or a request of the SPARQL protocol.
-    Sparql(SparqlCommand),
 }
 
 /// A form of `ALTER` that the engine's grammar lacks.
@@ -105,7 +101,7 @@ const UNSUPPORTED_COMMANDS: &str =
 const UNSUPPORTED_OBJECTS: &str = "AGGREGATE CAST COLLATION DOMAIN EXTENSION FUNCTION OPERATOR POLICY PROCEDURE PUBLICATION \
                                    ROLE RULE SCHEMA SEQUENCE SERVER STATISTICS SUBSCRIPTION TABLESPACE TRIGGER TYPE USER";
 
-pub(crate) type Parsed<T> = std::result::Result<T, ParserError>;
+type Parsed<T> = std::result::Result<T, ParserError>;
 
 /// Parses the statements of a text.
 ///
@@ -147,7 +143,6 @@ impl Statement {
         match (self, self.standard()) {
             (Self::Command(command), _) => match &**command {
                 Command::Schema(command) => command.is_write(),
-                Command::Sparql(command) => command.accepted.is_none(),
                 command => !matches!(command, Command::ShowDatabases),
             },
             (_, Some(Sql::Drop { object_type, .. })) => {
@@ -267,7 +262,7 @@ pub(crate) fn words(parser: &mut Parser<'_>, expected: &str) -> bool {
     follows
 }
 
-pub(crate) fn is_at_end(parser: &Parser<'_>) -> bool {
+fn is_at_end(parser: &Parser<'_>) -> bool {
     matches!(parser.peek_token_ref().token, Token::SemiColon | Token::EOF)
 }
 
@@ -304,10 +299,6 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
         create_model(parser, Model::Collection)?
     } else if words(parser, "CREATE KEYSPACE") {
         create_model(parser, Model::Keyspace)?
-    } else if words(parser, "CREATE RDF STORE") {
-        create_model(parser, Model::Rdf)?
-    } else if words(parser, "SPARQL") {
-        Command::Sparql(sparql_update(parser)?)
     } else if words(parser, "CREATE CHANGEFEED FOR") {
         let table = parser.parse_object_name(false)?;
         Command::CreateFeed(
@@ -331,14 +322,6 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
     } else {
         return Ok(copy_from(parser)?.map(Command::Copy));
     }))
-}
-
-fn sparql_update(parser: &mut Parser<'_>) -> Parsed<SparqlCommand> {
-    let (store, token) = (name(&parser.parse_identifier()?), parser.peek_token());
-    match parser.parse_value().ok().and_then(|it| it.value.into_string()) {
-        Some(text) => Ok(SparqlCommand { store, request: Request::new(text), accepted: None }),
-        None => parser.expected("an update in a string", token),
-    }
 }
 
 fn set_constraints(parser: &mut Parser<'_>) -> Parsed<Command> {
@@ -422,15 +405,13 @@ fn database_options(parser: &mut Parser<'_>) -> Parsed<DatabaseOptions> {
     parser.expect_token(&Token::RParen).map(|_| options)
 }
 
-/// Parses the rest of `CREATE COLLECTION name [XML | SCHEMA 'json']`, `CREATE KEYSPACE name` or `CREATE RDF STORE name`.
+/// Parses the rest of `CREATE COLLECTION name [XML | SCHEMA 'json']` or `CREATE KEYSPACE name`.
 fn create_model(parser: &mut Parser<'_>, model: Model) -> Parsed<Command> {
     let (if_not_exists, table) = (words(parser, "IF NOT EXISTS"), parser.parse_object_name(false)?);
     let id = "id TEXT PRIMARY KEY DEFAULT gen_random_uuid()";
     let columns = if model == Model::Keyspace {
         r#""key" TEXT PRIMARY KEY, value TEXT NOT NULL, version BIGINT, expires_at TIMESTAMPTZ"#
             .to_owned()
-    } else if model == Model::Rdf {
-        crate::rdf::COLUMNS.to_owned()
     } else if words(parser, "XML") {
         format!("{id}, doc XML NOT NULL")
     } else if words(parser, "SCHEMA") {
@@ -455,9 +436,9 @@ fn create_model(parser: &mut Parser<'_>, model: Model) -> Parsed<Command> {
     }
 }
 
-/// Parses `DROP COLLECTION`, `DROP KEYSPACE` and `DROP RDF STORE` as `DROP TABLE`.
+/// Parses `DROP COLLECTION` and `DROP KEYSPACE` as `DROP TABLE`.
 fn drop_model(parser: &mut Parser<'_>) -> Parsed<Option<Sql>> {
-    if !["DROP COLLECTION", "DROP KEYSPACE", "DROP RDF STORE"].iter().any(|it| words(parser, it)) {
+    if !words(parser, "DROP COLLECTION") && !words(parser, "DROP KEYSPACE") {
         return Ok(None);
     }
     let (if_exists, names) = (
@@ -475,4 +456,79 @@ fn drop_model(parser: &mut Parser<'_>) -> Parsed<Option<Sql>> {
         temporary: false,
         table: None,
     }))
+}
+
+fn copy_from(parser: &mut Parser<'_>) -> Parsed<Option<CopyFrom>> {
+    let start = parser.maybe_parse(|parser| {
+        let is_copy = words(parser, "COPY");
+        let target = (
+            parser.parse_object_name(false)?,
+            parser.parse_parenthesized_column_list(IsOptional::Optional, false)?,
+        );
+        if is_copy && words(parser, "FROM") {
+            Ok(target)
+        } else {
+            Err(ParserError::ParserError(String::new()))
+        }
+    });
+    let Ok(Some((table, columns))) = start else { return Ok(None) };
+    let file = (!words(parser, "STDIN")).then(|| parser.parse_literal_string()).transpose()?;
+    let mut is_csv = file.as_ref().is_some_and(|it| it.to_lowercase().ends_with(".csv"));
+    let (mut delimiter, mut quote, mut escape, mut null, mut has_header) =
+        (None, b'"', None, None, false);
+    while !is_at_end(parser) {
+        if words(parser, "WITH")
+            || [Token::LParen, Token::Comma, Token::RParen]
+                .iter()
+                .any(|it| parser.consume_token(it))
+        {
+            continue;
+        }
+        let option = parser.next_token();
+        words(parser, "AS");
+        let character = |parser: &mut Parser<'_>| match parser.parse_literal_string()?.as_bytes() {
+            [byte] if !b"\r\n".contains(byte) => Ok(*byte),
+            _ => {
+                Err(ParserError::ParserError(format!("{option} must be a single ASCII character")))
+            }
+        };
+        match &*option.to_string().to_lowercase() {
+            "csv" => is_csv = true,
+            "format"
+                if let Some(format) = parser
+                    .maybe_parse(|it| it.parse_literal_string().map(|it| it.to_lowercase()))?
+                    && ["csv", "text"].contains(&&*format) =>
+            {
+                is_csv = format == "csv";
+            }
+            "delimiter" => delimiter = Some(character(parser)?),
+            "quote" => quote = character(parser)?,
+            "escape" => escape = Some(character(parser)?),
+            "null" => null = Some(parser.parse_literal_string()?),
+            "header" => has_header = flag(parser),
+            "freeze" => drop(flag(parser)),
+            _ => {
+                return parser.expected(
+                    "FORMAT csv or text, DELIMITER, NULL, HEADER, QUOTE or ESCAPE",
+                    option,
+                );
+            }
+        }
+    }
+    let format = CopyFormat {
+        quoting: is_csv.then_some((quote, escape.unwrap_or(quote))),
+        delimiter: delimiter.unwrap_or(if is_csv { b',' } else { b'\t' }),
+        null: null.unwrap_or_else(|| if is_csv { "" } else { "\\N" }.to_owned()),
+        has_header,
+    };
+    Ok(Some(CopyFrom { table, columns, file: file.map(Into::into), format }))
+}
+
+/// Parses the optional value of a boolean option.
+fn flag(parser: &mut Parser<'_>) -> bool {
+    let value = parser.peek_token().to_string().to_lowercase();
+    let position = ["false", "off", "0", "true", "on", "1"]
+        .iter()
+        .position(|it| *it == value.trim_matches('\''));
+    position.inspect(|_| parser.advance_token()).is_none_or(|position| position >= 3)
 }

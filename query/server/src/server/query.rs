@@ -229,12 +229,6 @@ impl Query {
         mode: Option<ShortMode>,
         pipe: &mut Pipe,
     ) -> Result<(), Failure> {
-        if let Some(Command::Sparql(query)) = self.command.as_deref()
-            && query.accepted.is_some()
-        {
-            let tables = self.session.tables(&user.shared);
-            return tables.sparql_query(query.clone(), &user.rights, pipe.clone()).await;
-        }
         let mut session = match (&self.system, &mut self.statement) {
             (Some(system), Some(statement)) => {
                 system.session(user, statement, &self.session).await?
@@ -347,7 +341,6 @@ pub(super) fn database_statement(sql: &str) -> Option<TableStatement> {
 }
 
 /// Passes the output to the connection, with backpressure.
-#[derive(Clone)]
 struct Pipe {
     parts: mpsc::Sender<Part>,
     /// The number of bytes that may still follow, if there is a limit.

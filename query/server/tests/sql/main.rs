@@ -19,7 +19,6 @@ mod parsers;
 mod postgres;
 mod program;
 mod prql;
-mod rdf;
 mod registry;
 mod rewrites;
 mod rpc;

@@ -21,7 +21,6 @@ use crate::change::{Clauses, TARGET};
 use crate::dialect::{adapt, has_tables};
 use crate::error::{Result, fail};
 use crate::provider::TableScan;
-use crate::rdf::function::extract_calls;
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
@@ -299,13 +298,6 @@ impl Connection {
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
         let mut attached = Attached::new(session, statement);
         names::resolve(&mut attached.statement, &view.transaction.catalog);
-        for call in extract_calls(&mut attached.statement)? {
-            let (table, name) =
-                (view.transaction.rdf_store(&call.store)?, TableReference::bare(&*call.table));
-            view.database.authorize(&rights, &table, &[Privilege::Select])?;
-            let memory = self.databases.settings.memory;
-            attached.add(session, name, call.provider(view.transaction.clone(), table, memory)?)?;
-        }
         let named = session.referenced(&attached.statement)?;
         attached.add_clock(session, view)?;
         let mut references = named.clone();

@@ -407,17 +407,11 @@ impl View {
         &mut self,
         copy: &CopyFrom,
         input: &mut impl CopyInput,
-        planner: &Arc<Planner>,
+        planner: &Planner,
         rights: &Rights,
     ) -> Result<Outcome> {
         let table = self.transaction.table(&table_name(&copy.table)?)?;
         self.database.authorize(rights, &table, &[Privilege::Insert])?;
-        if table.model == Model::Rdf {
-            return Box::pin(self.load_quads(table, copy.rdf.clone(), input, planner)).await;
-        }
-        if pyralog_rdf::is_format(&copy.rdf.format) {
-            return Err(fail("42809", format!("`{}` is not an RDF store", table.name)));
-        }
         let mut slots = listed_slots(&table, copy.columns.iter().map(name))?;
         let is_computed =
             |slot: &usize| matches!(table.columns[*slot].fill, Fill::Generated(_) | Fill::Version);

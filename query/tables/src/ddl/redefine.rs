@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::Ddl;
 use super::backfill::Rewrite;
 use crate::access::Access;
-use crate::catalog::{Column, Fill, Index, Model, Table, push_cells};
+use crate::catalog::{Column, Fill, Index, Table, push_cells};
 use crate::cell::StorageId;
 use crate::column_type::ColumnType;
 use crate::error::{Result, fail};
@@ -24,9 +24,6 @@ impl Ddl<'_> {
         mut table: Table,
         converted: &[(usize, Expression)],
     ) -> Result<Arc<Table>> {
-        if old.is_some() && table.model == Model::Rdf {
-            return Err(crate::rdf::not_a_table(&table));
-        }
         self.add_internals(&mut table)?;
         let added = old.map_or(&[][..], |old| &table.columns[old.columns.len()..]);
         let changes_rows = !converted.is_empty() || added.iter().any(|it| it.fill != Fill::Null);
