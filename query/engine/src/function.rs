@@ -2,12 +2,14 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::Result;
 use datafusion::logical_expr::{
-    ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
+    Volatility,
 };
 
 /// Returns a function whose `body` gets arrays of one length. Without a `result` type, it has that of the first argument.
@@ -30,6 +32,41 @@ pub(crate) fn conversion(
 ) -> ScalarUDF {
     let signature = Signature::exact(vec![from], Volatility::Immutable);
     scalar_function(name, signature, Some(to), move |arguments| body(&arguments[0]))
+}
+
+/// Gives a string that stands for a column the metadata of that column, which `CASE` drops. It holds types such as `json`.
+pub(crate) fn with_metadata(value: Expr, column: &Field) -> Expr {
+    if column.metadata().is_empty() || !column.data_type().is_string() {
+        return value;
+    }
+    let field = Arc::new(column.clone().with_name("").with_nullable(true));
+    let signature = Signature::exact(vec![column.data_type().clone()], Volatility::Immutable);
+    ScalarUDF::from(WithMetadata(field, signature)).call(vec![value])
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct WithMetadata(FieldRef, Signature);
+
+impl ScalarUDFImpl for WithMetadata {
+    fn name(&self) -> &'static str {
+        "with_type"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.1
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(self.0.data_type().clone())
+    }
+
+    fn return_field_from_args(&self, _: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        Ok(Arc::clone(&self.0))
+    }
+
+    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(call.args.swap_remove(0))
+    }
 }
 
 type Body = dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync;

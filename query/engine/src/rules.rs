@@ -17,6 +17,7 @@ mod overflow;
 mod parameters;
 mod patterns;
 mod precision;
+mod qualifiers;
 mod quotients;
 mod rounding;
 mod rows;
@@ -57,6 +58,7 @@ pub use intervals::{canonical_interval, interval_length, interval_of_length};
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
+pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use rows::ExpandRowComparisons;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
@@ -66,9 +68,9 @@ pub(crate) use text::AggregateAsText;
 ///
 /// # Errors
 /// Fails if the statement has a clause that the planner would ignore.
-pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
+pub(crate) fn before_planning(statement: &mut Statement, is_on_tables: bool) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
-    try_visit(statement, &mut using::MergeUsingColumns)?;
+    try_visit(statement, &mut using::MergeUsingColumns { is_on_tables })?;
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);

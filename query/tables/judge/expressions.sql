@@ -263,3 +263,89 @@ SELECT day, day::date FROM generate_series(date '2024-01-31', date '2024-04-30',
 SELECT id, generate_series(at, at + '1 day', '12 hours') FROM cased WHERE id < 3;
 SELECT count(*) FROM generate_series(localtimestamp - interval '1 hour', localtimestamp, '1 minute');
 SET TIME ZONE 'UTC';
+-- A qualifier that names a table of an enclosing query wins over a column of the subquery.
+CREATE TABLE team (id int PRIMARY KEY, name text, code char(4), info json);
+CREATE TABLE player (id int PRIMARY KEY, team text, t int, p jsonb);
+CREATE TABLE blank (a int, b text);
+INSERT INTO team VALUES (1, 'a', 'x', '{"b": 2}'), (2, 'b', NULL, NULL), (3, 'c', 'z', '[]');
+INSERT INTO player VALUES (1, 'a', 1, '{"id": 7}'), (2, 'a', 1, NULL), (3, 'c', 3, NULL);
+INSERT INTO blank VALUES (NULL, NULL);
+SELECT id, (SELECT count(*) FROM player WHERE player.team = team.name) FROM team;
+SELECT id FROM team t WHERE EXISTS (SELECT 1 FROM player WHERE player.t = t.id);
+SELECT id FROM team p WHERE id IN (SELECT t FROM player WHERE t = p.id);
+SELECT id FROM team ORDER BY (SELECT count(*) FROM player WHERE team = team.name), id;
+SELECT id FROM team WHERE EXISTS (SELECT 1 FROM player WHERE EXISTS (SELECT 1 FROM blank WHERE team.id = t));
+SELECT id, c FROM team, LATERAL (SELECT count(*) c FROM player WHERE player.team = team.name) x;
+SELECT t.id, x.id FROM team t LEFT JOIN LATERAL (SELECT * FROM player WHERE player.t = t.id LIMIT 5) x ON true;
+DELETE FROM team WHERE NOT EXISTS (SELECT 1 FROM player WHERE player.team = team.nme);
+UPDATE team SET name = name || (SELECT count(*) FROM player WHERE t = team.id) WHERE id = 2 RETURNING *;
+-- The whole row of a table is null where an outer join finds none.
+SELECT team.id, count(o.*), count(o), count(DISTINCT o.*), count(team.*) FROM team LEFT JOIN player o ON o.t = team.id GROUP BY 1;
+SELECT team.id, count(p.*) OVER (PARTITION BY team.id), count(p) OVER () FROM player p RIGHT JOIN team ON p.t = team.id;
+SELECT team.id FROM team LEFT JOIN player ON t = team.id GROUP BY 1 ORDER BY count(player.*), 1;
+SELECT team.id, to_jsonb(x), row_to_json(x.*) FROM team LEFT JOIN player x ON x.t = team.id;
+SELECT team.id, jsonb_agg(x ORDER BY x.id), jsonb_agg(x.* ORDER BY x.id) FROM team LEFT JOIN player x ON x.t = team.id GROUP BY 1;
+SELECT *, to_json(blank) FROM team LEFT JOIN blank ON id = 1;
+SELECT to_json(team), to_json(blank), blank.* FROM team FULL JOIN blank ON id = a;
+SELECT id, to_json(x) FROM team LEFT JOIN LATERAL (SELECT NULL::int AS n FROM player WHERE t = team.id) x ON true;
+SELECT id, to_json(x) FROM team LEFT JOIN LATERAL (SELECT max(t) AS n FROM player WHERE t = team.id) x ON id < 3;
+-- A correlated subquery keeps its type.
+SELECT (SELECT code FROM team x WHERE x.id = team.id), json_build_array((SELECT info FROM team x WHERE x.id = team.id)) FROM team;
+SELECT json_build_array((SELECT to_json(o) FROM (SELECT name FROM team x WHERE x.id = player.t) o)) FROM player;
+SELECT json_build_array(x.ids) FROM team t LEFT JOIN LATERAL (SELECT json_agg(id ORDER BY id) ids FROM player WHERE t = t.id) x ON true;
+UPDATE player SET p = jsonb_build_object('x', (SELECT row_to_json(o) FROM (SELECT name FROM team WHERE team.id = t) o)) RETURNING p;
+-- The shared columns of a join come first.
+SELECT * FROM (SELECT name, id FROM team) z JOIN player USING (id);
+SELECT * FROM (SELECT name, id AS t FROM team) z LEFT JOIN player a USING (t) ORDER BY 1, 3;
+SELECT * FROM (SELECT name, id AS t FROM team) a LEFT JOIN player z USING (t) WHERE t > 1;
+SELECT * FROM team LEFT JOIN player USING (id) WHERE player.t IS NOT NULL AND id > 0 ORDER BY team.id;
+SELECT * FROM (SELECT name, id AS t FROM team) z LEFT JOIN player a USING (t) WHERE a.t IS NULL ORDER BY t;
+SELECT * FROM player NATURAL JOIN (SELECT name AS team, code FROM team) z;
+SELECT * FROM blank, player a JOIN player b USING (t, id) JOIN (SELECT 1 AS one, 1 AS t) c USING (t);
+SELECT * FROM team JOIN player USING (id) JOIN (SELECT 5 AS five, 1 AS t) c USING (t);
+SELECT t, team, count(*) FROM player GROUP BY ROLLUP (1, 2);
+SELECT t + 1, count(*) FROM player GROUP BY GROUPING SETS ((1), ());
+DELETE FROM team WHERE NOT EXISTS (SELECT 1 FROM player WHERE player.team = team.name) RETURNING id;
+DROP TABLE team, player, blank;
+-- The actions of ALTER TABLE run in phases, and all new types in one rewrite.
+CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree, a int, b int);
+INSERT INTO tree VALUES (1, NULL, 1, 2), (2, 1, 3, 4);
+ALTER TABLE tree ALTER a TYPE bigint USING b, ALTER b TYPE bigint USING a;
+ALTER TABLE tree ALTER id TYPE bigint USING id + 10, ALTER up TYPE bigint USING up + 10;
+ALTER TABLE tree ALTER id TYPE int USING id + 10, ALTER a TYPE int;
+ALTER TABLE tree ALTER a TYPE int, ALTER a TYPE text;
+SELECT * FROM tree;
+ALTER TABLE tree DROP b, ALTER a TYPE int USING a * 10 + b;
+ALTER TABLE tree ADD b int DEFAULT 0, DROP COLUMN IF EXISTS b, ADD CONSTRAINT x CHECK (id > 0), DROP CONSTRAINT IF EXISTS x;
+ALTER TABLE tree ALTER a SET DEFAULT 'none', ALTER a TYPE text;
+INSERT INTO tree (id) VALUES (0);
+INSERT INTO tree (id) VALUES (1);
+SELECT * FROM tree;
+DROP TABLE tree;
+-- A definition fixes its timestamptz literals in the time zone of its session.
+SET TIME ZONE 'Asia/Tokyo';
+CREATE TABLE fixed (id int, a timestamptz DEFAULT '2020-01-01 00:00' CHECK (a >= '2020-01-01'), b timestamp DEFAULT '2020-01-01',
+    c text DEFAULT '2020-01-01', d timestamptz DEFAULT timestamptz '2020-06-01' + interval '1 hour', e timestamptz,
+    g date DEFAULT '2020-01-01', CHECK (a IN ('2020-01-01', '2019-01-01')));
+ALTER TABLE fixed ALTER e SET DEFAULT '2020-02-02'::timestamptz;
+SET TIME ZONE 'America/New_York';
+INSERT INTO fixed (id) VALUES (1) RETURNING *;
+INSERT INTO fixed (a) VALUES ('2019-12-31 14:59+00');
+SET TIME ZONE 'UTC';
+DROP TABLE fixed;
+-- A sequence keeps its name.
+CREATE TABLE counted (id serial, n int);
+ALTER TABLE counted RENAME TO former;
+ALTER TABLE former RENAME id TO number;
+CREATE TABLE counted (id serial, n int);
+SELECT pg_get_serial_sequence('former', 'number') AS a, pg_get_serial_sequence('counted', 'id') AS b;
+SELECT setval('counted_id_seq', 50);
+INSERT INTO former (n) VALUES (1) RETURNING *;
+INSERT INTO counted (n) VALUES (1) RETURNING *;
+ALTER SEQUENCE counted_id_seq RENAME TO counted_id_seq1;
+ALTER SEQUENCE counted_id_seq RENAME TO former_number_seq;
+SELECT nextval('former_number_seq');
+CREATE TABLE stepped (id int GENERATED ALWAYS AS IDENTITY (START WITH 10 INCREMENT BY 5), n int);
+INSERT INTO stepped (n) VALUES (1), (2) RETURNING *;
+DROP TABLE former, counted, stepped;
+SELECT * FROM current_schema();

@@ -62,6 +62,9 @@ pub struct Table {
     pub feed: Option<String>,
     /// The privileges of accounts and roles.
     pub grants: BTreeMap<String, BTreeSet<Privilege>>,
+    /// The names of the sequences of identity columns, by slot.
+    #[serde(default)]
+    pub(crate) sequence_names: BTreeMap<usize, String>,
     #[serde(skip)]
     pub(crate) rules: SharedCell<Option<Arc<RowRules>>>,
 }

@@ -5,6 +5,7 @@ mod alteration;
 pub(crate) mod backfill;
 mod category;
 mod define;
+mod instants;
 pub(crate) mod migrate;
 mod redefine;
 

@@ -49,6 +49,7 @@ mod space;
 mod statement;
 mod storage;
 mod typing;
+mod whole_row;
 mod writer;
 
 pub use array_literal::parse_array;

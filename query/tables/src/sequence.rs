@@ -1,4 +1,4 @@
-//! The sequences of identity columns, and the SQL functions that use them. The sequence of `t.c` has the name `t_c_seq`.
+//! The sequences of identity columns, and the SQL functions that use them. The sequence of a new column `t.c` is `t_c_seq`.
 //!
 //! Query servers reserve blocks of values. `setval` and `RESTART` therefore give the column a new counter, in a change of its
 //! definition that all servers notice.
@@ -69,11 +69,34 @@ impl Table {
     /// Returns the name of the sequence that a column has if it is an identity column.
     #[must_use]
     pub fn sequence_name(&self, slot: usize) -> String {
-        format!("{}_{}_seq", self.name, self.label(slot))
+        let name = self.sequence_names.get(&slot).cloned();
+        name.unwrap_or_else(|| format!("{}_{}_seq", self.name, self.label(slot)))
     }
 }
 
 impl Catalog {
+    /// Gives each new identity column of a table an unused name for its sequence. Renaming the table or the column keeps it.
+    pub(crate) fn name_sequences(&self, table: &mut Table) {
+        let slots: Vec<_> = table.visible().map(|it| it.0).collect();
+        let is_identity = |slot: &usize| matches!(table.columns[*slot].fill, Fill::Identity(_));
+        let slots: Vec<_> = slots.into_iter().filter(is_identity).collect();
+        table.sequence_names.retain(|slot, _| slots.contains(slot));
+        for slot in slots {
+            if table.sequence_names.contains_key(&slot) {
+                continue;
+            }
+            let (stem, mut number) = (table.sequence_name(slot), 0);
+            let mut name = stem.clone();
+            while table.sequence_names.values().any(|it| *it == name)
+                || self.sequence(&name).is_ok_and(|it| it.0.name != table.name)
+            {
+                number += 1;
+                name = format!("{stem}{number}");
+            }
+            table.sequence_names.insert(slot, name);
+        }
+    }
+
     /// Returns the table, the slot and the definition of a sequence.
     pub(crate) fn sequence(&self, name: &str) -> Result<(&Arc<Table>, usize, Identity)> {
         let columns =

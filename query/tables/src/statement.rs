@@ -76,6 +76,8 @@ pub enum Alteration {
     Identity { table: ObjectName, column: Ident, change: IdentityChange },
     /// `ALTER TABLE … RENAME CONSTRAINT`.
     RenameConstraint { table: ObjectName, old: Ident, new: Ident },
+    /// `ALTER SEQUENCE … RENAME TO`.
+    RenameSequence { name: ObjectName, may_be_missing: bool, new: Ident },
     /// `ALTER INDEX … RENAME TO`.
     RenameIndex { name: ObjectName, may_be_missing: bool, new: Ident },
 }
@@ -361,6 +363,9 @@ fn alteration(parser: &mut Parser<'_>) -> Parsed<Alteration> {
             .map(IdentityChange::Restart)
     };
     Ok(match kind {
+        "ALTER SEQUENCE" if words(parser, "RENAME TO") => {
+            Alteration::RenameSequence { name, may_be_missing, new: parser.parse_identifier()? }
+        }
         "ALTER SEQUENCE" => Alteration::Sequence { name, may_be_missing, change: change(parser)? },
         "ALTER INDEX" if words(parser, "RENAME TO") => {
             Alteration::RenameIndex { name, may_be_missing, new: parser.parse_identifier()? }

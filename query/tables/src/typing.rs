@@ -8,6 +8,7 @@
 mod characters;
 mod coercion;
 mod functions;
+mod joins;
 mod operators;
 mod relations;
 pub(crate) mod series;
@@ -111,6 +112,7 @@ impl VisitorMut for Marker<'_> {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        joins::mark(select);
         for window in &mut select.named_window {
             if let NamedWindowExpr::WindowSpec(window) = &mut window.1 {
                 unmark_frame(window);

@@ -25,6 +25,7 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
 use super::rewrite_expressions;
+use crate::function::with_metadata;
 use lift::{Lifted, Lifter, columns, is_correlated, limit_bounds, outer_columns, unsupported};
 
 /// The analyzer rule. It needs coerced types, so that both sides of a correlated equality have the same type.
@@ -279,7 +280,9 @@ impl<'a> OuterQuery<'a> {
             let value = match (RowTest::of(&expr), subquery(&expr)) {
                 (Some(test), _) if test.is_negated => not(self.any_row(test)?),
                 (Some(test), _) => self.any_row(test)?,
-                (None, Some(rows)) => self.scalar(rows)?,
+                (None, Some(rows)) => {
+                    with_metadata(self.scalar(Arc::clone(&rows))?, rows.schema().field(0))
+                }
                 (None, None) => return Ok(Transformed::no(expr)),
             };
             self.resolve(value).map(Transformed::yes)
@@ -453,11 +456,13 @@ fn substitute(expr: Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
     Ok(substituted?.data)
 }
 
-/// Gives values the names of the columns of `schema`.
+/// Gives values the names and the metadata of the columns of `schema`.
 fn with_names(values: Vec<Expr>, schema: &DFSchema) -> Vec<Expr> {
     let pairs = values.into_iter().zip(schema.iter());
     pairs
-        .map(|(value, (table, field))| value.alias_qualified(table.cloned(), field.name()))
+        .map(|(value, (table, field))| {
+            with_metadata(value, field).alias_qualified(table.cloned(), field.name())
+        })
         .collect()
 }
 

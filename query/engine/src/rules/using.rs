@@ -1,5 +1,7 @@
 //! Gives the shared column of `RIGHT JOIN … USING` and `FULL JOIN … USING` the value of whichever side has a row. The planner
 //! always takes one side's column, which is null in the rows that only the other side has.
+//!
+//! For `*` it takes the side whose name sorts first, which is also wrong for some left joins.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -16,7 +18,10 @@ use super::clauses::is_same;
 type Flow<T = ()> = ControlFlow<DataFusionError, T>;
 
 /// Visits a statement before it is planned.
-pub(crate) struct MergeUsingColumns;
+pub(crate) struct MergeUsingColumns {
+    /// Whether `*` has the shared columns first, as in `PostgreSQL`.
+    pub(crate) is_on_tables: bool,
+}
 
 impl VisitorMut for MergeUsingColumns {
     type Break = DataFusionError;
@@ -42,7 +47,8 @@ impl VisitorMut for MergeUsingColumns {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
-        merge(select).map_continue(drop)
+        merge(select)?;
+        keep_left_columns(select, self.is_on_tables)
     }
 }
 
@@ -53,6 +59,8 @@ struct Scope {
     shared: Vec<SharedColumn>,
     /// The number of subqueries around the visited expression. They have their own columns.
     depth: usize,
+    /// Whether a shared column may come from an unknown table on the left. It then has an empty name for that table.
+    allows_unknown: bool,
 }
 
 /// A column of `USING`. In each row, all of its values that are not null are equal.
@@ -112,6 +120,68 @@ fn merge(select: &mut Select) -> Flow<Scope> {
     Continue(scope)
 }
 
+/// Expands `*` if the planner would take a shared column from the right side of a left join.
+fn keep_left_columns(select: &mut Select, is_on_tables: bool) -> Flow {
+    let has_wildcard = select.projection.iter().any(|it| matches!(it, SelectItem::Wildcard(_)));
+    if !has_wildcard || !select.from.iter().any(|it| prefers_right(it, &mut Vec::new())) {
+        return Continue(());
+    }
+    let mut scope = Scope { allows_unknown: !is_on_tables, ..Scope::default() };
+    for from in &mut select.from {
+        let mut named = from.clone();
+        scope.add(&mut named)?;
+        // Derived tables keep the names that they have been given, and the joins keep `USING`.
+        let tables =
+            from.joins.iter_mut().zip(named.joins).map(|(a, b)| (&mut a.relation, b.relation));
+        for (table, named) in tables.chain([(&mut from.relation, named.relation)]) {
+            if matches!(table, TableFactor::Derived { .. }) {
+                *table = named;
+            }
+        }
+    }
+    for item in std::mem::take(&mut select.projection) {
+        let SelectItem::Wildcard(options) = item else {
+            select.projection.push(item);
+            continue;
+        };
+        let first = scope.shared.iter().filter(|_| is_on_tables);
+        select.projection.extend(first.map(|it| SelectItem::UnnamedExpr(it.of(&it.tables[0]))));
+        select.projection.extend(scope.other_columns(&options, usize::from(!is_on_tables))?);
+    }
+    Continue(())
+}
+
+/// Returns whether the right side of a left join with shared columns has a name that sorts before one of the `earlier` tables.
+fn prefers_right<'a>(from: &'a TableWithJoins, earlier: &mut Vec<Option<&'a str>>) -> bool {
+    use JoinConstraint::{Natural, Using};
+    use JoinOperator::{Left, LeftOuter};
+    let joined = from.joins.iter().map(|it| {
+        (
+            &it.relation,
+            matches!(it.join_operator, Left(Using(_) | Natural) | LeftOuter(Using(_) | Natural)),
+        )
+    });
+    [(&from.relation, false)].into_iter().chain(joined).any(|(table, is_optional)| {
+        let count = earlier.len();
+        match table {
+            TableFactor::NestedJoin { table_with_joins, alias: None } => {
+                if prefers_right(table_with_joins, earlier) {
+                    return true;
+                }
+            }
+            TableFactor::Table { alias: Some(alias), .. }
+            | TableFactor::Derived { alias: Some(alias), .. } => {
+                earlier.push(Some(&alias.name.value))
+            }
+            TableFactor::Table { name, .. } => {
+                earlier.push(name.0.last().and_then(|it| Some(&*it.as_ident()?.value)));
+            }
+            _ => earlier.push(None),
+        }
+        is_optional && earlier[count..].iter().min() < earlier[..count].iter().max()
+    })
+}
+
 /// Qualifies the shared columns of other joins in `WHERE`, where the planner would report them as ambiguous.
 fn qualify_condition(select: &mut Select) {
     let mut scope = Scope::default();
@@ -140,7 +210,7 @@ fn is_affected(from: &TableWithJoins) -> bool {
 
 fn unsupported<T>(reason: &str) -> Flow<T> {
     Break(not_impl_datafusion_err!(
-        "a RIGHT or FULL JOIN without ON {reason}\nwrite ON a.id = b.id, and select coalesce(a.id, b.id)"
+        "an outer join without ON {reason}\nwrite ON a.id = b.id, and select coalesce(a.id, b.id)"
     ))
 }
 
@@ -211,6 +281,9 @@ impl Scope {
             sides.push(match (self.shared.iter().position(is_known), tables) {
                 (Some(at), _) => self.shared.remove(at),
                 (None, [_]) => SharedColumn { name: name.clone(), tables: tables.to_vec() },
+                _ if self.allows_unknown && sides.is_empty() => {
+                    SharedColumn { name: name.clone(), tables: vec![Ident::new("")] }
+                }
                 _ => return unsupported("after a join by other columns"),
             });
         }
@@ -222,15 +295,24 @@ impl Scope {
 
     /// Returns the items that `*` stands for: the shared columns, and then the other columns of each table.
     fn expand(&self, options: &WildcardAdditionalOptions) -> Flow<Vec<SelectItem>> {
-        if *options != WildcardAdditionalOptions::default() {
-            return unsupported("and with options after *");
-        }
         let shared = self
             .shared
             .iter()
             .map(|it| SelectItem::ExprWithAlias { expr: it.value(), alias: it.name.clone() });
+        Continue(shared.chain(self.other_columns(options, 0)?).collect())
+    }
+
+    /// Returns an item for the columns of each table. Only the first `kept` tables of a shared column have it.
+    fn other_columns(
+        &self,
+        options: &WildcardAdditionalOptions,
+        kept: usize,
+    ) -> Flow<Vec<SelectItem>> {
+        if *options != WildcardAdditionalOptions::default() {
+            return unsupported("and with options after *");
+        }
         let others = self.tables.iter().map(|table| {
-            let shared = self.shared.iter().filter(|it| it.tables.contains(table));
+            let shared = self.shared.iter().filter(|it| it.tables[kept..].contains(table));
             let names: Vec<_> = shared.map(|it| it.name.clone().into()).collect();
             let opt_exclude = (!names.is_empty()).then_some(ExcludeSelectItem::Multiple(names));
             let table = SelectItemQualifiedWildcardKind::ObjectName(table.clone().into());
@@ -239,7 +321,7 @@ impl Scope {
                 WildcardAdditionalOptions { opt_exclude, ..options.clone() },
             )
         });
-        Continue(shared.chain(others).collect())
+        Continue(others.collect())
     }
 }
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{Column, DataFusionError, Result, SchemaError, TableReference};
+use datafusion::common::{
+    Column, DataFusionError, Result, SchemaError, TableReference, schema_err,
+};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement;
@@ -50,9 +52,9 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        rules::before_planning(&mut statement)?;
-        let has_zone = state.config_options().execution.time_zone.is_some();
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        rules::before_planning(&mut statement, is_on_tables)?;
+        let has_zone = state.config_options().execution.time_zone.is_some();
         if is_on_tables && !has_zone {
             time_zone::apply(&mut state, "UTC")?;
         }
@@ -77,6 +79,7 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
+        let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         } else {
@@ -84,8 +87,13 @@ impl Session {
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
+        let mut nested = Vec::new();
+        let plan = |mut statement, nested: &[Column]| {
+            rules::mark_outer_columns(&mut statement, nested);
+            state.statement_to_plan(statement)
+        };
         for _ in 0..NAMES_MAX {
-            let error = match state.statement_to_plan(statement.clone()).await {
+            let error = match plan(statement.clone(), &nested).await {
                 Ok(plan) => return rules::correct_set_operations(plan),
                 Err(error) => error,
             };
@@ -95,6 +103,8 @@ impl Session {
             let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
                 return Err(error);
             };
+            let outer = rules::unmarked_column(field);
+            let field = outer.as_ref().unwrap_or(field);
             // The qualifier may itself be a column, with the name as one of its nested fields.
             let written =
                 [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
@@ -107,20 +117,23 @@ impl Session {
                 let [name] = alike[..] else { return None };
                 (name != written).then_some((written, name))
             });
-            let Some((written, name)) = found else {
-                let before = statement.clone();
-                quote_subscript(&mut statement, &field.name);
-                if statement == before {
-                    return Err(error);
-                }
-                continue;
-            };
             let before = statement.to_string();
-            rename(&mut statement, written, name);
-            if statement.to_string() == before {
-                return Err(error); // The name was quoted, so it is case-sensitive.
+            match found {
+                // A quoted name is case-sensitive, and stays as it is.
+                Some((written, name)) => rename(&mut statement, written, name),
+                None => quote_subscript(&mut statement, &field.name),
+            }
+            match outer {
+                _ if statement.to_string() != before => {}
+                None => return Err(error),
+                // The outer log lacks the column, so the name can only be a nested field in the subquery.
+                Some(column) if !is_on_tables => nested.push(column),
+                Some(column) => {
+                    let (field, valid_fields) = (Box::new(column), valid_fields.clone());
+                    return schema_err!(SchemaError::FieldNotFound { field, valid_fields });
+                }
             }
         }
-        rules::correct_set_operations(state.statement_to_plan(statement).await?)
+        rules::correct_set_operations(plan(statement, &nested).await?)
     }
 }

@@ -37,6 +37,17 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                     word.keyword = Keyword::NoKeyword;
                 }
             }
+            // The grammar needs the options of a sequence in the opposite order.
+            (Keyword::START, Keyword::WITH) if is_definition => {
+                if is_word(tokens.get(at + 2), "increment") && is_word(tokens.get(at + 3), "by") {
+                    let end = at
+                        + 5
+                        + usize::from(
+                            tokens.get(at + 4).is_some_and(|it| it.token == Token::Minus),
+                        );
+                    tokens.get_mut(at - 1..end).into_iter().for_each(|it| it.rotate_left(3));
+                }
+            }
             _ => {
                 key_operator(&mut tokens, at);
                 path_operator(&mut tokens, at);

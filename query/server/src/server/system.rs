@@ -151,6 +151,8 @@ impl System {
 
     /// Returns the statement to run in the system catalog, or `None` if the text is not a query or may read logs.
     pub(super) fn statement(&self, sql: &str, session: &ConnectionSession) -> Option<Statement> {
+        let call = rewrite::selected_call(sql);
+        let sql = call.as_deref().unwrap_or(sql);
         let mut statements = self.parser.parse(&rewrite::text(sql)).ok()?;
         let statement = statements.pop().filter(|_| statements.is_empty())?;
         let with = match &statement {

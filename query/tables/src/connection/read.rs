@@ -89,14 +89,16 @@ impl Attached {
     /// Rewrites the syntax of `PostgreSQL` that the engine lacks, and enables JSON if the statement needs it.
     fn adapt(&mut self, session: &Session, catalog: &Catalog, is_for_table: bool) -> Result<()> {
         select::group_by_dependents(&mut self.statement, catalog);
-        if self.has_json
+        let is_on_tables = !self.names.is_empty() || is_for_table;
+        if crate::whole_row::mark(&mut self.statement, is_on_tables)
+            || self.has_json
             || json::is_enabled(&self.context)
             || json::syntax::uses_json(&mut session.with_views(&self.statement)?)
         {
             json::syntax::adapt(&mut self.statement);
             self.enable_json();
         }
-        if !self.names.is_empty() || is_for_table {
+        if is_on_tables {
             visit(&mut self.statement, &mut ArrayLiterals);
             adapt(&mut self.statement, catalog);
             crate::POSTGRES_TYPES.enable(&self.context);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datafusion::sql::sqlparser::ast::AlterColumnOperation::SetDataType;
 use datafusion::sql::sqlparser::ast::{
     AlterColumnOperation, AlterTable, AlterTableOperation as Operation, DropBehavior, GeneratedAs,
     RenameTableNameKind,
@@ -15,19 +16,92 @@ use crate::dialect::{checked, name, parse_expression, table_name};
 use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Scope};
 
+/// The order in which the actions of one statement run, whatever their written order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Drop,
+    Retype,
+    /// The removal of a column that `USING` may read.
+    DropSource,
+    Other,
+}
+
+impl Phase {
+    fn of(operation: &Operation, has_using: bool) -> Self {
+        use AlterColumnOperation::{DropDefault, DropNotNull};
+        match operation {
+            Operation::AlterColumn { op: SetDataType { .. }, .. } => Self::Retype,
+            Operation::DropColumn { .. } if has_using => Self::DropSource,
+            Operation::DropColumn { .. }
+            | Operation::DropConstraint { .. }
+            | Operation::AlterColumn { op: DropDefault | DropNotNull, .. } => Self::Drop,
+            _ => Self::Other,
+        }
+    }
+}
+
 impl Ddl<'_> {
     pub(super) fn alter_table(&mut self, alter: &AlterTable) -> Result<()> {
         let Some(mut table) = self.tables([&alter.name].into_iter(), alter.if_exists)?.pop() else {
             return Ok(());
         };
-        for operation in &alter.operations {
-            table = self.alter(&table, operation)?;
+        let has_using = alter.operations.iter().any(|it| {
+            matches!(it, Operation::AlterColumn { op: SetDataType { using: Some(_), .. }, .. })
+        });
+        let phase = |operation: &Operation| Phase::of(operation, has_using);
+        let mut operations: Vec<_> = alter.operations.iter().collect();
+        operations.sort_by_key(|it| phase(it));
+        for step in operations.chunk_by(|a, b| [phase(a), phase(b)] == [Phase::Retype; 2]) {
+            table = match step {
+                [single] if phase(single) != Phase::Retype => self.alter(&table, single)?,
+                _ => self.retype(&table, step)?,
+            };
         }
         Ok(())
     }
 
-    fn alter(&mut self, old: &Arc<Table>, operation: &Operation) -> Result<Arc<Table>> {
+    /// Changes the types of columns in one rewrite, which computes all new values from the old row.
+    fn retype(&mut self, old: &Arc<Table>, operations: &[&Operation]) -> Result<Arc<Table>> {
         let (mut table, mut converted) = ((**old).clone(), Vec::new());
+        let scope = Scope { planner: self.planner, tables: &[(&old.name, old)], parameters: &[] };
+        for operation in operations {
+            let Operation::AlterColumn { column_name, op: SetDataType { data_type, using, .. } } =
+                operation
+            else {
+                continue;
+            };
+            let (slot, column_type) =
+                (alterable(old, &name(column_name))?, ColumnType::from_sql(data_type)?);
+            if converted.iter().any(|(other, _)| *other == slot) {
+                return Err(unsupported(format!(
+                    "changing the type of `{}` twice",
+                    old.label(slot)
+                )));
+            }
+            let is_indexed = old
+                .indexes
+                .iter()
+                .any(|index| index.slots.iter().any(|it| old.indexed_column(*it) == slot));
+            if is_indexed
+                && (column_type == ColumnType::Jsonb)
+                    != (old.columns[slot].column_type == ColumnType::Jsonb)
+            {
+                return Err(unsupported("changing an indexed column to or from jsonb")
+                    .hint("drop the index first"));
+            }
+            let conversion = match using {
+                Some(using) => check_not_generated(old, slot).and_then(|()| scope.plan(using))?,
+                None => scope.column(slot),
+            };
+            column_type.accept(conversion.field.data_type())?;
+            table.columns[slot].column_type = column_type;
+            converted.push((slot, conversion));
+        }
+        self.redefine(Some(old), table, &converted)
+    }
+
+    fn alter(&mut self, old: &Arc<Table>, operation: &Operation) -> Result<Arc<Table>> {
+        let mut table = (**old).clone();
         let cascades = |behavior: &Option<DropBehavior>| *behavior == Some(DropBehavior::Cascade);
         match operation {
             Operation::AddColumn { if_not_exists: true, column_def, .. }
@@ -77,27 +151,23 @@ impl Ddl<'_> {
             } => {
                 return self.rename_table(old, &self.unused(table_name(new)?)?);
             }
-            Operation::AlterColumn { column_name, op } => converted.extend(self.alter_column(
-                &mut table,
-                old.slot(&name(column_name))?,
-                op,
-            )?),
+            Operation::AlterColumn { column_name, op } => {
+                self.alter_column(&mut table, old.slot(&name(column_name))?, op)?;
+            }
             Operation::ClusterBy { exprs } => table.cluster_by = column_slots(old, exprs.iter())?,
             Operation::DropClusteringKey => table.cluster_by.clear(),
             other => return Err(unsupported(format!("ALTER TABLE … {other}"))),
         }
-        self.redefine(Some(old), table, &converted)
+        self.redefine(Some(old), table, &[])
     }
 
-    /// Changes a column. For a change of type, returns the slot and the conversion of its values.
+    /// Changes a property of a column other than its type.
     fn alter_column(
         &self,
         table: &mut Table,
         slot: usize,
         operation: &AlterColumnOperation,
-    ) -> Result<Option<(usize, Expression)>> {
-        let has_plain_fill =
-            matches!(table.columns[slot].fill, Fill::Null | Fill::Default(_) | Fill::Identity(_));
+    ) -> Result<()> {
         match operation {
             AlterColumnOperation::SetNotNull => table.columns[slot].is_required = true,
             AlterColumnOperation::DropNotNull if table.primary().slots.contains(&slot) => {
@@ -107,15 +177,9 @@ impl Ddl<'_> {
                 ));
             }
             AlterColumnOperation::DropNotNull => table.columns[slot].is_required = false,
-            _ if !has_plain_fill
-                && !matches!(operation, AlterColumnOperation::SetDataType { using: None, .. }) =>
-            {
-                return Err(fail(
-                    "42601",
-                    format!("the column `{}` is generated", table.label(slot)),
-                ));
-            }
+            _ if let Err(failure) = check_not_generated(table, slot) => return Err(failure),
             AlterColumnOperation::SetDefault { value } => {
+                let value = self.with_offsets(table, value, Some(table.columns[slot].column_type));
                 table.columns[slot].fill = Fill::Default(value.to_string());
             }
             AlterColumnOperation::DropDefault => table.columns[slot].fill = Fill::Null,
@@ -124,34 +188,9 @@ impl Ddl<'_> {
                 table.columns[slot].fill =
                     self.identity(options, *generated_as == Some(GeneratedAs::Always))?;
             }
-            AlterColumnOperation::SetDataType { data_type, using, .. } => {
-                let (column_type, label) = (ColumnType::from_sql(data_type)?, table.label(slot));
-                alterable(table, label)?;
-                let is_indexed = table
-                    .indexes
-                    .iter()
-                    .any(|index| index.slots.iter().any(|it| table.indexed_column(*it) == slot));
-                if is_indexed
-                    && (column_type == ColumnType::Jsonb)
-                        != (table.columns[slot].column_type == ColumnType::Jsonb)
-                {
-                    return Err(unsupported("changing an indexed column to or from jsonb")
-                        .hint("drop the index first"));
-                }
-                let scope = Scope {
-                    planner: self.planner,
-                    tables: &[(&table.name, table)],
-                    parameters: &[],
-                };
-                let conversion = using
-                    .as_ref()
-                    .map_or_else(|| Ok(scope.column(slot)), |using| scope.plan(using))?;
-                column_type.accept(conversion.field.data_type())?;
-                table.columns[slot].column_type = column_type;
-                return Ok(Some((slot, conversion)));
-            }
+            SetDataType { .. } => unreachable!("`retype` changes types"),
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Removes some indexes. Foreign keys that need one of them are dropped if `cascades` is set.
@@ -236,6 +275,13 @@ fn alterable(table: &Table, column: &str) -> Result<usize> {
         Err(unsupported(format!("changing the built-in column `{column}`")))
     } else {
         Ok(slot)
+    }
+}
+
+fn check_not_generated(table: &Table, slot: usize) -> Result<()> {
+    match table.columns[slot].fill {
+        Fill::Null | Fill::Default(_) | Fill::Identity(_) => Ok(()),
+        _ => Err(fail("42601", format!("the column `{}` is generated", table.label(slot)))),
     }
 }
 

@@ -25,6 +25,18 @@ impl Ddl<'_> {
                 }
                 Ok("ALTER SEQUENCE")
             }
+            Alteration::RenameSequence { name, may_be_missing, new } => {
+                let (catalog, new) = (&self.transaction.catalog, crate::dialect::name(new));
+                let (mut table, slot) = match catalog.sequence(&table_name(name)?) {
+                    Err(_) if *may_be_missing => return Ok("ALTER SEQUENCE"),
+                    found => found.map(|it| ((**it.0).clone(), it.1))?,
+                };
+                if catalog.sequence(&new).is_ok() {
+                    return Err(fail("42P07", format!("a sequence `{new}` already exists")));
+                }
+                table.sequence_names.insert(slot, self.unused(new)?);
+                self.transaction.save_table(table).map(|_| "ALTER SEQUENCE")
+            }
             Alteration::Identity { table, column, change } => {
                 let table = self.transaction.table(&table_name(table)?)?;
                 self.change_identity(&table.name, table.slot(&name(column))?, *change)
@@ -121,6 +133,7 @@ impl Ddl<'_> {
             }
         };
         table.columns[slot].fill = identity.map_or(Fill::Null, Fill::Identity);
+        self.transaction.catalog.name_sequences(&mut table);
         self.transaction.save_table(table).map(|_| identity)
     }
 }

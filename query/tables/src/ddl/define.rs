@@ -154,7 +154,10 @@ impl Ddl<'_> {
             match option.option.clone() {
                 ColumnOption::Null | ColumnOption::Comment(_) => {}
                 ColumnOption::NotNull => column.is_required = true,
-                ColumnOption::Default(expr) => column.fill = Fill::Default(expr.to_string()),
+                ColumnOption::Default(expr) => {
+                    let expr = self.with_offsets(table, &expr, Some(column_type));
+                    column.fill = Fill::Default(expr.to_string());
+                }
                 ColumnOption::Generated { generation_expr: Some(expr), .. } => {
                     column.fill = Fill::Generated(stored_text(table, &expr, |it| it));
                 }
@@ -250,7 +253,8 @@ impl Ddl<'_> {
                     if slots.len() == 1 { &slots } else { &[] },
                     "check",
                 )?;
-                table.checks.insert(name, stored_text(table, &it.expr, |it| it));
+                let expr = self.with_offsets(table, &it.expr, None);
+                table.checks.insert(name, stored_text(table, &expr, |it| it));
             }
             TableConstraint::ForeignKey(it)
                 if it.characteristics.is_some_and(|it| it.enforced == Some(false)) => {}

@@ -219,10 +219,12 @@ impl Ddl<'_> {
                 let required = if parts.is_second_required { "SET" } else { "DROP" };
                 let (renamed, after, before) =
                     (rename(whole, first), set(second, &after), set(first, &before));
-                let all = format!(
-                    "{renamed}, ADD COLUMN {added} text, {after}, {before}, ALTER COLUMN {added} {required} NOT NULL"
-                );
-                all[2..].to_owned()
+                // Types change first within a statement, so the new columns need an earlier one.
+                format!(
+                    "{}; ALTER TABLE {} {after}, {before}, ALTER COLUMN {added} {required} NOT NULL",
+                    &format!("{renamed}, ADD COLUMN {added} text")[2..],
+                    quoted(&table.name)
+                )
             }
             Step::Merge(parts @ Parts { whole, names: [first, second], .. }) => {
                 parts.names.iter().try_for_each(|name| self.check_plain(table, parts, name))?;
@@ -236,10 +238,11 @@ impl Ddl<'_> {
         };
         let sql = format!("ALTER TABLE {} {operations}", quoted(&table.name));
         let parsed = Parser::parse_sql(&PostgreSqlDialect {}, &sql);
-        match parsed.map_err(|error| fail("42601", error.to_string()))?.first() {
-            Some(Sql::AlterTable(alter)) => self.alter_table(alter),
-            _ => Err(unsupported(sql)),
-        }
+        let statements = parsed.map_err(|error| fail("42601", error.to_string()))?;
+        statements.iter().try_for_each(|statement| match statement {
+            Sql::AlterTable(alter) => self.alter_table(alter),
+            _ => Err(unsupported(&sql)),
+        })
     }
 
     /// Checks that splitting or merging a column changes the meaning of no other definition.

@@ -25,6 +25,7 @@ impl Ddl<'_> {
         converted: &[(usize, Expression)],
     ) -> Result<Arc<Table>> {
         self.add_internals(&mut table)?;
+        self.transaction.catalog.name_sequences(&mut table);
         let added = old.map_or(&[][..], |old| &table.columns[old.columns.len()..]);
         let changes_rows = !converted.is_empty() || added.iter().any(|it| it.fill != Fill::Null);
         if let Some(old) = old.filter(|_| !changes_rows && table.primary().id == StorageId::CATALOG)

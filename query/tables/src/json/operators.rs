@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
 };
-use datafusion::logical_expr::{Expr, ExprSchemable as _, GetFieldAccess, lit};
+use datafusion::logical_expr::{Case, Expr, ExprSchemable as _, GetFieldAccess, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
 use pyralog_engine::error::external;
 
@@ -15,6 +15,7 @@ use super::functions::call;
 use super::syntax::{KEEP_TYPE, ROW};
 use super::{JSONB, is_json};
 use crate::error::fail;
+use crate::whole_row::MATCHED;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operand {
@@ -92,7 +93,7 @@ impl ExprPlanner for JsonOperators {
             .is_some_and(|it| it.starts_with("$."));
         let (function, arguments) = match (&op, kinds) {
             (Op::Custom(name), _) if name == ROW => {
-                return Ok(PlannerResult::Planned(row(left, schema)));
+                return Ok(PlannerResult::Planned(row(left, right == lit(true), schema)));
             }
             (Op::Custom(name), _) if name == KEEP_TYPE => {
                 return Ok(PlannerResult::Planned(keep_type(left, schema)));
@@ -143,19 +144,26 @@ fn typed(mut expr: Expr) -> Expr {
     expr
 }
 
-/// Returns an object of a table's columns, if the expression is the table's name and not that of a column.
-fn row(expr: Expr, schema: &DFSchema) -> Expr {
-    let Some(name) = expr.try_as_col().filter(|it| !schema.has_column(it)).map(|it| &it.name)
+/// Returns an object of a table's columns, if the expression is the table's name and, unless `is_table`, not that of a column.
+fn row(expr: Expr, is_table: bool, schema: &DFSchema) -> Expr {
+    let Some(Column { name, .. }) =
+        expr.try_as_col().filter(|it| is_table || !schema.has_column(it))
     else {
         return expr;
     };
-    let columns = schema.iter().filter(|(table, field)| {
-        table.is_some_and(|it| it.table().eq_ignore_ascii_case(name))
-            && !field.name().starts_with('$')
-    });
-    let members: Vec<_> =
-        columns.flat_map(|it| [lit(it.1.name()), Expr::Column(it.into())]).collect();
-    if members.is_empty() { expr } else { call("$json_row", members) }
+    let columns =
+        schema.iter().filter(|it| it.0.is_some_and(|it| it.table().eq_ignore_ascii_case(name)));
+    let (hidden, columns): (Vec<_>, Vec<_>) = columns.partition(|it| it.1.name().starts_with('$'));
+    if columns.is_empty() {
+        return expr;
+    }
+    let members = columns.into_iter().flat_map(|it| [lit(it.1.name()), Expr::Column(it.into())]);
+    let object = call("$json_row", members.collect());
+    let Some(matched) = hidden.into_iter().find(|it| it.1.name().starts_with(MATCHED)) else {
+        return object;
+    };
+    let branch = (Box::new(Expr::Column(matched.into())), Box::new(object));
+    call("$json", vec![Expr::Case(Case::new(None, vec![branch], None))])
 }
 
 /// Restores the type `json` of an expression that returns one of its operands.

@@ -12,8 +12,9 @@ use pyralog_engine::statement::{call, visit};
 use super::functions;
 use crate::dialect::{binary, last_name, literal, take};
 
-/// An operator that marks its left operand as a name that may stand for a whole row. Only the planner knows.
-pub(super) const ROW: &str = "$row";
+/// An operator that marks its left operand as a name that may stand for a whole row. Only the planner knows, unless
+/// the right operand is true.
+pub(crate) const ROW: &str = "$row";
 /// An operator that marks its left operand as an expression that is `json` if one of its results is.
 pub(super) const KEEP_TYPE: &str = "$keep_type";
 
@@ -97,7 +98,7 @@ impl VisitorMut for Adapter {
                 "json_agg" => *expr = aggregate(function),
                 "jsonb_agg" => *expr = call("$jsonb", vec![aggregate(function)]),
                 name if functions::exists(name) => {
-                    if name.contains("to_json") || name.contains("_build_") {
+                    if takes_rows(name) {
                         arguments(function).for_each(mark_row);
                     }
                     function.name = Ident::new(name).into();
@@ -108,6 +109,13 @@ impl VisitorMut for Adapter {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// Returns whether a function converts its arguments, which may be whole rows, to JSON.
+pub(crate) fn takes_rows(function: &str) -> bool {
+    matches!(function, "json_agg" | "jsonb_agg")
+        || function.contains("to_json")
+        || function.contains("_build_")
 }
 
 fn mark(expr: &mut Expr, operator: &str) {

@@ -95,6 +95,14 @@ const EMPTY_LISTS: [&str; 8] = [
     "pr.prattrs",
 ];
 
+/// Translates `SELECT * FROM f()` for the functions that describe the connection, which `TypeORM` calls in this form.
+pub(super) fn selected_call(sql: &str) -> Option<String> {
+    let sql = sql.trim().trim_end_matches(';');
+    let mut names = ["current_schema", "current_database", "version"].into_iter();
+    let name = names.find(|name| sql.eq_ignore_ascii_case(&format!("SELECT * FROM {name}()")))?;
+    Some(format!("SELECT {name}() AS \"{name}\""))
+}
+
 /// Rewrites the text of a catalog query before it is parsed.
 pub(super) fn text(sql: &str) -> String {
     if sql.contains("WITH RECURSIVE typeinfo_tree") {
