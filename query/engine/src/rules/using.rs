@@ -171,7 +171,7 @@ fn prefers_right<'a>(from: &'a TableWithJoins, earlier: &mut Vec<Option<&'a str>
             }
             TableFactor::Table { alias: Some(alias), .. }
             | TableFactor::Derived { alias: Some(alias), .. } => {
-                earlier.push(Some(&alias.name.value))
+                earlier.push(Some(&alias.name.value));
             }
             TableFactor::Table { name, .. } => {
                 earlier.push(name.0.last().and_then(|it| Some(&*it.as_ident()?.value)));
