@@ -32,13 +32,9 @@ impl Session {
         query: &Statement,
         reader: &mut Statement,
     ) -> Result<Option<LogicalPlan>> {
-        let mut state = self.context.state();
-        if state.config_options().execution.time_zone.is_some()
-            || !time_zone::has_conversion(reader)
-        {
+        let Some(state) = time_zone::implied_for(&self.context.state(), reader)? else {
             return Ok(None);
-        }
-        time_zone::apply(&mut state, IMPLIED_ZONE)?;
+        };
         let plan = Box::pin(self.plan_in(state, query.clone(), None)).await?;
         let has_zone = plan.schema().fields().iter().any(|field| {
             matches!(field.data_type(), DataType::Timestamp(_, Some(it)) if &**it == IMPLIED_ZONE)
@@ -54,16 +50,12 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         rules::before_planning(&mut statement, is_on_tables)?;
-        let has_zone = state.config_options().execution.time_zone.is_some();
-        if is_on_tables && !has_zone {
+        if is_on_tables && state.config_options().execution.time_zone.is_none() {
             time_zone::apply(&mut state, "UTC")?;
         }
         let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
         rules::prefer_input_columns(&mut statement, plan).await?;
-        // Without a time zone, `now()` and `TIMESTAMPTZ` print no offset, and `AT TIME ZONE` would take them for local times.
-        if !is_on_tables && !has_zone && time_zone::has_conversion(&mut statement) {
-            let mut state = state.clone();
-            time_zone::apply(&mut state, IMPLIED_ZONE)?;
+        if let Some(state) = time_zone::implied_for(&state, &mut statement)? {
             let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
             if time_zone::converts_implied_zone(&zoned)? {
                 return Ok(zoned);

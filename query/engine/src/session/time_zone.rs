@@ -55,8 +55,22 @@ pub(super) fn apply(state: &mut SessionState, zone: &str) -> Result<()> {
     updated.into_iter().try_for_each(|it| state.register_udf(Arc::new(it)).map(drop))
 }
 
+/// Returns `state` with [`IMPLIED_ZONE`] if it has no time zone and the statement has `AT TIME ZONE`. Without a zone, `now()` and
+/// `TIMESTAMPTZ` print no offset, and `AT TIME ZONE` would take them for local times.
+pub(super) fn implied_for(
+    state: &SessionState,
+    statement: &mut Statement,
+) -> Result<Option<SessionState>> {
+    if state.config_options().execution.time_zone.is_some() || !has_conversion(statement) {
+        return Ok(None);
+    }
+    let mut state = state.clone();
+    apply(&mut state, IMPLIED_ZONE)?;
+    Ok(Some(state))
+}
+
 /// Returns whether a statement has `AT TIME ZONE`.
-pub(super) fn has_conversion(statement: &mut Statement) -> bool {
+fn has_conversion(statement: &mut Statement) -> bool {
     struct Search;
     impl VisitorMut for Search {
         type Break = ();
