@@ -1,4 +1,4 @@
-//! Makes scalar SQL functions from closures over arrays.
+//! Makes scalar SQL functions from closures.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -6,22 +6,42 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::Result;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    Volatility,
+    TypeSignature, Volatility,
 };
 
-/// Returns a function whose `body` gets arrays of one length. Without a `result` type, it has that of the first argument.
+use crate::error::external;
+use crate::failure::Failure;
+
+type Body = dyn Fn(&ScalarFunctionArgs) -> Result<ArrayRef> + Send + Sync;
+
+/// A scalar function that is defined by a closure.
 ///
-/// Functions with the same name, signature and result type are equal, so the name must identify what `body` computes.
+/// Functions with the same name, signature and result are equal, so the name must identify what the closure computes.
+pub struct Function {
+    name: String,
+    signature: Signature,
+    /// Without it, the result has the type of the first argument.
+    result: Option<FieldRef>,
+    arguments_min: usize,
+    /// Whether a call has the column name of its first argument.
+    is_hidden: bool,
+    body: Box<Body>,
+}
+
+/// Returns a function whose `body` gets arrays of one length. Without a `result` type, it has that of the first argument.
 pub fn scalar_function(
     name: &str,
     signature: Signature,
     result: Option<DataType>,
     body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
 ) -> ScalarUDF {
-    ArrayFunction { identity: (name.to_owned(), signature, result), body: Box::new(body) }.into()
+    let result = result.map(|it| Field::new(name, it, true));
+    let body = move |call: &ScalarFunctionArgs| body(&ColumnarValue::values_to_arrays(&call.args)?);
+    Function::with_signature(name.to_owned(), signature, result, Box::new(body)).into()
 }
 
 /// Returns an immutable [`scalar_function`] from one type to another.
@@ -39,77 +59,130 @@ pub(crate) fn with_metadata(value: Expr, column: &Field) -> Expr {
     if column.metadata().is_empty() || !column.data_type().is_string() {
         return value;
     }
-    let field = Arc::new(column.clone().with_name("").with_nullable(true));
+    let field = column.clone().with_name("").with_nullable(true);
     let signature = Signature::exact(vec![column.data_type().clone()], Volatility::Immutable);
-    ScalarUDF::from(WithMetadata(field, signature)).call(vec![value])
+    let body = Box::new(|call: &ScalarFunctionArgs| call.args[0].to_array(call.number_rows));
+    let function = Function::with_signature("with_type".to_owned(), signature, Some(field), body);
+    ScalarUDF::from(function).call(vec![value])
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct WithMetadata(FieldRef, Signature);
-
-impl ScalarUDFImpl for WithMetadata {
-    fn name(&self) -> &'static str {
-        "with_type"
+impl Function {
+    /// Creates an immutable function whose arguments are not converted. `body` returns a value for each row, or one value if
+    /// all arguments are constants.
+    pub fn new(
+        name: impl Into<String>,
+        result: Field,
+        body: impl Fn(&ScalarFunctionArgs) -> Result<ArrayRef, Failure> + Send + Sync + 'static,
+    ) -> Self {
+        let any = vec![TypeSignature::Nullary, TypeSignature::VariadicAny];
+        let body = Box::new(move |call: &ScalarFunctionArgs| body(call).map_err(external));
+        Self::with_signature(
+            name.into(),
+            Signature::one_of(any, Volatility::Immutable),
+            Some(result),
+            body,
+        )
     }
 
-    fn signature(&self) -> &Signature {
-        &self.1
+    fn with_signature(
+        name: String,
+        signature: Signature,
+        result: Option<Field>,
+        body: Box<Body>,
+    ) -> Self {
+        Self {
+            name,
+            signature,
+            result: result.map(Arc::new),
+            arguments_min: 0,
+            is_hidden: false,
+            body,
+        }
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.0.data_type().clone())
+    /// Sets whether equal arguments can give different results.
+    #[must_use]
+    pub fn with_volatility(mut self, volatility: Volatility) -> Self {
+        self.signature.volatility = volatility;
+        self
     }
 
-    fn return_field_from_args(&self, _: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        Ok(Arc::clone(&self.0))
+    /// Makes a call with fewer arguments fail when it is planned.
+    #[must_use]
+    pub fn with_arguments_min(self, arguments_min: usize) -> Self {
+        Self { arguments_min, ..self }
     }
 
-    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(call.args.swap_remove(0))
+    /// Gives a call the column name of its first argument.
+    #[must_use]
+    pub fn hidden(self) -> Self {
+        Self { is_hidden: true, ..self }
+    }
+
+    /// Returns the result of a call, if its function is of this kind and has a fixed result.
+    #[must_use]
+    pub fn result_of(call: &ScalarFunction) -> Option<FieldRef> {
+        call.func.inner().downcast_ref::<Self>()?.result.clone()
     }
 }
 
-type Body = dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync;
-
-struct ArrayFunction {
-    identity: (String, Signature, Option<DataType>),
-    body: Box<Body>,
-}
-
-impl ScalarUDFImpl for ArrayFunction {
+impl ScalarUDFImpl for Function {
     fn name(&self) -> &str {
-        &self.identity.0
+        &self.name
+    }
+
+    fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
+        let names: Vec<_> = arguments.iter().map(|it| it.schema_name().to_string()).collect();
+        Ok(match &names[..] {
+            [value, ..] if self.is_hidden => value.clone(),
+            [left, right] if self.name.len() == 1 => format!("({left} {} {right})", self.name),
+            _ => format!("{}({})", self.name, names.join(",")),
+        })
     }
 
     fn signature(&self) -> &Signature {
-        &self.identity.1
+        &self.signature
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        Ok(self.identity.2.clone().unwrap_or_else(|| arguments[0].clone()))
+        Ok(self.result.as_ref().map_or_else(|| &arguments[0], |it| it.data_type()).clone())
+    }
+
+    fn return_field_from_args(&self, call: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        if call.arg_fields.len() < self.arguments_min {
+            let text = format!("{} needs {} arguments", self.name, self.arguments_min);
+            return Err(external(Failure::usage(text).with_sqlstate("42883")));
+        }
+        let first = || Field::new(&self.name, call.arg_fields[0].data_type().clone(), true).into();
+        Ok(self.result.clone().unwrap_or_else(first))
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        (self.body)(&ColumnarValue::values_to_arrays(&call.args)?).map(ColumnarValue::Array)
+        let result = (self.body)(&call)?;
+        if result.len() == 1 && call.args.iter().all(|it| matches!(it, ColumnarValue::Scalar(_))) {
+            return ScalarValue::try_from_array(&result, 0).map(ColumnarValue::Scalar);
+        }
+        Ok(ColumnarValue::Array(result))
     }
 }
 
-impl fmt::Debug for ArrayFunction {
+impl fmt::Debug for Function {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(self.name())
+        formatter.write_str(&self.name)
     }
 }
 
-impl PartialEq for ArrayFunction {
+impl PartialEq for Function {
     fn eq(&self, other: &Self) -> bool {
-        self.identity == other.identity
+        (&self.name, &self.signature, &self.result)
+            == (&other.name, &other.signature, &other.result)
     }
 }
 
-impl Eq for ArrayFunction {}
+impl Eq for Function {}
 
-impl Hash for ArrayFunction {
+impl Hash for Function {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.identity.hash(state);
+        self.name.hash(state);
     }
 }

@@ -59,5 +59,5 @@ mod views;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
-pub use function::scalar_function;
+pub use function::{Function, scalar_function};
 pub use rules::{ExpandRowComparisons, canonical_interval, interval_length, interval_of_length};

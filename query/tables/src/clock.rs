@@ -10,11 +10,11 @@ use datafusion::arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, visit_expressions};
+use pyralog_engine::Function;
 use pyralog_engine::statement::arguments;
 
 use crate::column_type::ColumnType::{self, Date, Time, Timestamp, TimestampTz};
 use crate::dialect::last_name;
-use crate::function::Function;
 
 const FUNCTIONS: [(&str, ColumnType); 7] = [
     ("now", TimestampTz),

@@ -30,7 +30,6 @@ mod error;
 mod execution;
 mod expression;
 mod feed;
-mod function;
 mod json;
 mod lookup;
 mod maintenance;

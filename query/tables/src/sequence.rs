@@ -11,13 +11,13 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use datafusion::sql::sqlparser::ast::{DataType as SqlType, Expr};
+use pyralog_engine::Function;
 use pyralog_engine::bridge::{SharedCell, wait_for};
 
 use crate::catalog::{Catalog, Fill, Identity, Privilege, Table};
 use crate::cell::StorageId;
 use crate::dialect::last_name;
 use crate::error::{Result, arrow, fail};
-use crate::function::Function;
 use crate::storage::Database;
 
 /// The functions that need a transaction.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF};
+use pyralog_engine::Function;
 
 use crate::column_type::ColumnType;
-use crate::function::Function;
 
 /// The name of the function that implements a cast to `uuid`.
 pub const CAST: &str = "to_uuid";

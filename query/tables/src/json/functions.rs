@@ -8,12 +8,12 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::logical_expr::{Expr, ScalarFunctionArgs, ScalarUDF};
 use pyralog_documents::{Edit, Jsonb, elements, member};
+use pyralog_engine::Function;
 
 use super::argument::{Argument, quoted};
 use super::{EQUALITY_KEY, rejected};
 use crate::column_type::ColumnType::{self, Boolean, Bytea, Integer, Json, Text};
 use crate::error::{Result, arrow, fail};
-use crate::function::Function;
 
 /// Computes the bytes of one result, which are cast to the function's type.
 type Kernel = fn(&[Argument<'_>]) -> Result<Option<Vec<u8>>>;

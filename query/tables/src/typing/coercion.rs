@@ -10,6 +10,7 @@ use datafusion::logical_expr::{
     AggregateUDF, ColumnarValue, Expr, ExprSchemable as _, LogicalPlanBuilder, ScalarUDF, Subquery,
     cast, lit,
 };
+use pyralog_engine::Function;
 
 use crate::column_type::ColumnType::{
     self, BigInt, Boolean, Bytea, Char, Date, Double, Integer, Numeric, PlainNumeric, Real,
@@ -17,7 +18,6 @@ use crate::column_type::ColumnType::{
 };
 use crate::column_type::{TYPE_KEY, padded_length};
 use crate::error::{Result, fail};
-use crate::function::Function;
 use crate::json::JSONB;
 use crate::scalar::decimal::Decimal;
 
@@ -57,11 +57,17 @@ impl Typer<'_> {
         arguments: Vec<Expr>,
         body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
     ) -> Expr {
-        let result = result.field("", &self.time_zone);
-        let function = Function::new(name.to_string(), result, move |call| {
+        ScalarUDF::from(self.define((name, result), body)).call(arguments)
+    }
+
+    pub(super) fn define(
+        &self,
+        (name, result): (impl ToString, ColumnType),
+        body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
+    ) -> Function {
+        Function::new(name.to_string(), result.field("", &self.time_zone), move |call| {
             body(&ColumnarValue::values_to_arrays(&call.args)?)
-        });
-        ScalarUDF::from(function).call(arguments)
+        })
     }
 
     /// Returns the type and metadata of an expression. The engine also computes the name of each subexpression, which would make

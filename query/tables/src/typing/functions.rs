@@ -10,7 +10,8 @@ use datafusion::functions::regex::expr_fn::{regexp_match, regexp_replace};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_nested::expr_fn::array_element;
 use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprSchemable as _, Operator, WindowFrameBound, binary_expr, lit, when,
+    AggregateUDF, Expr, ExprSchemable as _, Operator, ScalarUDF, WindowFrameBound, binary_expr,
+    lit, when,
 };
 
 use super::coercion::{Operand, Typer, text};
@@ -21,7 +22,6 @@ use crate::column_type::ColumnType::{
     Real, Text, Time, Timestamp, TimestampTz, Uuid,
 };
 use crate::error::{Result, fail, unsupported};
-use crate::function::SUMMAND;
 use crate::scalar::calendar::{self, Zone};
 use crate::scalar::decimal::{Decimal, Rounding};
 use crate::scalar::{interval, map, zip};
@@ -196,9 +196,8 @@ impl Typer<'_> {
             && !matches!(value, Expr::Case(_))
         {
             let (to, zone) = (ColumnType::BIGINT_NUMERIC, Arc::clone(&self.time_zone));
-            *value = self.call((SUMMAND, to), vec![std::mem::take(value)], move |it| {
-                to.convert(&it[0], &zone)
-            });
+            let convert = self.define(("summand", to), move |it| to.convert(&it[0], &zone));
+            *value = ScalarUDF::from(convert.hidden()).call(vec![std::mem::take(value)]);
         }
         if name == "avg" && (column_type.digits().is_some() || column_type == Interval) {
             let with = |function: Arc<AggregateUDF>| {
