@@ -282,22 +282,17 @@ fn container(text: &[u8]) -> Result<usize, Malformed> {
     Err(Malformed)
 }
 
-/// Returns the number of bytes before the first quote or backslash. It checks eight bytes at a time, which is faster
-/// than calling `memchr2` for the short strings that are typical of records.
+/// Returns the number of bytes before the first quote or backslash. The compiler checks each block with vector instructions,
+/// which is faster than calling `memchr2` for the short strings that are typical of records.
+#[inline]
 fn quote_or_backslash(text: &[u8]) -> usize {
-    const ONES: u64 = 0x0101_0101_0101_0101;
-    const HIGHS: u64 = 0x8080_8080_8080_8080;
-    // The lowest set bit marks the first zero byte. Higher bits may be false positives.
-    let zeros = |word: u64| word.wrapping_sub(ONES) & !word & HIGHS;
-    let (words, tail) = text.as_chunks::<8>();
-    for (index, word) in words.iter().enumerate() {
-        let word = u64::from_le_bytes(*word);
-        let found =
-            zeros(word ^ (ONES * u64::from(b'"'))) | zeros(word ^ (ONES * u64::from(b'\\')));
+    let is_special = |byte: u8| (byte == b'"') | (byte == b'\\');
+    let (blocks, tail) = text.as_chunks::<16>();
+    for (index, block) in blocks.iter().enumerate() {
+        let found = u128::from_le_bytes(block.map(|it| if is_special(it) { u8::MAX } else { 0 }));
         if found != 0 {
-            return index * 8 + found.trailing_zeros() as usize / 8;
+            return index * 16 + found.trailing_zeros() as usize / 8;
         }
     }
-    let rest = tail.iter().position(|byte| matches!(byte, b'"' | b'\\'));
-    words.len() * 8 + rest.unwrap_or(tail.len())
+    blocks.len() * 16 + tail.iter().position(|it| is_special(*it)).unwrap_or(tail.len())
 }
