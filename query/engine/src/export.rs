@@ -22,6 +22,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart}
 use crate::bridge::blocking;
 use crate::file::{extension, format_extension};
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
+use crate::padded::Form;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 
 /// The file format of a `COPY` statement.
@@ -162,7 +163,7 @@ impl Export {
         match &*copy.file_type.get_ext() {
             "csv" => columns::nested_as_json(copy)?,
             "json" => columns::rows_as_json(copy)?,
-            _ => {}
+            _ => Form::Arrow.plan(&mut copy.input)?,
         }
         let store = runtime.object_store(&target)?;
         Ok(Self { format, store, is_directory, encoded, finished, local })

@@ -32,6 +32,7 @@ use crate::error::external;
 use crate::failure::{Failure, explain};
 use crate::json;
 use crate::mixed::Classes;
+use crate::padded::{self, Form};
 use crate::rules::result_classes;
 use crate::schema::{SYSTEM, headers_type};
 use crate::session::{Session, Sink};
@@ -257,14 +258,12 @@ impl Columns {
 
     /// Converts rows to records.
     fn records(&self, rows: &RecordBatch) -> Result<Records, ArrowError> {
+        let column = |index| Form::Text.array(rows.schema_ref().field(index), rows.column(index));
         let part = |part: usize, kind: &DataType| {
-            let column = self.system[part].map(|index| rows.column(index));
-            column.map(|column| strict_cast(column, kind)).transpose()
+            self.system[part].map(|index| strict_cast(&column(index)?, kind)).transpose()
         };
-        let bytes = |part: usize| {
-            let column = self.system[part].map(|index| rows.column(index));
-            column.map(as_bytes).transpose()
-        };
+        let bytes =
+            |part: usize| self.system[part].map(|index| as_bytes(&column(index)?)).transpose();
         let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
         Ok(Records {
             rows: rows.num_rows(),
@@ -280,7 +279,11 @@ impl Columns {
     fn objects(&self, rows: &RecordBatch) -> Result<ArrayRef, ArrowError> {
         let (mut columns, mut classes) = (Vec::new(), Vec::new());
         for (&index, name) in self.fields.iter().zip(&self.names) {
-            let values = Arc::clone(rows.column(index));
+            let (field, mut values) =
+                (rows.schema_ref().field(index), Arc::clone(rows.column(index)));
+            if padded::char_length(field).is_some() {
+                values = Form::Text.array(field, &values)?;
+            }
             columns.push((Arc::new(Field::new(name, values.data_type().clone(), true)), values));
             classes.push(self.classes[index].clone().within(name));
         }

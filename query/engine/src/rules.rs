@@ -7,10 +7,10 @@ mod casts;
 mod classes;
 mod clauses;
 mod comparison;
+mod equal_values;
 mod equivalence;
 mod floats;
 mod instants;
-mod intervals;
 mod lists;
 mod order;
 mod overflow;
@@ -54,7 +54,6 @@ use crate::statement::{try_visit, visit};
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use classes::{mark_table_columns, result_classes};
-pub use intervals::{canonical_interval, interval_length, interval_of_length};
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
@@ -91,12 +90,11 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
-        // Coercion rejects a window that is ordered by an interval.
-        Arc::new(Rule("order_by_interval", intervals::order_windows)),
+        Arc::new(Rule("order_equal_values", equal_values::before_coercion)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(Rule("round_quotients", quotients::rewrite)),
-        Arc::new(Rule("compare_intervals", intervals::rewrite)),
+        Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
         Arc::new(Rule("normalize_text", casts::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),

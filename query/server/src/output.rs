@@ -7,13 +7,15 @@ mod table;
 mod text;
 
 use std::io::{self, Write};
+use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
 use datafusion::parquet::arrow::ArrowWriter;
-use pyralog_engine::parquet_properties;
+use pyralog_engine::padded::Form;
+use pyralog_engine::{PaddedEncoders, parquet_properties};
 
 use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
@@ -131,6 +133,8 @@ impl<W: Write> Sink for Printer<W> {
             return Ok(()); // The statement has no result.
         }
         let buffer = Vec::new();
+        let typed =
+            || Form::Arrow.batch(&RecordBatch::new_empty(Arc::clone(schema))).map(|it| it.schema());
         self.encoder = Some(match self.format {
             Format::Table => Encoder::Table(table::Table::new(schema, self.width)),
             Format::Csv => Encoder::Csv(csv::Csv::new(schema)),
@@ -139,15 +143,15 @@ impl<W: Write> Sink for Printer<W> {
             }
             Format::Document => Encoder::Document(document::Document::new(schema)),
             Format::Json => {
-                Encoder::Json(WriterBuilder::new().with_explicit_nulls(true).build(buffer))
+                let writer = WriterBuilder::new().with_encoder_factory(Arc::new(PaddedEncoders));
+                Encoder::Json(writer.with_explicit_nulls(true).build(buffer))
             }
             Format::Parquet => {
-                let schema = SchemaRef::clone(schema);
                 let writer =
-                    ArrowWriter::try_new(buffer, schema, Some(parquet_properties().build()))?;
+                    ArrowWriter::try_new(buffer, typed()?, Some(parquet_properties().build()))?;
                 Encoder::Parquet(Box::new(writer))
             }
-            Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, schema)?)),
+            Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &*typed()?)?)),
         });
         Ok(())
     }
@@ -166,8 +170,8 @@ impl<W: Write> Sink for Printer<W> {
             Some(Encoder::Csv(writer)) => writer.write(rows)?,
             Some(Encoder::Document(document)) => document.write(rows)?,
             Some(Encoder::Postgres(messages)) => messages.write(rows)?,
-            Some(Encoder::Parquet(writer)) => writer.write(rows)?,
-            Some(Encoder::Arrow(writer)) => writer.write(rows)?,
+            Some(Encoder::Parquet(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
+            Some(Encoder::Arrow(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
             None => {}
         }
         self.drain(false)

@@ -1,14 +1,13 @@
 """Evaluates expressions on both systems: those of expressions.sql, and random ones over a column of each type.
 
-Equal values or equal SQLSTATE codes pass. Values are compared as text, except for the trailing zeros of a numeric and
-the sign of zero. A statement that Pyralog rejects as unsupported (0A000) is counted, unless it is in the file.
+Equal values or equal SQLSTATE codes pass. Values are compared as text, except for the sign of zero.
+A statement that Pyralog rejects as unsupported (0A000) is counted, unless it is in the file.
 """
 
 import re
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Iterator
-from decimal import Decimal
 from pathlib import Path
 
 import psycopg
@@ -17,21 +16,13 @@ from operands import ExpressionGenerator
 from scripts import Statement
 from servers import Connection, System
 
-INTEGERS, FLOATS, NUMERIC = (20, 21, 23), (700, 701), 1700
-# A choice between a char(n) and another string has no padding.
-MIXED_CHAR = re.compile(r"(coalesce|greatest|least)\(c,|THEN c ELSE")
+FLOATS = (700, 701)
 
 
 def comparable(text: bytes | None, type_id: int) -> object:
     if text is None:
         return None
-    if type_id in INTEGERS or type_id == NUMERIC:
-        return re.sub(r"\.0*$|(\.\d*[1-9])0+$", r"\1", f"{Decimal(text.decode()):f}")
     return "0" if type_id in FLOATS and text == b"-0" else text.decode()
-
-
-def unpadded(result: Result) -> str:
-    return re.sub(" +'(?=[],])", "'", repr(result))
 
 
 def execute(connection: Connection, statement: Statement) -> Result:
@@ -65,8 +56,6 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
                 outcome = "unsupported"
             elif is_random and found.status == "22003" and "digits before the point" in str(found.details):
                 outcome = "beyond the digits of numeric"
-            elif is_random and MIXED_CHAR.search(statement.sql) and unpadded(found) == unpadded(expected):
-                outcome = "char(n) without its padding"
             elif is_random and found.status[:2] == expected.status[:2] == "22":
                 # Which of several errors in the data is reported depends on the order of evaluation.
                 outcome = "equal errors"

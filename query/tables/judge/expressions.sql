@@ -349,3 +349,75 @@ CREATE TABLE stepped (id int GENERATED ALWAYS AS IDENTITY (START WITH 10 INCREME
 INSERT INTO stepped (n) VALUES (1), (2) RETURNING *;
 DROP TABLE former, counted, stepped;
 SELECT * FROM current_schema();
+-- The scale of each numeric
+SET pyralog.lists = 'array';
+CREATE TABLE price (id int PRIMARY KEY, p numeric, n numeric(8,2), g int);
+CREATE INDEX ON price (p);
+INSERT INTO price VALUES (1, 19.90, 1.5, 1), (2, '0.500', 0.5, 1), (3, 7, 7, 2), (4, -0.10, NULL, 2), (5, NULL, 19.9, 3),
+    (6, 18446744073709551615, 0, 4), (7, 1e-22, -1, 4), (8, 0.00, 3, NULL);
+SELECT *, p::text AS a, -p AS b, +p AS c, abs(p) AS d, p + n AS e, p * 1.0 AS f, p % 3 AS h, 'x' || p AS i FROM price;
+SELECT id, p / 3 AS a, round(p, 3) AS b, round(p, g) AS c, trunc(p) AS d, ceil(p) AS e, concat(p, '|') AS f FROM price;
+SELECT id, power(p, 2) AS a, p::float8 AS b, p::int AS c, p::numeric(6,1) AS d, n::numeric AS e FROM price WHERE id < 6;
+SELECT id, coalesce(n, 0) AS a, coalesce(p, n) AS b, nullif(p, 0.5) AS c, nullif(n, 0.500) AS d, greatest(p, n) AS e,
+    least(n, p) AS f, CASE WHEN g = 1 THEN n ELSE 1.125 END AS h FROM price;
+SELECT g, sum(p), avg(p), min(p), max(p), count(p), sum(p) FILTER (WHERE id > 1) AS a FROM price WHERE g < 4 GROUP BY g;
+SELECT sum(p), coalesce(sum(n), 0) AS a, max(p) FROM price WHERE id > 100;
+SELECT g, sum(p) FROM price GROUP BY g HAVING sum(p) > 7 ORDER BY sum(p) DESC;
+SELECT id, sum(p) OVER (ORDER BY id) AS a, lag(p, 1, 0) OVER (ORDER BY id) AS b, rank() OVER (ORDER BY p) AS c,
+    max(p) OVER (ORDER BY id ROWS 1 PRECEDING) AS d, sum(p) OVER (ORDER BY id ROWS 1 PRECEDING) AS e,
+    count(*) OVER (ORDER BY p RANGE 0.5 PRECEDING) AS f, first_value(p) OVER (PARTITION BY g ORDER BY id) AS h FROM price;
+SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY p) AS a, sum(atan(p)) AS b FROM price WHERE id = 2;
+SELECT p, g, count(*), grouping(p) AS a FROM price GROUP BY ROLLUP (g, p);
+SELECT p FROM price ORDER BY p DESC LIMIT 3;
+SELECT DISTINCT p FROM price ORDER BY p;
+SELECT DISTINCT ON (g) g, p FROM price ORDER BY g, p;
+SELECT id FROM price WHERE p = 19.9 OR p IN (0.5, 7.0) OR p BETWEEN -1 AND -0.1;
+SELECT id, p FROM price WHERE p = 19.9000;
+SELECT id FROM price WHERE p >= 0.5 AND p <= 7.00;
+SELECT id, p = ANY ('{0.5,7}'::numeric[]) AS a, p > ALL (ARRAY[0.50, 1]) AS b FROM price WHERE id < 6;
+SELECT a.id AS x, b.id AS y, a.p FROM price a JOIN price b ON a.p = b.n;
+SELECT p, a.id FROM price a JOIN (SELECT n AS p FROM price) b USING (p);
+SELECT id, (SELECT max(p) FROM price b WHERE b.p < a.p) AS x, p IN (SELECT n FROM price) AS y FROM price a;
+SELECT p FROM price UNION ALL SELECT n FROM price UNION ALL SELECT 3;
+SELECT p FROM price INTERSECT SELECT n FROM price;
+SELECT p FROM price EXCEPT SELECT n FROM price;
+SELECT * FROM (VALUES (1.5), (2.250), (3), (NULL)) v (x);
+WITH RECURSIVE r (i, x) AS (SELECT 1, 1.0 UNION ALL SELECT i + 1, x * 1.10 FROM r WHERE i < 4) SELECT * FROM r;
+WITH RECURSIVE r (i, x) AS (SELECT 1, 1.0 UNION ALL SELECT i + 1, n::numeric FROM r JOIN price ON id = i) SELECT * FROM r;
+WITH RECURSIVE r (x) AS (SELECT 1.5 UNION SELECT x * 1.0 FROM r) SELECT * FROM r;
+SELECT to_jsonb(p) AS a, jsonb_build_object('p', p) AS b, row_to_json(price) AS c, (to_jsonb(p))::numeric AS d FROM price;
+SELECT json_agg(p ORDER BY id) AS a, array_agg(p ORDER BY id)::text[] AS b, array_to_string(array_agg(p ORDER BY id), ' ') AS c,
+    string_agg(p::text, ' ' ORDER BY p) AS d, array_agg(p ORDER BY id) AS e FROM price;
+SELECT ARRAY[p, n, 1] AS a, (ARRAY[p, n])[1] AS b, ARRAY[1.5, 2.25]::float8[] AS c FROM price;
+SELECT x FROM unnest(ARRAY[1.50, 2]) u (x);
+CREATE TABLE copied AS SELECT id, p, n / 2 AS half FROM price;
+SELECT * FROM copied;
+UPDATE price SET p = p + 0.000, n = p WHERE id < 3 RETURNING *;
+INSERT INTO price (id, p) VALUES (10, 2.5), (11, 2.50), (12, 2.500);
+SELECT count(DISTINCT p) AS a, sum(DISTINCT p) = 2.5 AS b, cardinality(array_agg(DISTINCT p)) AS c FROM price WHERE id > 9;
+SELECT count(*) FROM price WHERE id > 9 GROUP BY p;
+SELECT id, rank() OVER (ORDER BY p) AS a, count(*) OVER (PARTITION BY p) AS b FROM price WHERE id > 9 ORDER BY p, id DESC;
+ALTER TABLE price ALTER n TYPE numeric;
+SELECT id, n FROM price;
+CREATE TABLE rate (r numeric PRIMARY KEY, note text);
+CREATE TABLE charge (id int PRIMARY KEY, r numeric REFERENCES rate ON UPDATE RESTRICT CHECK (r >= 0), twice numeric GENERATED ALWAYS AS (r * 2) STORED);
+INSERT INTO rate VALUES (1.50, 'a');
+INSERT INTO rate VALUES (1.5, 'b');
+INSERT INTO rate VALUES (1.500, 'c') ON CONFLICT (r) DO UPDATE SET note = excluded.note RETURNING *;
+INSERT INTO charge (id, r) VALUES (1, 1.5000) RETURNING *;
+UPDATE rate SET note = 'd' WHERE r = 1.5 RETURNING *;
+DELETE FROM rate WHERE r = '1.500';
+-- The length of each character value
+CREATE TABLE code (id int PRIMARY KEY, a char(4), b char(2), v varchar(5), s text);
+INSERT INTO code VALUES (1, 'x', 'x', 'x ', 'x '), (2, NULL, 'y', 'v', 's'), (3, 'abc', NULL, NULL, NULL), (4, NULL, NULL, 'x', '');
+SELECT id, coalesce(a, b) AS c, coalesce(a, 'n/a ') AS d, coalesce(a, v) AS e, coalesce(a, s) AS f, coalesce(v, a) AS g,
+    CASE WHEN id < 3 THEN b ELSE 'long' END AS h, greatest(a, b) AS i, nullif(coalesce(a, b), 'y') AS j FROM code;
+SELECT c, c || '|' AS d, length(c), octet_length(c), upper(c), trim(c) AS e, c LIKE 'x_%' AS f, c = 'x' AS g, concat(c, '|'),
+    substring(c FROM 1 FOR 3) AS h, position('x' IN c) AS i, c::text AS j, c IN (SELECT b FROM code) AS k, to_json(c) AS l
+    FROM (SELECT coalesce(a, b) AS c FROM code) q;
+SELECT id, a = coalesce(v, 'x  ') AS x, a = greatest(v, a) AS y FROM code;
+SELECT a FROM code UNION ALL SELECT b FROM code UNION ALL SELECT 'z ';
+SELECT count(*) FROM (SELECT a FROM code UNION SELECT b FROM code) q;
+SELECT max(coalesce(a, b)), string_agg(coalesce(a, b), '|' ORDER BY id), array_agg(a ORDER BY id) FROM code;
+SELECT ARRAY[a] AS x, ARRAY[a, b] AS y, b = ANY (SELECT unnest(ARRAY[a]) FROM code) AS z FROM code;
+UPDATE code SET v = coalesce(a, b), s = coalesce(a, b), b = coalesce(b, 'q') RETURNING *;

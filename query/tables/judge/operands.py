@@ -16,7 +16,7 @@ COLUMNS = {
     "f4": ("real", ["0", "0.1", "2.5", "-7", "16777216"]),
     "f8": ("double precision", ["0", "0.1", "2.5", "-7", "9007199254740992", "NaN", "-Infinity"]),
     "n": ("numeric(20,2)", ["0", "0.10", "2.5", "-7", "1.005", "123456789012345678.91"]),
-    "p": ("numeric", ["0", "0.1", "2.5", "-7", "1.123456789012345678", "1e3"]),
+    "p": ("numeric", ["0", "0.1", "2.5", "-7.00", "1.123456789012345678", "1e3", "2.50"]),
     "s": ("text", ["", "a", "A", "abc ", "é", "10"]),
     "v": ("varchar(4)", ["", "a", "abc", "abc "]),
     "c": ("char(4)", ["", "a", "a ", "abc", "é"]),
@@ -30,7 +30,7 @@ COLUMNS = {
     "u": ("uuid", ["A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11", "a0eebc999c0b4ef8bb6d6bb9bd380a11", "{" + "b" * 32 + "}"]),
 }
 NUMBERS, DATES = ["i2", "i4", "i8", "f4", "f8", "n", "p"], ["d", "ts", "z", "z1"]
-FAMILIES = [NUMBERS, DATES, ["s", "v"]]
+FAMILIES = [NUMBERS, DATES, ["s", "v", "c"]]
 # The operations on dates and times, by a column of the type of their result.
 OPERATIONS = {
     "d": ["{d} + {i2}", "{d} - {i2}"],
@@ -137,8 +137,7 @@ class ExpressionGenerator:
         if form == 3:
             return f"{self.random.choice([self.quoted, self.quoted, self.parameter])(column)}::{kind}"
         if form == 4:
-            # The trailing zeros of a plain numeric are not stored, so its text differs.
-            sources = [it for it in COLUMNS if it != "p"] if column in ("s", "v") else [self.relative(column)]
+            sources = list(COLUMNS) if column in ("s", "v") else [self.relative(column)]
             source = self.random.choice(sources)
             return f"CAST({self.value(source, 0)} AS {kind})"
         if form == 5:

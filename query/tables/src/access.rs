@@ -37,7 +37,7 @@ pub(crate) struct Access {
     are_keys: bool,
 }
 
-/// Returns the cell that equals the only value of an array, or `None` if no value of the column does.
+/// Returns the key cell that equals the only value of an array, or `None` if no value of the column does.
 pub(crate) fn equal_cell(
     column_type: ColumnType,
     value: ArrayRef,
@@ -60,9 +60,11 @@ pub(crate) fn equal_cell(
         }
         _ => {
             // A `real` is compared as a double.
-            let is_real = column_type == ColumnType::Real;
-            let original =
-                if is_real { ColumnType::Double } else { ColumnType::of_values(&source)? };
+            let original = match ColumnType::of_values(&source)? {
+                _ if column_type == ColumnType::Real => ColumnType::Double,
+                ColumnType::PlainNumeric => ColumnType::WIDE_NUMERIC,
+                other => other,
+            };
             let value = original.convert(&value, time_zone)?;
             let is_exact =
                 |it: &ArrayRef| original.convert(it, time_zone).is_ok_and(|it| *it == *value);
@@ -71,7 +73,7 @@ pub(crate) fn equal_cell(
             converted
         }
     };
-    Ok(Some(Cells::of(&converted).get(0).to_vec()))
+    Ok(Some(cell::key(Cells::of(&converted).get(0)).into_owned()))
 }
 
 impl Bounds {

@@ -75,6 +75,7 @@ pub struct Column {
     /// The name, or `None` if the column is internal or has been dropped.
     pub name: Option<String>,
     /// The type.
+    #[serde(deserialize_with = "crate::column_type::stored")]
     pub column_type: ColumnType,
     /// Whether null is rejected.
     pub is_required: bool,
@@ -387,7 +388,7 @@ impl Table {
 pub(crate) fn push_cells(out: &mut Vec<u8>, row: &[u8], slots: &[usize]) -> bool {
     slots.iter().fold(true, |is_complete, slot| {
         let cell = cell::cell(row, *slot);
-        cell::push_key(out, cell);
+        out.extend_from_slice(&cell::key(cell));
         is_complete && cell != cell::NULL
     })
 }

@@ -1,13 +1,14 @@
 //! The encoding of values. A *cell* is one encoded value, and rows and keys are sequences of cells.
 //!
 //! Cells delimit themselves, and their byte order is the order of their values. An index key is therefore a concatenation of
-//! a row's cells, and equal values have equal bytes. Intervals are the exception: see [`push_key`].
+//! a row's cells, and equal values have equal bytes. Intervals and plain numerics are the exceptions: see [`key`].
 //!
 //! | first byte | rest | value |
 //! |---|---|---|
 //! | `01` | | null |
 //! | `20` + n, or `20` - n if negative | the n low bytes, big-endian | an integer, which also represents all other fixed-size types |
 //! | `38` | 16 bytes of length, 4 of months, 4 of days | an interval |
+//! | `39` | the cell of the high 16 bytes, the low 16 bytes, 1 byte of scale | a `numeric` without a declared scale |
 //! | `40` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` | text or binary data |
 //! | `F8` | 4 bytes | the id of a table or index; every key begins with one |
 //! | `F9` | 8 bytes | a position, such as an offset |
@@ -15,7 +16,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use datafusion::arrow::datatypes::IntervalMonthDayNano;
+use datafusion::arrow::datatypes::{IntervalMonthDayNano, i256};
 use pyralog_engine::{canonical_interval, interval_length, interval_of_length};
 
 /// Reference-counted bytes.
@@ -27,6 +28,7 @@ pub(crate) type KeyRange = Range<Vec<u8>>;
 pub(crate) const NULL: &[u8] = &[0x01];
 const ZERO: u8 = 0x20;
 const INTERVAL: u8 = 0x38;
+const NUMERIC: u8 = 0x39;
 const TEXT: u8 = 0x40;
 const ID: u8 = 0xF8;
 const POSITION: u8 = 0xF9;
@@ -154,13 +156,33 @@ pub(crate) fn interval(cell: &[u8]) -> Option<IntervalMonthDayNano> {
     Some(interval_of_length(i128::from_be_bytes(*length) ^ i128::MIN, months, days))
 }
 
-/// Appends a cell to a key. Equal intervals, such as `1 day` and `24 hours`, differ in a row, but not in a key.
+pub(crate) fn push_numeric(out: &mut Vec<u8>, (value, scale): (i256, u8)) {
+    let (low, high) = value.to_parts();
+    out.push(NUMERIC);
+    push_integer(out, high);
+    out.extend(low.to_be_bytes());
+    out.push(scale);
+}
+
+/// Decodes the value and the scale of a plain numeric. Returns `None` for null.
+pub(crate) fn numeric(cell: &[u8]) -> Option<(i256, u8)> {
+    let [NUMERIC, value @ .., scale] = cell else { return None };
+    let (high, low) = value.split_last_chunk()?;
+    Some((i256::from_parts(u128::from_be_bytes(*low), integer(high)?), *scale))
+}
+
+/// Returns a cell as a key has it. Equal values, such as `1 day` and `24 hours` or `1.5` and `1.50`, differ only in a row.
 #[inline]
-pub(crate) fn push_key(out: &mut Vec<u8>, cell: &[u8]) {
-    match interval(cell) {
-        Some(it) => push_interval(out, canonical_interval(interval_length(it))),
-        None => out.extend_from_slice(cell),
+pub(crate) fn key(cell: &[u8]) -> Cow<'_, [u8]> {
+    let mut key = Vec::new();
+    match cell {
+        [value @ .., 1..=u8::MAX] if cell[0] == NUMERIC => key.extend(value.iter().chain(&[0])),
+        _ if let Some(it) = interval(cell) => {
+            push_interval(&mut key, canonical_interval(interval_length(it)))
+        }
+        _ => return cell.into(),
     }
+    key.into()
 }
 
 pub(crate) fn push_bytes(out: &mut Vec<u8>, mut bytes: &[u8]) {
@@ -195,6 +217,7 @@ pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
             0x01 => 1,
             tag @ 0x10..=0x30 => 1 + usize::from(tag.abs_diff(ZERO)),
             INTERVAL => 25,
+            NUMERIC => 19 + usize::from(rest.get(1)?.abs_diff(ZERO)),
             TEXT => memchr::memchr(0, rest)? + 1,
             ID => 5,
             POSITION => 9,

@@ -560,9 +560,7 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
     let compared: Vec<_> = own.flat_map(|it| compared_parameters(it, table, &alias)).collect();
     let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
         // As in `SET n = n + $1`.
-        Expr::BinaryOp { left, right, .. }
-            if table.field(slot, &Arc::default()).data_type().is_numeric() =>
-        {
+        Expr::BinaryOp { left, right, .. } if table.columns[slot].column_type.is_number() => {
             vec![(slot, &**left), (slot, &**right)]
         }
         _ => vec![(slot, expr)],

@@ -7,18 +7,13 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
+use pyralog_engine::padded::{self, TYPE_KEY};
 use pyralog_formats::hex::from_hex;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::error::{Result, fail, unsupported};
-use crate::limits::{
-    CHAR_LENGTH_MAX, NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE, WIDE_NUMERIC_DIGITS,
-    WIDE_NUMERIC_SCALE,
-};
+use crate::limits::{CHAR_LENGTH_MAX, NUMERIC_DIGITS_MAX, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE};
 use crate::uuid;
-
-/// The key of the field metadata that names a column's type, where its Arrow type does not identify it.
-pub const TYPE_KEY: &str = "pyralog.type";
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +27,8 @@ pub enum ColumnType {
     Double,
     /// A decimal with this precision and scale.
     Numeric(u8, i8),
-    /// A decimal without a declared scale. It rejects a value that it would have to round.
+    /// A decimal whose values have their own scales, as [`padded`] values. It rejects a value that it would have to round.
+    #[serde(rename = "PaddedNumeric")]
     PlainNumeric,
     Text,
     /// Text of at most this many characters.
@@ -106,7 +102,7 @@ impl fmt::Display for ColumnType {
 }
 
 impl ColumnType {
-    /// The type of a computed `numeric` whose scale depends on its value. No column has it.
+    /// The type in which values of [`Self::PlainNumeric`] are compared. No column has it.
     pub(crate) const WIDE_NUMERIC: Self = Self::Numeric(WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE);
     /// The `numeric` that holds every `bigint`.
     pub(crate) const BIGINT_NUMERIC: Self = Self::Numeric(19, 0);
@@ -186,7 +182,7 @@ impl ColumnType {
     pub(crate) fn of_field(field: &Field) -> Result<Self> {
         match field.data_type() {
             _ if field.metadata().get(TYPE_KEY) == Self::Uuid.tag().as_ref() => Ok(Self::Uuid),
-            _ if let Some(length @ 1..) = padded_length(field) => Ok(Self::Char(length)),
+            _ if let Some(length @ 1..) = padded::char_length(field) => Ok(Self::Char(length)),
             _ if crate::json::is_json(field) => Ok(Self::Json),
             &crate::json::JSONB => Ok(Self::Jsonb),
             other => Self::from_arrow(other),
@@ -196,14 +192,7 @@ impl ColumnType {
     /// Returns the type of a column that stores values of an Arrow type.
     pub(crate) fn from_arrow(data_type: &DataType) -> Result<Self> {
         Ok(match Self::of_values(data_type)? {
-            Self::WIDE_NUMERIC => Self::PlainNumeric,
-            Self::Numeric(precision, scale) if precision > NUMERIC_DIGITS_MAX => {
-                if scale < PLAIN_NUMERIC_SCALE {
-                    Self::Numeric(NUMERIC_DIGITS_MAX, scale)
-                } else {
-                    Self::PlainNumeric
-                }
-            }
+            Self::Numeric(precision, _) if precision > NUMERIC_DIGITS_MAX => Self::PlainNumeric,
             other => other,
         })
     }
@@ -216,7 +205,10 @@ impl ColumnType {
             DataType::Int32 => Self::Integer,
             DataType::Float32 => Self::Real,
             DataType::Float64 => Self::Double,
-            DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE) => Self::PlainNumeric,
+            other if padded::is_padded(other) => match padded::value_type(other) {
+                &padded::NUMBER => Self::PlainNumeric,
+                _ => Self::Char(0),
+            },
             DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => {
                 Self::Numeric(*precision, *scale)
             }
@@ -245,7 +237,7 @@ impl ColumnType {
                 DataType::Decimal128(precision, scale)
             }
             Self::Numeric(precision, scale) => DataType::Decimal256(precision, scale),
-            Self::PlainNumeric => DataType::Decimal128(NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE),
+            Self::PlainNumeric => padded::padded_type(padded::NUMBER),
             Self::Text | Self::Varchar(_) | Self::Char(_) | Self::Uuid | Self::Json | Self::Xml => {
                 DataType::Utf8
             }
@@ -267,12 +259,12 @@ impl ColumnType {
         Field::new(name, self.arrow(time_zone), true).with_metadata(tag.into_iter().collect())
     }
 
-    /// Returns the numeric with these digits before and after the point, or else [`Self::WIDE_NUMERIC`].
+    /// Returns the numeric with these digits before and after the point, or else [`Self::PlainNumeric`].
     pub(crate) fn numeric(whole: i32, scale: i32) -> Self {
         match (u8::try_from(whole + scale), i8::try_from(scale)) {
-            (Ok(NUMERIC_DIGITS_MAX), Ok(PLAIN_NUMERIC_SCALE)) => Self::PlainNumeric,
+            (Ok(WIDE_NUMERIC_DIGITS), Ok(WIDE_NUMERIC_SCALE)) => Self::PlainNumeric,
             (Ok(precision @ ..=WIDE_NUMERIC_DIGITS), Ok(scale)) => Self::Numeric(precision, scale),
-            _ => Self::WIDE_NUMERIC,
+            _ => Self::PlainNumeric,
         }
     }
 
@@ -283,7 +275,7 @@ impl ColumnType {
             Self::Integer => Some((10, 0)),
             Self::BigInt => Self::BIGINT_NUMERIC.digits(),
             Self::Numeric(precision, scale) => Some((precision, scale)),
-            Self::PlainNumeric => Some((NUMERIC_DIGITS_MAX, PLAIN_NUMERIC_SCALE)),
+            Self::PlainNumeric => Self::WIDE_NUMERIC.digits(),
             _ => None,
         }
     }
@@ -409,24 +401,14 @@ impl ColumnType {
     }
 }
 
-/// Returns the length to which the values of a field are padded, if it has the type `char(n)`.
-#[must_use]
-pub fn padded_length(field: &Field) -> Option<u32> {
-    let tag = field.metadata().get(TYPE_KEY).filter(|_| *field.data_type() == DataType::Utf8)?;
-    tag.strip_prefix("bpchar(")?.strip_suffix(')')?.parse().ok()
-}
-
-/// Appends blanks to a text until it has this many characters.
-#[must_use]
-pub fn pad(text: &str, length: u32) -> String {
-    [text, &" ".repeat((length as usize).saturating_sub(text.chars().count()))].concat()
-}
-
-/// Returns whether an Arrow type is that of a `numeric` without a declared scale. Its trailing zeros are not significant.
-#[must_use]
-pub fn is_plain_numeric(data_type: &DataType) -> bool {
-    data_type.is_decimal()
-        && ColumnType::of_values(data_type).is_ok_and(ColumnType::is_plain_numeric)
+/// Reads the type of a stored column. The cells of a column that is stored as `PlainNumeric` are those of `numeric(38,20)`.
+pub(crate) fn stored<'de, D: Deserializer<'de>>(
+    source: D,
+) -> std::result::Result<ColumnType, D::Error> {
+    match serde_json::Value::deserialize(source)? {
+        name if name == "PlainNumeric" => Ok(ColumnType::Numeric(38, 20)),
+        other => ColumnType::deserialize(other).map_err(serde::de::Error::custom),
+    }
 }
 
 /// Decodes a value of type `bytea` like [`parse_bytea`], or fails as `PostgreSQL` does.
@@ -455,5 +437,18 @@ pub fn parse_bytea(text: &str) -> Option<Vec<u8>> {
         };
         bytes.push(byte);
         rest = after;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_numeric_column_without_scales_keeps_its_cells() {
+        assert_eq!(stored(json!("PlainNumeric")).unwrap(), ColumnType::Numeric(38, 20));
+        assert_eq!(stored(json!(ColumnType::PlainNumeric)).unwrap(), ColumnType::PlainNumeric);
     }
 }

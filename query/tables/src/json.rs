@@ -27,7 +27,7 @@ use pyralog_engine::failure::Failure;
 use pyralog_engine::session::Session;
 use pyralog_engine::statement::call;
 
-use crate::column_type::TYPE_KEY;
+use crate::TYPE_KEY;
 use crate::dialect::quoted;
 use crate::error::{Result, arrow, fail};
 use crate::expression::Scope;

@@ -53,9 +53,7 @@ mod writer;
 
 pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
-pub use column_type::{
-    ColumnType, TYPE_KEY, TimeType, is_plain_numeric, pad, padded_length, parse_bytea,
-};
+pub use column_type::{ColumnType, TimeType, parse_bytea};
 pub use connection::{
     Connection, CopyInput, Interface, PointRequest, ShortMode, TransactionStatus, is_not_short,
 };
@@ -65,6 +63,7 @@ pub use dialect::install;
 pub use execution::Outcome;
 pub use json::JSONB;
 pub use point::Shape;
+pub use pyralog_engine::padded::TYPE_KEY;
 pub use scalar::format_float;
 pub use scalar::interval::format as format_interval;
 pub use shared_read::{Arrival, SharedRead};

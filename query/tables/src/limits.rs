@@ -190,14 +190,11 @@ pub const CHAR_LENGTH_MAX: u32 = 10_240;
 /// Digits of a `numeric` column. They fit in 128 bits.
 pub const NUMERIC_DIGITS_MAX: u8 = 38;
 
-/// Decimal places of a `numeric` column without a declared scale. A quotient between 0.0001 and 1 has this many.
-pub const PLAIN_NUMERIC_SCALE: i8 = 20;
-
-/// Digits of a computed `numeric`. They fit in 256 bits.
+/// Digits of a `numeric` without a declared precision. They fit in 256 bits.
 pub const WIDE_NUMERIC_DIGITS: u8 = 76;
 
-/// Decimal places of a computed `numeric` whose scale depends on its value: those of a product of two quotients, and four more.
-pub const WIDE_NUMERIC_SCALE: i8 = 2 * PLAIN_NUMERIC_SCALE + 4;
+/// Decimal places of a `numeric` without a declared scale.
+pub const WIDE_NUMERIC_SCALE: i8 = pyralog_engine::padded::NUMBER_SCALE;
 
 /// Schema categories of a database. Every commit looks at each of them.
 pub const CATEGORIES_MAX: usize = 100;

@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, SelectItem, SelectItemQualifiedWildcardKind,
 };
+use pyralog_engine::padded;
 
 use crate::access::{Access, Bound, Bounds, equal_cell};
 use crate::catalog::Table;
@@ -68,8 +69,13 @@ impl Lookup {
             })?;
             let (source, target) =
                 (value.field.data_type(), table.field(slot, &scope.planner.time_zone));
-            let target = target.data_type();
-            // Several exact numbers can equal one float, and equal intervals can have different cells.
+            let source = if *padded::value_type(source) == padded::NUMBER {
+                &padded::NUMBER
+            } else {
+                source
+            };
+            let target = padded::value_type(target.data_type());
+            // Several exact numbers can equal one float.
             let is_comparable = source.is_string()
                 || source.is_null()
                 || source == target
@@ -79,14 +85,11 @@ impl Lookup {
             // Only a string without a type loses its trailing blanks.
             let keeps_blanks = value.logical.is_some()
                 && matches!(table.columns[slot].column_type, crate::ColumnType::Char(_));
-            // Equal values of these types can have different cells.
+            // Equal documents can have different cells.
             (is_comparable
                 && !keeps_blanks
-                && !matches!(
-                    table.columns[slot].column_type.unrounded(),
-                    crate::ColumnType::Interval | crate::ColumnType::Jsonb
-                ))
-            .then_some((slot, value))
+                && table.columns[slot].column_type != crate::ColumnType::Jsonb)
+                .then_some((slot, value))
         };
         for conjunct in conjuncts(condition) {
             if let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = conjunct
@@ -153,7 +156,9 @@ impl BoundLookup<'_> {
         }
         let equalities = self.lookup.equalities.iter().zip(&self.cells);
         rows.retain(|row| {
-            equalities.clone().all(|((slot, _), wanted)| cell::cell(row, *slot) == &wanted[..])
+            equalities
+                .clone()
+                .all(|((slot, _), wanted)| *cell::key(cell::cell(row, *slot)) == wanted[..])
         });
         for condition in &self.lookup.others {
             let holds = condition.test(inputs.on(&rows))?;

@@ -22,6 +22,7 @@ use datafusion::physical_plan::{
 };
 use datafusion::prelude::SessionConfig;
 use pyralog_engine::error::external;
+use pyralog_engine::padded::UNPADDED;
 
 use crate::access::{Access, Bound, Bounds, equal_cell};
 use crate::catalog::Table;
@@ -264,6 +265,9 @@ impl TableScan {
     fn slot(&self, expr: &Expr) -> Option<usize> {
         match expr {
             Expr::Column(column) => self.table.find_slot(&column.name),
+            Expr::ScalarFunction(call) if call.name() == UNPADDED => self
+                .slot(&call.args[0])
+                .filter(|it| self.table.columns[*it].column_type.is_decimal()),
             Expr::Cast(cast) if cast.field.data_type().is_string() => {
                 self.slot(&cast.expr).filter(|slot| {
                     self.table.field(*slot, &self.planner.time_zone).data_type().is_string()

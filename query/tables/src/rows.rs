@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, LargeStringArray, PrimitiveArray,
-    StringArray,
+    Array, ArrayRef, AsArray as _, BinaryArray, BooleanArray, Decimal256Array, LargeStringArray,
+    PrimitiveArray, StringArray,
 };
 use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
-    Int32Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Decimal256Type, Float32Type,
+    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, Time64MicrosecondType,
     TimestampMicrosecondType,
 };
+use pyralog_engine::padded;
 
 use crate::cell::{self, Bytes, NULL};
 use crate::error::{Result, arrow};
@@ -103,6 +104,12 @@ impl Cells {
                 array.as_primitive::<IntervalMonthDayNanoType>().iter(),
                 cell::push_interval,
             ),
+            _ if let Some((values, scales)) = padded::parts(array) => {
+                let numbers = values.as_primitive::<Decimal256Type>().iter().zip(scales.values());
+                let numbers =
+                    numbers.map(|(value, scale)| Some((value?, (*scale).try_into().ok()?)));
+                Self::collect(numbers, cell::push_numeric)
+            }
             other => with_primitive!(other, primitive(array)),
         }
     }
@@ -157,6 +164,12 @@ pub(crate) fn decode_cells<'a>(
         DataType::LargeUtf8 => Arc::new(
             LargeStringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?,
         ),
+        DataType::Struct(_) => {
+            let numbers: Vec<_> = cells.map(cell::numeric).collect();
+            let values: Decimal256Array = numbers.iter().map(|it| it.map(|it| it.0)).collect();
+            let scales = numbers.iter().map(|it| it.map(|it| u32::from(it.1))).collect();
+            padded::with_widths(Arc::new(values.with_data_type(padded::NUMBER)), scales)
+        }
         other => with_primitive!(other, primitive(&mut cells.map(cell::integer), other)),
     })
 }

@@ -5,22 +5,25 @@
 //! interest in a custom operator, and [`TypingPlanner`] replaces that operator with the correctly typed expression. Expressions
 //! without the operator, such as those of queries on logs, keep their meaning.
 
-mod characters;
+mod aggregates;
 mod coercion;
 mod functions;
 mod joins;
 mod operators;
+mod padding;
 mod relations;
 pub(crate) mod series;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::Field;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{AggregateUDF, Expr as Logical, Operator, binary_expr, lit};
+use datafusion::logical_expr::{
+    AggregateUDF, Cast, Expr as Logical, Operator, TryCast, binary_expr, lit,
+};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DateTimeField, Expr, Function, Interval, NamedWindowExpr, Query,
     Select, TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec,
@@ -34,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
 use crate::dialect::{binary, last_name, literal, number, parameter, take};
-use crate::error::{Result, unsupported};
+use crate::error::{Result, fail, unsupported};
 use crate::row_subquery::ExpandRowTests;
 use crate::scalar::decimal;
 use coercion::Typer;
@@ -71,6 +74,12 @@ enum Request {
     Age,
     /// Types the operands of `SUBSTRING`, which unlike `substr` also takes a pattern.
     Substring,
+    /// Applies the operator `-` to one operand.
+    Negative,
+    /// Applies the operator `+` to one operand.
+    Positive,
+    /// Removes the widths of the padded values in the expression's result.
+    Unpadded,
 }
 
 /// The visitor that [`mark`] returns.
@@ -177,7 +186,7 @@ impl Marker<'_> {
                 data_type,
                 array: false,
                 format: None,
-            } => (Request::Cast(ColumnType::from_sql(data_type).ok()?), take(operand)),
+            } if let Ok(to) = ColumnType::from_sql(data_type) => (Request::Cast(to), take(operand)),
             Expr::TypedString(it) => (
                 Request::Cast(ColumnType::from_sql(&it.data_type).ok()?),
                 Expr::Value(it.value.clone()),
@@ -202,22 +211,23 @@ impl Marker<'_> {
                 Some(replaced) => replaced,
                 None => return Some(Request::Operands),
             },
-            Expr::BinaryOp { .. }
-            | Expr::UnaryOp { op: UnaryOperator::Minus, .. }
-            | Expr::IsDistinctFrom(..)
-            | Expr::IsNotDistinctFrom(..)
-            | Expr::InList { .. }
-            | Expr::InSubquery { .. }
-            | Expr::AnyOp { .. }
-            | Expr::AllOp { .. }
-            | Expr::Between { .. }
-            | Expr::Like { .. }
-            | Expr::ILike { .. }
-            | Expr::SimilarTo { .. }
-            | Expr::Case { .. }
-            | Expr::Floor { .. }
-            | Expr::Ceil { .. } => return Some(Request::Operands),
-            _ => return None,
+            Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. }
+                if !matches!(**right, Expr::Subquery(_)) && !matches!(**left, Expr::Tuple(_)) =>
+            {
+                self.wrap(left, &Request::Unpadded);
+                self.wrap(right, &Request::Unpadded);
+                return Some(Request::Operands);
+            }
+            // The planner rejects the sign of a padded value.
+            Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand }
+                if !matches!(**operand, Expr::Value(_)) =>
+            {
+                (Request::Negative, take(operand))
+            }
+            Expr::UnaryOp { op: UnaryOperator::Plus, expr: operand } => {
+                (Request::Positive, take(operand))
+            }
+            _ => return has_typed_operands(expr).then_some(Request::Operands),
         };
         *expr = operand;
         Some(request)
@@ -250,6 +260,33 @@ impl Marker<'_> {
             _ => return None,
         })
     }
+}
+
+fn has_typed_operands(expr: &Expr) -> bool {
+    matches!(
+        expr,
+        Expr::BinaryOp { .. }
+            | Expr::UnaryOp { op: UnaryOperator::Minus, .. }
+            | Expr::IsDistinctFrom(..)
+            | Expr::IsNotDistinctFrom(..)
+            | Expr::InList { .. }
+            | Expr::InSubquery { .. }
+            | Expr::AnyOp { .. }
+            | Expr::AllOp { .. }
+            | Expr::Between { .. }
+            | Expr::Like { .. }
+            | Expr::ILike { .. }
+            | Expr::SimilarTo { .. }
+            | Expr::Case { .. }
+            | Expr::Cast { .. }
+            | Expr::Array(_)
+            | Expr::Floor { .. }
+            | Expr::Ceil { .. }
+            | Expr::Trim { .. }
+            | Expr::Position { .. }
+            | Expr::Overlay { .. }
+            | Expr::Substring { .. }
+    )
 }
 
 /// Returns the request and the operand that replace an interval literal.
@@ -342,11 +379,22 @@ impl Typer<'_> {
                 Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
             }
             (Request::Cast(to), value) => self.cast(value, to),
+            (Request::Unpadded, mut value) => self.unpad(&mut value).map(|()| value),
+            (Request::Positive | Request::Negative, value)
+                if let Some(other) = self
+                    .type_of(&value)
+                    .filter(|it| !it.is_number() && *it != ColumnType::Interval) =>
+            {
+                Err(fail("42883", format!("a value of type {other} has no sign")))
+            }
+            (Request::Positive, value) => Ok(value),
+            (Request::Negative, value) => self.negate(value),
             (Request::Sign, value) => self.sign(value),
             (Request::Quotient, Logical::BinaryExpr(it)) => self.quotient(*it.left, *it.right),
             (Request::Age, Logical::BinaryExpr(it)) => self.age(*it.left, *it.right),
             (Request::Substring, Logical::ScalarFunction(call)) => {
-                Ok(self.matched_text(&call.args)?.unwrap_or(Logical::ScalarFunction(call)))
+                let matched = self.matched_text(&call.args)?;
+                matched.map_or_else(|| self.function(Logical::ScalarFunction(call)), Ok)
             }
             (Request::Extract, Logical::ScalarFunction(call)) => {
                 Ok(self.extract(&call.args)?.unwrap_or(Logical::ScalarFunction(call)))
@@ -377,7 +425,10 @@ impl Typer<'_> {
             }
             // A function that is called by another of its names has an alias.
             Logical::Alias(it) => *it.expr = self.operands(std::mem::take(&mut *it.expr))?,
-            Logical::Like(it) | Logical::SimilarTo(it) => self.pad(&mut it.expr),
+            Logical::Like(it) | Logical::SimilarTo(it) => {
+                self.pad(&mut it.expr)?;
+                self.unpad(&mut it.pattern)?;
+            }
             Logical::InList(it) => return self.in_list(it),
             Logical::InSubquery(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
             Logical::SetComparison(it) => self.compare_with_rows(&mut it.expr, &mut it.subquery)?,
@@ -388,8 +439,22 @@ impl Typer<'_> {
                     self.compare(conditions.into_iter().chain([&mut **value]).collect())?;
                 }
                 return self
-                    .choose(results.into_iter().chain(it.else_expr.as_deref_mut()).collect())
+                    .choose(it.else_expr.as_deref_mut().into_iter().chain(results).collect())
                     .and_then(|to| self.tagged(expr, to));
+            }
+            // The engine puts a cast around this function.
+            Logical::Cast(it) if aggregates::is_string_agg(&it.expr) => {
+                *it.expr = self.aggregate(std::mem::take(&mut *it.expr))?;
+            }
+            Logical::Cast(Cast { expr: value, field })
+            | Logical::TryCast(TryCast { expr: value, field }) => {
+                let to = if let DataType::List(it) = field.data_type() { it } else { field };
+                if to.data_type().is_string()
+                    && self.type_of(value).is_none_or(ColumnType::is_number)
+                {
+                    self.show(value)?;
+                }
+                self.unpad(value)?;
             }
             Logical::Negative(value) => return self.negate(std::mem::take(value)),
             Logical::ScalarFunction(_) => return self.function(expr),

@@ -293,7 +293,8 @@ impl<'a> Writer<'a> {
             let moved = new.map(|new| {
                 slots.iter().flat_map(|slot| cell::cell(new, *slot)).copied().collect::<Vec<_>>()
             });
-            let Some(cells) = values(old, slots).filter(|cells| moved.as_ref() != Some(cells))
+            let kept = new.and_then(|new| values(new, slots));
+            let Some(cells) = values(old, slots).filter(|cells| kept.as_ref() != Some(cells))
             else {
                 continue;
             };

@@ -13,6 +13,7 @@ use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, 
 use crate::function::scalar_function;
 use crate::json;
 use crate::mixed::Classes;
+use crate::padded::{self, Form};
 use crate::rules::result_classes;
 
 /// Converts structs, lists and maps to JSON text, because the cells of a CSV file cannot be nested.
@@ -20,15 +21,16 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     let columns = copy.input.schema().iter().zip(result_classes(&copy.input));
     let columns = columns.map(|((table, field), classes)| {
         let column = Expr::from((table, field));
-        if !field.data_type().is_nested() {
+        if !padded::value_type(field.data_type()).is_nested() {
             return column;
         }
         to_json(column, classes).alias_qualified(table.cloned(), field.name())
     });
-    project(copy, columns.collect())
+    project(copy, columns.collect())?;
+    Form::Text.plan(&mut copy.input)
 }
 
-/// Encodes the rows of a JSON file that has mixed columns, whose numbers `DataFusion` would write as strings. The lines
+/// Encodes the rows of a JSON file that has mixed or padded columns, whose numbers `DataFusion` would not write as numbers. The lines
 /// are then written as the only column of a CSV file without quotes.
 pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
     const KEEP: &str = "execution.keep_partition_by_columns";
@@ -39,12 +41,19 @@ pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
         let is_partition = copy.partition_by.contains(name);
         columns.extend(is_partition.then(|| Expr::from(column)));
         if keeps_partitions || !is_partition {
-            fields.extend([lit(name), column.into()]);
+            // A struct would drop the metadata of a `char(n)`.
+            let value = match padded::char_length(column.1) {
+                Some(_) => Form::Text.expr(column.into(), column.1)?,
+                None => column.into(),
+            };
+            fields.extend([lit(name), value]);
             all.push(classes.within(name));
         }
     }
     let classes: Classes = all.into_iter().collect();
-    if !classes.has_numbers() {
+    if !classes.has_numbers()
+        && !copy.input.schema().fields().iter().any(|it| Form::Text.changes(it))
+    {
         return Ok(());
     }
     columns.push(to_json(named_struct(fields), classes).alias("__line"));
@@ -52,7 +61,8 @@ pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
     let options =
         [("format.has_header", "false"), ("format.quote_style", "never"), (KEEP, "false")];
     copy.options.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    project(copy, columns)
+    project(copy, columns)?;
+    Form::Text.plan(&mut copy.input)
 }
 
 fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {

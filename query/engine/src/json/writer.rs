@@ -13,6 +13,7 @@ use datafusion::arrow::json::writer::{
 
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
+use crate::padded;
 
 /// Returns the JSON text of each value that is not null. Null fields of a struct are omitted.
 pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray, ArrowError> {
@@ -41,13 +42,51 @@ impl EncoderFactory for MixedEncoders {
         &self,
         field: &'a FieldRef,
         array: &'a dyn Array,
-        _: &'a EncoderOptions,
+        options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         if !array.data_type().is_string() || Classes::of(field).own() != TextClass::Mixed {
-            return Ok(None);
+            return PaddedEncoders.make_default_encoder(field, array, options);
         }
         let encoder = MixedEncoder(cast(array, &DataType::Utf8View)?);
         Ok(Some(NullableEncoder::new(Box::new(encoder), array.nulls().cloned())))
+    }
+}
+
+/// Encodes [padded values](crate::padded) as numbers and strings, with their padding.
+#[derive(Debug)]
+pub struct PaddedEncoders;
+
+impl PaddedEncoders {
+    /// Returns the default options with these encoders.
+    #[must_use]
+    pub fn options() -> EncoderOptions {
+        EncoderOptions::default().with_encoder_factory(Arc::new(Self))
+    }
+}
+
+impl EncoderFactory for PaddedEncoders {
+    fn make_default_encoder<'a>(
+        &self,
+        field: &'a FieldRef,
+        array: &'a dyn Array,
+        _: &'a EncoderOptions,
+    ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        let is_number = padded::value_type(array.data_type()).is_decimal();
+        Ok(padded::texts(field, array).map(|texts| {
+            let nulls = texts.nulls().cloned();
+            NullableEncoder::new(Box::new(PaddedEncoder { texts, is_number }), nulls)
+        }))
+    }
+}
+
+struct PaddedEncoder {
+    texts: StringArray,
+    is_number: bool,
+}
+
+impl Encoder for PaddedEncoder {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        push(self.texts.value(row), |_| self.is_number, out);
     }
 }
 
@@ -55,11 +94,14 @@ struct MixedEncoder(ArrayRef);
 
 impl Encoder for MixedEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        let text = self.0.as_string_view().value(row);
-        if is_json_number(text) {
-            out.extend_from_slice(text.as_bytes());
-        } else {
-            serde_json::to_writer(out, text).expect("a string can be written to memory");
-        }
+        push(self.0.as_string_view().value(row), is_json_number, out);
+    }
+}
+
+fn push(text: &str, is_number: impl Fn(&str) -> bool, out: &mut Vec<u8>) {
+    if is_number(text) {
+        out.extend_from_slice(text.as_bytes());
+    } else {
+        serde_json::to_writer(out, text).expect("a string can be written to memory");
     }
 }

@@ -1,4 +1,5 @@
-//! Makes casts from text accept all the forms of times and numbers that comparisons accept.
+//! Makes casts from text accept all the forms of times and numbers that comparisons accept, and casts of wide decimals to
+//! floats exact.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryC
 use super::rewrite_expressions;
 use crate::function::conversion;
 use crate::mixed::without_exponent;
+use crate::padded::NUMBER;
 use crate::time_text::{starts_with_date, to_rfc_3339};
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
@@ -25,6 +27,19 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         else {
             return Ok(expr);
         };
+        // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
+        if element(field.data_type()).is_floating()
+            && let Ok(source) = value.get_type(&schema)
+            && *element(&source) == NUMBER
+        {
+            let text = if source == NUMBER {
+                DataType::Utf8
+            } else {
+                DataType::new_list(DataType::Utf8, true)
+            };
+            **value = cast(std::mem::take(&mut **value), text);
+            return Ok(expr);
+        }
         let (name, normalize): (_, Normalizer) = match field.data_type() {
             DataType::Timestamp(..) | DataType::Date32 => ("normalize_time", time),
             DataType::Decimal128(..) | DataType::Decimal256(..) => ("normalize_number", number),
@@ -39,6 +54,10 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(expr)
     })
+}
+
+fn element(data_type: &DataType) -> &DataType {
+    if let DataType::List(element) = data_type { element.data_type() } else { data_type }
 }
 
 fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {

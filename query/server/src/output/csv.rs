@@ -5,7 +5,7 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::error::ArrowError;
 
 use super::text::{Texts, is_text};
-use datafusion::arrow::json::writer::EncoderOptions;
+use pyralog_engine::PaddedEncoders;
 
 /// An encoder for a result in CSV format.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Csv {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), EncoderOptions::default());
+        let (schema, options) = (rows.schema(), PaddedEncoders::options());
         let fields = schema.fields().iter();
         let mut columns = Vec::with_capacity(fields.len());
         for (field, column) in fields.zip(rows.columns()) {

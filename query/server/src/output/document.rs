@@ -6,12 +6,13 @@
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
+use datafusion::arrow::json::writer::make_encoder;
+use pyralog_engine::{PaddedEncoders, padded};
 use serde_json::json;
 
 /// Returns the name of a type, independent of its physical representation in the plan.
 fn name(kind: &DataType) -> String {
-    match kind {
+    match padded::value_type(kind) {
         DataType::Utf8View | DataType::LargeUtf8 => "Utf8".to_owned(),
         DataType::BinaryView | DataType::LargeBinary => "Binary".to_owned(),
         kind => kind.to_string(),
@@ -37,7 +38,7 @@ impl Document {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), EncoderOptions::default());
+        let (schema, options) = (rows.schema(), PaddedEncoders::options());
         let fields = schema.fields().iter().zip(rows.columns());
         let mut columns = fields
             .map(|(field, column)| make_encoder(field, column, &options))

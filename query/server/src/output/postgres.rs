@@ -14,8 +14,8 @@ use datafusion::arrow::datatypes::{
     SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
-use datafusion::arrow::json::writer::EncoderOptions;
 use datafusion::arrow::util::display::FormatOptions;
+use pyralog_engine::{PaddedEncoders, padded};
 use pyralog_tables::format_float;
 
 use super::text::Texts;
@@ -78,7 +78,7 @@ impl Forms {
             .filter(|it| *it != oid::UNSPECIFIED)
             .or_else(declared);
         let is_varchar = tag.is_some_and(|it| it == "varchar") && stated == declared();
-        let is_padded = pyralog_tables::padded_length(schema.field(index)).is_some();
+        let is_padded = padded::char_length(schema.field(index)).is_some();
         let stated_element = stated.and_then(oid::element_of);
         let scalar = |data_type: &DataType, stated| match type_of(data_type) {
             (oid::TEXT, len) if is_varchar => (oid::VARCHAR, len),
@@ -92,7 +92,7 @@ impl Forms {
         match schema.field(index).data_type() {
             DataType::List(element)
                 if (self.are_lists_arrays || stated_element.is_some())
-                    && !element.data_type().is_nested() =>
+                    && !padded::value_type(element.data_type()).is_nested() =>
             {
                 let (element, _) = scalar(element.data_type(), stated_element);
                 (oid::array_of(element).unwrap_or(oid::JSON), -1)
@@ -116,7 +116,7 @@ impl Messages {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), EncoderOptions::default());
+        let (schema, options) = (rows.schema(), PaddedEncoders::options());
         let oid = |index| self.forms.column_type(&schema, index).0;
         let arrays = rows.columns().iter().enumerate().map(|(index, array)| {
             let target = normalized(array.data_type(), oid(index), &self.forms.time_zone);
@@ -365,7 +365,10 @@ pub(crate) fn type_of(data_type: &DataType) -> (u32, i16) {
         DataType::Interval(_) | DataType::Duration(_) => (oid::INTERVAL, 16),
         DataType::Dictionary(_, values) => type_of(values),
         &pyralog_tables::JSONB => (oid::JSONB, -1),
-        other if other.is_numeric() => (oid::NUMERIC, -1),
+        other if padded::is_padded(other) && padded::value_type(other).is_string() => {
+            (oid::BPCHAR, -1)
+        }
+        other if padded::value_type(other).is_numeric() => (oid::NUMERIC, -1),
         other if other.is_binary() => (oid::BYTEA, -1),
         other if other.is_nested() => (oid::JSON, -1),
         _ => (oid::TEXT, -1),
@@ -435,7 +438,9 @@ fn normalized(data_type: &DataType, oid: u32, time_zone: &Arc<str>) -> DataType 
             DataType::new_list(normalized(element.data_type(), oid, time_zone), true)
         }
         (DataType::Duration(_), _) => DataType::Duration(TimeUnit::Microsecond),
-        _ if matches!(oid, oid::TEXT | oid::JSON | oid::JSONB | oid::NUMERIC) => data_type.clone(),
+        _ if matches!(oid, oid::TEXT | oid::BPCHAR | oid::JSON | oid::JSONB | oid::NUMERIC) => {
+            data_type.clone()
+        }
         _ => arrow_type(oid, time_zone),
     }
 }

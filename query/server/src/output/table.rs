@@ -8,7 +8,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::plain;
 use super::text::Texts;
-use datafusion::arrow::json::writer::EncoderOptions;
+use pyralog_engine::{PaddedEncoders, padded};
 
 /// The number of rows that determine the column widths. Later rows use the same widths, so that a long result need not
 /// be buffered.
@@ -45,7 +45,10 @@ impl Table {
             text: Vec::new(),
             is_plan: names == ["plan_type", "plan"],
             names,
-            is_number: fields.iter().map(|field| field.data_type().is_numeric()).collect(),
+            is_number: fields
+                .iter()
+                .map(|field| padded::value_type(field.data_type()).is_numeric())
+                .collect(),
             width,
             rows: Vec::new(),
             widths: None,
@@ -54,7 +57,7 @@ impl Table {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), EncoderOptions::default());
+        let (schema, options) = (rows.schema(), PaddedEncoders::options());
         let mut columns = Vec::with_capacity(rows.num_columns());
         for (field, column) in schema.fields().iter().zip(rows.columns()) {
             columns.push((column, Texts::new(field, column, &options)?));

@@ -1,19 +1,18 @@
 //! Formats Arrow values as text.
 
-use datafusion::arrow::array::{Array, ArrayRef};
+use datafusion::arrow::array::{Array, ArrayRef, StringArray};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::error::ArrowError;
 
 use datafusion::arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+use pyralog_engine::padded;
 
 /// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
-    /// Decimals without a declared scale, which are shown without trailing zeros.
-    Trimmed(ArrayFormatter<'a>),
-    /// Texts of the type `char(n)`, with their length.
-    Padded(ArrayFormatter<'a>, u32),
+    /// Padded values.
+    Padded(StringArray),
     /// Objects and lists, as JSON.
     Nested(NullableEncoder<'a>),
 }
@@ -36,31 +35,21 @@ impl<'a> Texts<'a> {
         column: &'a ArrayRef,
         (options, times): (&'a EncoderOptions, &'a FormatOptions<'a>),
     ) -> Result<Self, ArrowError> {
+        if let Some(texts) = padded::texts(field, column) {
+            return Ok(Self::Padded(texts));
+        }
         if column.data_type().is_nested() {
             return Ok(Self::Nested(make_encoder(field, column, options)?));
         }
-        if let Some(length) = pyralog_tables::padded_length(field) {
-            return Ok(Self::Padded(ArrayFormatter::try_new(column, times)?, length));
-        }
-        let is_trimmed = pyralog_tables::is_plain_numeric(column.data_type());
-        ArrayFormatter::try_new(column, times).map(if is_trimmed {
-            Self::Trimmed
-        } else {
-            Self::Plain
-        })
+        ArrayFormatter::try_new(column, times).map(Self::Plain)
     }
 
     /// Appends the value of a row, which must not be null.
     pub(super) fn write(&mut self, row: usize, text: &mut String) -> Result<(), ArrowError> {
         match self {
             Self::Plain(values) => values.value(row).write(text),
-            Self::Trimmed(values) => {
-                values.value(row).write(text)?;
-                text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
-                Ok(())
-            }
-            Self::Padded(values, length) => {
-                text.push_str(&pyralog_tables::pad(&values.value(row).try_to_string()?, *length));
+            Self::Padded(texts) => {
+                text.push_str(texts.value(row));
                 Ok(())
             }
             Self::Nested(values) => {
@@ -75,5 +64,5 @@ impl<'a> Texts<'a> {
 
 /// Returns whether a column may hold arbitrary text from users.
 pub(super) fn is_text(field: &Field) -> bool {
-    !field.data_type().is_primitive() && *field.data_type() != DataType::Boolean
+    !padded::value_type(field.data_type()).is_primitive() && *field.data_type() != DataType::Boolean
 }

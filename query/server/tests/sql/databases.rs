@@ -39,9 +39,14 @@ impl Shop {
     }
 
     pub(crate) fn command(&self, sql: &str) -> Command {
+        self.command_in(sql, "csv")
+    }
+
+    pub(crate) fn command_in(&self, sql: &str, format: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_pyralog-query"));
         command.env_clear().env("XDG_CACHE_HOME", self.cache.path());
-        let options = ["--server", &self.served.address(), "--database", "shop", "--format", "csv"];
+        let options =
+            ["--server", &self.served.address(), "--database", "shop", "--format", format];
         command.arg(sql).args(options);
         command
     }

@@ -15,6 +15,7 @@ mod inference;
 mod loads;
 mod manual;
 mod materialized;
+mod padding;
 mod parsers;
 mod postgres;
 mod program;

@@ -165,7 +165,7 @@ impl Verifier<'_> {
     /// Checks the rows from which `path` leads to this key.
     fn check_sources(&self, rule: &Rule<'_>, path: &[BoundArrow<'_>], key: &[u8]) -> Result<()> {
         let Some((last, rest)) = path.split_last().filter(|_| key != NULL) else { return Ok(()) };
-        let access = Access::by_prefix(last.source, last.index, key);
+        let access = Access::by_prefix(last.source, last.index, &cell::key(key));
         access.read(self.transaction, last.source, Isolation::Serializable).try_for_each(|entry| {
             let (_, row) = entry?;
             match rest.last().and_then(|previous| previous.target) {
@@ -199,7 +199,9 @@ impl Verifier<'_> {
         let problem = match &ends.collect::<Result<Vec<_>>>()?[..] {
             [PathEnd::Broken(problem)] => problem.clone(),
             [PathEnd::Defined(a, a_slots, a_row), PathEnd::Defined(b, b_slots, b_row)]
-                if !cells(a_row, a_slots).eq(cells(b_row, b_slots)) =>
+                if !cells(a_row, a_slots)
+                    .map(cell::key)
+                    .eq(cells(b_row, b_slots).map(cell::key)) =>
             {
                 let [left, right] = [0, 1].map(|side| {
                     path_text(
@@ -264,7 +266,7 @@ impl Verifier<'_> {
     /// Returns the key and the row that have a value in a unique column. The commit fails if that row disappears.
     fn find(&self, table: &Table, slot: usize, value: &[u8]) -> Result<Option<(Bytes, Bytes)>> {
         let index = table.unique_index(&[slot]).expect("binding the arrow has found it");
-        let key = index.prefix(value);
+        let key = index.prefix(&cell::key(value));
         let entry = self.transaction.peek(&key)?;
         let found = match entry {
             Some(row) if index.id == table.primary().id => {

@@ -7,6 +7,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
+use pyralog_engine::padded;
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
@@ -33,8 +34,15 @@ impl<'a> Argument<'a> {
             DataType::Utf8 if is_json(field) => {
                 Self::Json(array.as_string::<i32>().value(row).into())
             }
-            DataType::Utf8 if let Some(length) = crate::padded_length(field) => {
-                Self::Text(crate::pad(array.as_string::<i32>().value(row), length).into())
+            kind if (padded::is_padded(kind) || padded::char_length(field).is_some())
+                && let Some(texts) = padded::texts(field, &array.slice(row, 1)) =>
+            {
+                let text = texts.value(0).to_owned().into();
+                if padded::value_type(kind).is_string() {
+                    Self::Text(text)
+                } else {
+                    Self::Json(text)
+                }
             }
             DataType::Utf8 => Self::Text(array.as_string::<i32>().value(row).into()),
             DataType::Utf8View => Self::Text(array.as_string_view().value(row).into()),

@@ -14,6 +14,7 @@ use datafusion::arrow::datatypes::{
     IntervalMonthDayNanoType, TimeUnit,
 };
 use datafusion::arrow::util::display::array_value_to_string;
+use pyralog_engine::padded;
 
 use super::calendar::{self, DAY_US, WrittenTime, Zone};
 use super::decimal::Decimal;
@@ -62,6 +63,11 @@ impl ColumnType {
         }
         if values.data_type() == &target && (self == Text || target != DataType::Utf8) {
             return Ok(Arc::clone(values));
+        }
+        if let Some((numbers, _)) = padded::parts(values).filter(|it| *it.0.data_type() == target)
+            && self.is_decimal()
+        {
+            return Ok(numbers);
         }
         let (source, values) = normalized(values, time_zone)?;
         let zone = || Zone::parse(time_zone);
@@ -132,14 +138,14 @@ impl ColumnType {
 
     fn convert_numbers(self, source: Self, values: &ArrayRef) -> Result<ArrayRef> {
         let (from, to) = (values.data_type(), self.arrow(&Arc::default()));
-        if from.is_decimal() {
-            let numbers = Decimal::read(values);
+        if source.is_decimal() {
+            let numbers = Decimal::read(values).into_iter();
             return match self {
                 Real => collect::<Float32Type, _>(numbers, |it| parse_float(&it.to_string(), self)),
                 Double => {
                     collect::<Float64Type, _>(numbers, |it| parse_float(&it.to_string(), self))
                 }
-                _ if to.is_decimal() => Decimal::write(numbers.map(Ok), self),
+                _ if self.is_decimal() => Decimal::write(numbers.map(Ok), self),
                 _ => {
                     let integer =
                         |it: Decimal| it.to_integer().ok_or_else(|| self.out_of_range(it));
@@ -147,7 +153,7 @@ impl ColumnType {
                 }
             };
         }
-        if from.is_integer() && to.is_decimal() {
+        if from.is_integer() && self.is_decimal() {
             let integers = strict_cast(values, &DataType::Int64)?;
             let integers = integers.as_primitive::<Int64Type>();
             if self == Self::BIGINT_NUMERIC {
@@ -163,7 +169,7 @@ impl ColumnType {
             return self.checked_cast(values);
         }
         let doubles = strict_cast(values, &DataType::Float64)?;
-        if to.is_decimal() {
+        if self.is_decimal() {
             // A float stands for the decimal digits that its type always preserves.
             let places = if source == Real { f32::DIGITS } else { f64::DIGITS } as usize - 1;
             let number = |it: f64| Ok(Decimal::parse(&format!("{it:.places$e}"))?.trimmed());
@@ -252,6 +258,8 @@ fn normalized(values: &ArrayRef, time_zone: &Arc<str>) -> Result<(ColumnType, Ar
             let lengths = strict_cast(values, &DataType::Duration(TimeUnit::Microsecond))?;
             map::<DurationMicrosecondType, IntervalMonthDayNanoType>(&lengths, interval::between)?
         }
+        _ if source == ColumnType::PlainNumeric => Arc::clone(values),
+        _ if let Some((texts, _)) = padded::parts(values) => return Ok((Text, texts)),
         _ => strict_cast(values, &source.arrow(time_zone))?,
     };
     Ok((source, values))
@@ -345,9 +353,7 @@ fn format(source: ColumnType, values: &ArrayRef, zone: Zone) -> Result<ArrayRef>
                 _ => calendar::format_instant(it, zone),
             })
         }
-        _ if values.data_type().is_decimal() => {
-            texts(Decimal::read(values), |it| Ok(it.to_string()))
-        }
+        _ if source.is_decimal() => texts(Decimal::read(values), |it| Ok(it.to_string())),
         _ => strict_cast(values, &DataType::Utf8),
     }
 }

@@ -8,9 +8,11 @@ use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Decimal256Type, DecimalType as _, i256,
 };
 use pyralog_engine::failure::Failure;
+use pyralog_engine::padded;
 
 use crate::column_type::ColumnType;
 use crate::error::{Result, fail, unsupported};
+use crate::limits::WIDE_NUMERIC_SCALE;
 
 /// The number `digits` × 10^-`scale`.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +118,10 @@ impl Decimal {
         Self { digits: self.digits.wrapping_neg(), ..self }
     }
 
+    pub(crate) fn abs(self) -> Self {
+        Self { digits: self.digits.wrapping_abs(), ..self }
+    }
+
     pub(crate) fn to_integer(self) -> Option<i64> {
         self.rescale(0, Rounding::Nearest)?.digits.to_i128()?.try_into().ok()
     }
@@ -163,7 +169,7 @@ impl Decimal {
         if exponent < 0 {
             result = Self::new(10_i128.pow(36), 36).divide(result)?;
         }
-        result.rescale(self.scale.max(16).min(result.scale), Rounding::Nearest)
+        result.rescale(self.scale.max(16), Rounding::Nearest)
     }
 
     /// Divides with the scale that `PostgreSQL` chooses: at least 16 significant digits, counted in groups of four.
@@ -179,20 +185,27 @@ impl Decimal {
         Some(Self { digits: divide(dividend.digits, other.digits, Rounding::Nearest)?, scale })
     }
 
-    /// Returns the values of an array of decimals. Those of a type without a declared scale have no trailing zeros.
-    pub(crate) fn read(values: &dyn Array) -> Box<dyn Iterator<Item = Option<Self>> + '_> {
-        let (digits, scale): (Box<dyn Iterator<Item = _>>, _) =
-            if let Some(narrow) = values.as_primitive_opt::<Decimal128Type>() {
-                (Box::new(narrow.iter().map(|it| it.map(i256::from_i128))), narrow.scale())
-            } else {
-                let wide = values.as_primitive::<Decimal256Type>();
-                (Box::new(wide.iter()), wide.scale())
+    /// Returns the values of an array of decimals, each with its own scale.
+    pub(crate) fn read(values: &dyn Array) -> Vec<Option<Self>> {
+        if let Some((values, widths)) = padded::parts(values) {
+            let numbers = values.as_primitive::<Decimal256Type>().iter().zip(widths.values());
+            let read = |(digits, width): (Option<i256>, &u32)| {
+                let number = Self { digits: digits?, scale: WIDE_NUMERIC_SCALE.into() };
+                number
+                    .rescale(width.cast_signed(), Rounding::Exact)
+                    .or_else(|| Some(number.trimmed()))
             };
-        let is_plain = crate::column_type::is_plain_numeric(values.data_type());
-        Box::new(digits.map(move |digits| {
-            let number = Self { digits: digits?, scale: scale.into() };
-            Some(if is_plain { number.trimmed() } else { number })
-        }))
+            return numbers.map(read).collect();
+        }
+        if let Some(narrow) = values.as_primitive_opt::<Decimal128Type>() {
+            return narrow.iter().map(|it| Some(Self::new(it?, narrow.scale().into()))).collect();
+        }
+        let wide = values.as_primitive::<Decimal256Type>();
+        let numbers = wide.iter().map(|it| Some(Self { digits: it?, scale: wide.scale().into() }));
+        if *wide.data_type() == padded::NUMBER {
+            return numbers.map(|it| it.map(Self::trimmed)).collect();
+        }
+        numbers.collect()
     }
 
     /// Applies a function to the pairs of values of which neither is null. It returns `None` if the result has too many digits.
@@ -204,13 +217,30 @@ impl Decimal {
     ) -> Result<ArrayRef> {
         let compute = |(a, b)| function(a, b)?.ok_or_else(overflow);
         Self::write(
-            Self::read(numbers).zip(others).map(|(a, b)| a.zip(b).map(compute).transpose()),
+            Self::read(numbers)
+                .into_iter()
+                .zip(others)
+                .map(|(a, b)| a.zip(b).map(compute).transpose()),
             to,
         )
     }
 
     /// Returns an array of a numeric type. Only a declared scale rounds.
     pub(crate) fn write(
+        numbers: impl Iterator<Item = Result<Option<Self>>>,
+        to: ColumnType,
+    ) -> Result<ArrayRef> {
+        if to == ColumnType::PlainNumeric {
+            let numbers = numbers.collect::<Result<Vec<_>>>()?;
+            let width = |it: Self| it.scale.clamp(0, WIDE_NUMERIC_SCALE.into()).cast_unsigned();
+            let widths = numbers.iter().map(|it| it.map(width)).collect();
+            let values = Self::write_fixed(numbers.into_iter().map(Ok), ColumnType::WIDE_NUMERIC)?;
+            return Ok(padded::with_widths(values, widths));
+        }
+        Self::write_fixed(numbers, to)
+    }
+
+    fn write_fixed(
         numbers: impl Iterator<Item = Result<Option<Self>>>,
         to: ColumnType,
     ) -> Result<ArrayRef> {

@@ -11,12 +11,12 @@ use datafusion::logical_expr::{
     cast, lit,
 };
 use pyralog_engine::Function;
+use pyralog_engine::padded::{self, TYPE_KEY};
 
 use crate::column_type::ColumnType::{
     self, BigInt, Boolean, Bytea, Char, Date, Double, Integer, Numeric, PlainNumeric, Real,
     SmallInt, Text, Timestamp, TimestampTz, Uuid, Varchar,
 };
-use crate::column_type::{TYPE_KEY, padded_length};
 use crate::error::{Result, fail};
 use crate::json::JSONB;
 use crate::scalar::decimal::Decimal;
@@ -72,7 +72,7 @@ impl Typer<'_> {
 
     /// Returns the type and metadata of an expression. The engine also computes the name of each subexpression, which would make
     /// a long chain of operators take cubic time.
-    fn field(&self, expr: &Expr) -> Option<FieldRef> {
+    pub(super) fn field(&self, expr: &Expr) -> Option<FieldRef> {
         match expr {
             Expr::ScalarFunction(call) if let Some(field) = Function::result_of(call) => {
                 Some(field)
@@ -99,7 +99,9 @@ impl Typer<'_> {
             _ if *data_type == JSONB => Operand::Foreign,
             Ok(Text) if is_constant => Operand::Untyped,
             Ok(Text) if tag == Uuid.tag() => Operand::Typed(Uuid),
-            Ok(Text) if let Some(length) = padded_length(&field) => Operand::Typed(Char(length)),
+            Ok(Text) if let Some(length) = padded::char_length(&field) => {
+                Operand::Typed(Char(length))
+            }
             Ok(Text) if !field.metadata().is_empty() && tag != Varchar(0).tag() => Operand::Foreign,
             // A binary column of a log is compared with the bytes of a string.
             Ok(Bytea) if tag.is_none() && !is_constant && expr.try_as_col().is_some() => {
@@ -127,7 +129,7 @@ impl Typer<'_> {
     }
 
     /// Converts a value implicitly.
-    pub(super) fn coerce(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
+    pub(super) fn coerce(&self, mut expr: Expr, to: ColumnType) -> Result<Expr> {
         // The engine reports the error of an expression that has no type.
         let Some(field) = self.field(&expr) else { return Ok(expr) };
         let (source, target) = (field.data_type().clone(), to.arrow(&self.time_zone));
@@ -142,8 +144,14 @@ impl Typer<'_> {
         {
             return Ok(expr);
         }
+        if (from, to) == (PlainNumeric, ColumnType::WIDE_NUMERIC) {
+            return self.unpad(&mut expr).map(|()| expr);
+        }
         // The optimizer moves its own casts from a column to a constant, which lets a scan use an index.
-        if from.digits().is_some() && common(from, to) == Some(to) && to.digits().is_some() {
+        if from.digits().and(to.digits()).is_some()
+            && common(from, to) == Some(to)
+            && !to.is_plain_numeric()
+        {
             return Ok(cast(expr, target));
         }
         Ok(self.conversion(expr, to))
@@ -171,7 +179,7 @@ impl Typer<'_> {
             None if expr.get_type(self.schema)?.is_null() => Some(Numeric(1, 0)),
             None => self.narrowest(expr).and_then(ColumnType::as_numeric),
         };
-        Ok(exact.unwrap_or(ColumnType::WIDE_NUMERIC))
+        Ok(exact.unwrap_or(PlainNumeric))
     }
 
     pub(super) fn cast(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
@@ -220,7 +228,6 @@ impl Typer<'_> {
         if !to.is_number() && to != Boolean {
             return Err(fail("42846", format!("a value of type jsonb cannot be cast to {to}")));
         }
-        let to = if to == PlainNumeric { ColumnType::WIDE_NUMERIC } else { to };
         let zone = Arc::clone(&self.time_zone);
         Ok(self.call((to, to), vec![expr], move |values| {
             let starts = if to == Boolean { "tf" } else { "-0123456789" };
@@ -246,38 +253,45 @@ impl Typer<'_> {
 
     /// Converts the operands of an `IN` list to their common type.
     pub(super) fn unify(&self, mut operands: Vec<&mut Expr>) -> Result<()> {
+        operands.iter_mut().try_for_each(|it| self.unpad(it))?;
         self.trim_compared(&mut operands)?;
-        self.convert_all(operands, "42883").map(drop)
+        let Some(to) = self.resolve_all(&mut operands, "42883")? else { return Ok(()) };
+        self.coerce_all(operands, if to == PlainNumeric { ColumnType::WIDE_NUMERIC } else { to })
     }
 
     /// Converts the possible results of an expression to their common type, and returns that.
-    pub(super) fn choose(&self, results: Vec<&mut Expr>) -> Result<Option<ColumnType>> {
-        self.convert_all(results, "42804")
+    pub(super) fn choose(&self, mut results: Vec<&mut Expr>) -> Result<Option<ColumnType>> {
+        let Some(to) = self.resolve_all(&mut results, "42804")? else {
+            return self.choose_text(results);
+        };
+        let to = if self.has_several_scales(&results) { PlainNumeric } else { to };
+        self.coerce_all(results, to).map(|()| Some(to))
     }
 
-    fn convert_all(&self, mut operands: Vec<&mut Expr>, code: &str) -> Result<Option<ColumnType>> {
+    /// Gives the untyped operands a type, and returns the common type of all. Returns `None` for text and the engine's own types.
+    fn resolve_all(&self, operands: &mut [&mut Expr], code: &str) -> Result<Option<ColumnType>> {
         let kinds: Vec<_> = operands.iter().map(|it| self.operand(it)).collect();
         // The engine converts between text and other types, which `PostgreSQL` rejects.
         if kinds.iter().any(|it| matches!(it, Operand::Foreign | Operand::Typed(Text | Char(_)))) {
-            return Ok(self.common_text(&operands));
+            return Ok(None);
         }
-        let Some(known) = self.common_type(&operands, code)? else { return Ok(None) };
+        let Some(known) = self.common_type(operands, code)? else { return Ok(None) };
         for (operand, _) in operands.iter_mut().zip(&kinds).filter(|it| *it.1 == Operand::Untyped) {
             **operand = self.resolve(std::mem::take(operand), known)?;
         }
-        let to = if known.is_number() {
-            self.common_type(&operands, code)?.unwrap_or(known)
-        } else {
-            known
-        };
-        for (operand, kind) in operands.into_iter().zip(kinds) {
+        if known.is_number() { self.common_type(operands, code) } else { Ok(Some(known)) }
+    }
+
+    fn coerce_all(&self, operands: Vec<&mut Expr>, to: ColumnType) -> Result<()> {
+        for operand in operands {
             // A scan of a log needs its time column as it is.
+            let kind = self.operand(operand);
             let is_ready = kind == Operand::Typed(to) && operand.try_as_col().is_some();
             if kind != Operand::Pending && !is_ready {
                 *operand = self.coerce(std::mem::take(operand), to)?;
             }
         }
-        Ok(Some(to))
+        Ok(())
     }
 
     fn common_type(&self, operands: &[&mut Expr], code: &str) -> Result<Option<ColumnType>> {
@@ -308,22 +322,34 @@ impl Typer<'_> {
             time_zone: Arc::clone(&self.time_zone),
             sum: self.sum,
         };
-        let column = Expr::Column(column.clone());
+        let original = Expr::Column(column.clone());
+        let mut column = original.clone();
+        inner.unpad(&mut column)?;
         let Some(rows) = inner.type_of(&column) else { return Ok(()) };
         if self.operand(expr) == Operand::Untyped && rows != Text {
             *expr = self.resolve(std::mem::take(expr), rows)?;
         }
+        self.unpad(expr)?;
         let to = match (self.type_of(expr), rows) {
             (Some(Char(_)), _) if inner.is_varchar(&column) => Some(Char(0)),
             (_, Char(_)) if self.is_varchar(expr) => Some(Char(0)),
             (Some(value), _) if value != rows => common(value, rows),
             _ => None,
         };
-        let Some(to) = to.map(|it| if it == Real { Double } else { it }) else { return Ok(()) };
-        *expr = self.coerce(std::mem::take(expr), to)?;
-        if rows != to {
+        if let Some(to) = to {
+            let to = match to {
+                Real => Double,
+                PlainNumeric => ColumnType::WIDE_NUMERIC,
+                other => other,
+            };
+            *expr = self.coerce(std::mem::take(expr), to)?;
+            if rows != to {
+                column = inner.coerce(column, to)?;
+            }
+        }
+        if column != original {
             // Without the aliases, the engine confuses a column of the subquery with an outer column of the same name.
-            let converted = [inner.coerce(column, to)?.alias("__value")];
+            let converted = [column.alias("__value")];
             let plan =
                 LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project(converted)?;
             subquery.subquery = Arc::new(plan.alias("__converted")?.build()?);
@@ -331,10 +357,14 @@ impl Typer<'_> {
         Ok(())
     }
 
-    /// Marks an expression as a UUID or a `char(n)` if that is its type. The engine drops this information in most expressions.
+    /// Marks an expression as a UUID, a `char(n)` or a `varchar` if that is its type. The engine drops this information in most expressions.
     pub(super) fn tagged(&self, expr: Expr, column_type: Option<ColumnType>) -> Result<Expr> {
         match column_type {
-            Some(to @ (Uuid | Char(_))) => self.coerce(expr, to),
+            Some(to @ (Uuid | Char(_))) if !self.is_padded(&expr) => self.coerce(expr, to),
+            Some(to @ Varchar(_)) => {
+                let tag = self.define(("varchar", to), |it| Text.convert(&it[0], &Arc::default()));
+                Ok(ScalarUDF::from(tag.hidden()).call(vec![expr]))
+            }
             _ => Ok(expr),
         }
     }
@@ -358,10 +388,5 @@ pub(super) fn common(a: ColumnType, b: ColumnType) -> Option<ColumnType> {
     let scale = x.1.max(y.1);
     let whole = [x, y].map(|(precision, scale)| i32::from(precision) - i32::from(scale));
     let exact = ColumnType::numeric(whole[0].max(whole[1]), scale.into());
-    let is_plain = a.is_plain_numeric() || b.is_plain_numeric();
-    later(&[SmallInt, Integer, BigInt]).or(Some(if is_plain && exact != PlainNumeric {
-        ColumnType::WIDE_NUMERIC
-    } else {
-        exact
-    }))
+    later(&[SmallInt, Integer, BigInt]).or(Some(exact))
 }

@@ -7,12 +7,8 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::functions::regex::expr_fn::{regexp_match, regexp_replace};
-use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_nested::expr_fn::array_element;
-use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprSchemable as _, Operator, ScalarUDF, WindowFrameBound, binary_expr,
-    lit, when,
-};
+use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, lit, when};
 
 use super::coercion::{Operand, Typer, text};
 use super::operators::checked_double;
@@ -22,10 +18,15 @@ use crate::column_type::ColumnType::{
     Real, Text, Time, Timestamp, TimestampTz, Uuid,
 };
 use crate::error::{Result, fail, unsupported};
+use crate::limits::WIDE_NUMERIC_SCALE;
 use crate::scalar::calendar::{self, Zone};
 use crate::scalar::decimal::{Decimal, Rounding};
 use crate::scalar::{interval, map, zip};
 use crate::uuid;
+
+/// The scalar functions that only move their arguments, which therefore keep their padding.
+const KEEP_PADDING: &str =
+    "array_element array_slice array_reverse named_struct struct get_field arrow_typeof";
 
 impl Typer<'_> {
     /// Types a call of a scalar function.
@@ -36,7 +37,16 @@ impl Typer<'_> {
         self.convert_arguments(function.name(), &mut call.args, first)?;
         let replaced = match (function.name(), &mut call.args[..]) {
             ("nullif", [value, other]) => {
+                let original = value.clone();
                 self.compare(vec![value, other])?;
+                // The result has the scale or the length of the value.
+                if *value != original
+                    && self.type_of(value).is_some_and(|it| it.is_decimal() || it == Char(0))
+                {
+                    let kept =
+                        when(value.clone().eq(other.clone()).is_not_true(), original).end()?;
+                    return self.tagged(kept, first);
+                }
                 return if first == Some(Real) {
                     self.coerce(expr, Real)
                 } else {
@@ -46,6 +56,30 @@ impl Typer<'_> {
             ("coalesce" | "greatest" | "least", values) => {
                 let to = self.choose(values.iter_mut().collect())?;
                 return self.tagged(expr, to);
+            }
+            ("make_array", values)
+                if values
+                    .iter()
+                    .filter_map(|it| self.type_of(it))
+                    .any(|it| it.is_decimal() || matches!(it, Char(_))) =>
+            {
+                // The elements of a list have no metadata that could state their length.
+                if let Some(Char(_)) = self.choose(values.iter_mut().collect())? {
+                    values.iter_mut().try_for_each(|it| self.keep_length(it))?;
+                }
+                return Ok(expr);
+            }
+            ("abs", [value]) if first == Some(PlainNumeric) => {
+                Some(self.call(("abs", PlainNumeric), vec![value.clone()], |values| {
+                    let numbers = Decimal::read(&values[0]).into_iter();
+                    Decimal::write(numbers.map(|it| Ok(it.map(Decimal::abs))), PlainNumeric)
+                }))
+            }
+            (name, _)
+                if name.contains("json")
+                    || KEEP_PADDING.split_whitespace().any(|it| it == name) =>
+            {
+                return Ok(expr);
             }
             // The query server gives a parameter its type in this way.
             ("arrow_cast", [value @ (Expr::Placeholder(_) | Expr::Column(_)), name]) => {
@@ -85,7 +119,7 @@ impl Typer<'_> {
             }
             _ => None,
         };
-        Ok(replaced.unwrap_or(expr))
+        replaced.map_or_else(|| self.unpad_operands(expr), Ok)
     }
 
     /// Converts the arguments of a function whose result is otherwise right. `first` is the type of the first one.
@@ -110,9 +144,8 @@ impl Typer<'_> {
             {
                 *origin = self.coerce(origin.clone(), to)?;
             }
-            ("octet_length", [value]) => {
-                self.pad(value);
-            }
+            ("octet_length", [value]) => self.pad(value)?,
+            ("array_to_string", [list, ..]) => self.show(list)?,
             _ => {}
         }
         Ok(())
@@ -156,84 +189,9 @@ impl Typer<'_> {
             Some(Boolean) => {
                 *value = when(value.clone(), lit("t")).when(!value.clone(), lit("f")).end()?;
             }
-            Some(Char(_)) => self.pad(value),
+            Some(Char(_)) => self.pad(value)?,
             Some(_) => *value = self.coerce(std::mem::take(value), Text)?,
             None => {}
-        }
-        Ok(())
-    }
-
-    /// Makes `sum` and `avg` of exact numbers exact, and keeps the type of a UUID.
-    pub(super) fn aggregate(&self, mut expr: Expr) -> Result<Expr> {
-        self.check_frame(&expr)?;
-        let (name, arguments) = match &mut expr {
-            Expr::AggregateFunction(it) => (it.func.name().to_owned(), &mut it.params.args),
-            Expr::WindowFunction(it) => (it.fun.name().to_owned(), &mut it.params.args),
-            _ => return Ok(expr),
-        };
-        if let ("lag" | "lead", [value, _, default]) = (&*name, &mut arguments[..]) {
-            self.choose(vec![value, default])?;
-        }
-        match (&*name, &mut arguments[..]) {
-            ("nth_value" | "lag" | "lead", [_, number, ..]) | ("ntile", [number])
-                if number.any_column_refs() =>
-            {
-                return Err(unsupported(format!("{name} with a number that depends on the row")));
-            }
-            ("nth_value", [_, Expr::Literal(ScalarValue::Int64(Some(..=0)), _)]) => {
-                return Err(fail("22016", "the position of nth_value must be greater than zero"));
-            }
-            ("array_agg", [value]) => self.pad(value),
-            _ => {}
-        }
-        let Some(value) = arguments.first_mut() else { return Ok(expr) };
-        let Some(column_type) = self.type_of(value) else { return Ok(expr) };
-        // An integer literal has the type `bigint` here, but its sum should not become a numeric.
-        let is_sum = name == "sum" || name == "avg";
-        if is_sum
-            && column_type == BigInt
-            && value.as_literal().is_none()
-            && !matches!(value, Expr::Case(_))
-        {
-            let (to, zone) = (ColumnType::BIGINT_NUMERIC, Arc::clone(&self.time_zone));
-            let convert = self.define(("summand", to), move |it| to.convert(&it[0], &zone));
-            *value = ScalarUDF::from(convert.hidden()).call(vec![std::mem::take(value)]);
-        }
-        if name == "avg" && (column_type.digits().is_some() || column_type == Interval) {
-            let with = |function: Arc<AggregateUDF>| {
-                let mut call = expr.clone();
-                match &mut call {
-                    Expr::AggregateFunction(it) => it.func = function,
-                    Expr::WindowFunction(it) => it.fun = function.into(),
-                    _ => {}
-                }
-                call
-            };
-            let count = self.coerce(with(count_udaf()), ColumnType::BIGINT_NUMERIC)?;
-            return self.binary(with(Arc::clone(self.sum)), Operator::Divide, count);
-        }
-        if name == "sum" && column_type == Real {
-            return self.coerce(expr, Real);
-        }
-        let selects = ["min", "max", "first_value", "last_value", "nth_value", "lag", "lead"];
-        self.tagged(expr, selects.contains(&&*name).then_some(column_type))
-    }
-
-    /// Rejects an offset of a `RANGE` frame that the engine would round to the scale of the sort key.
-    fn check_frame(&self, expr: &Expr) -> Result<()> {
-        let Expr::WindowFunction(call) = expr else { return Ok(()) };
-        let (frame, key) = (&call.params.window_frame, call.params.order_by.first());
-        let Some(Numeric(_, scale)) = key.and_then(|it| self.type_of(&it.expr)) else {
-            return Ok(());
-        };
-        for bound in [&frame.start_bound, &frame.end_bound] {
-            if let WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) = bound
-                && let Some((_, fraction)) = offset.to_string().split_once('.')
-                && i32::try_from(fraction.trim_end_matches('0').len())
-                    .is_ok_and(|it| it > scale.into())
-            {
-                return Err(unsupported("a RANGE offset with more digits than the sort key"));
-            }
         }
         Ok(())
     }
@@ -262,13 +220,14 @@ impl Typer<'_> {
             Some(ScalarValue::Int32(Some(places @ ..=38))) => {
                 ColumnType::numeric(i32::from(precision) - i32::from(scale) + 1, (*places).max(0))
             }
-            _ => ColumnType::WIDE_NUMERIC,
+            _ => PlainNumeric,
         };
         let operands = vec![self.coerce(value.clone(), from)?, places];
         Ok(Some(self.call((name, result), operands, move |values| {
             let places: &Int32Array = values[1].as_primitive();
             Decimal::zip(&values[0], places, result, |it, places| {
-                Ok(it.rescale(places.clamp(-100, it.scale), rounding))
+                Ok(it
+                    .rescale(places.clamp(-100, it.scale.max(WIDE_NUMERIC_SCALE.into())), rounding))
             })
         })))
     }
@@ -278,9 +237,9 @@ impl Typer<'_> {
             && self.type_of(&exponent).is_some_and(ColumnType::is_integer)
         {
             let operands = vec![self.coerce(base, from)?, self.coerce(exponent, BigInt)?];
-            return Ok(self.call(("power", ColumnType::WIDE_NUMERIC), operands, |values| {
+            return Ok(self.call(("power", PlainNumeric), operands, |values| {
                 let exponents = values[1].as_primitive::<Int64Type>();
-                Decimal::zip(&values[0], exponents, ColumnType::WIDE_NUMERIC, |a, b| Ok(a.power(b)))
+                Decimal::zip(&values[0], exponents, PlainNumeric, |a, b| Ok(a.power(b)))
             }));
         }
         let operands = vec![self.coerce(base, Double)?, self.coerce(exponent, Double)?];

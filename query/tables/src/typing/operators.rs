@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNanoType};
+use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator::{
     self, Divide, Eq, Gt, GtEq, ILikeMatch, IsDistinctFrom, IsNotDistinctFrom, LikeMatch, Lt, LtEq,
@@ -16,8 +16,8 @@ use pyralog_engine::failure::Failure;
 
 use super::coercion::{Operand, Typer, common, is_parameter};
 use crate::column_type::ColumnType::{
-    self, BigInt, Bytea, Date, Double, Integer, Interval, Real, SmallInt, Text, Time, Timestamp,
-    TimestampTz,
+    self, BigInt, Bytea, Date, Double, Integer, Interval, PlainNumeric, Real, SmallInt, Text, Time,
+    Timestamp, TimestampTz,
 };
 use crate::error::{Result, fail};
 use crate::limits::WIDE_NUMERIC_DIGITS;
@@ -50,14 +50,20 @@ impl Typer<'_> {
                 if !operands.contains(&Operand::Foreign) && !operands.contains(&Operand::Pending) {
                     let to = if is_binary { Bytea } else { Text };
                     (left, right) = (self.coerce(left, to)?, self.coerce(right, to)?);
+                } else if [&left, &right].iter().all(|it| !self.is_list(it)) {
+                    self.choose_text(vec![&mut left, &mut right])?;
                 }
             }
             RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch | LikeMatch | ILikeMatch
-            | NotLikeMatch | NotILikeMatch => self.pad(&mut left),
+            | NotLikeMatch | NotILikeMatch => self.pad(&mut left)?,
             Plus | Minus | Multiply | Divide | Modulo => return self.arithmetic(left, op, right),
             _ => {}
         }
-        Ok(binary_expr(left, op, right))
+        self.unpad_operands(binary_expr(left, op, right))
+    }
+
+    fn is_list(&self, value: &Expr) -> bool {
+        self.field(value).is_some_and(|it| matches!(it.data_type(), DataType::List(_)))
     }
 
     /// Plans `IN`. Several constants get one common type with the value, and each other item is compared on its own.
@@ -82,6 +88,7 @@ impl Typer<'_> {
             Some(float @ (Real | Double)) => {
                 self.arithmetic(value, Multiply, self.coerce(lit(-1), float)?)
             }
+            Some(PlainNumeric) => self.arithmetic(value, Multiply, lit(-1)),
             _ => Ok(Expr::Negative(Box::new(value))),
         }
     }
@@ -109,7 +116,9 @@ impl Typer<'_> {
         let (a, b) = (self.operand(&left), self.operand(&right));
         let (left, right) = (resolve(left, b)?, resolve(right, a)?);
         match (self.type_of(&left), self.type_of(&right)) {
-            (None | Some(Text), _) | (_, None | Some(Text)) => Ok(binary_expr(left, op, right)),
+            (None | Some(Text), _) | (_, None | Some(Text)) => {
+                self.unpad_operands(binary_expr(left, op, right))
+            }
             (Some(a), Some(b)) if a.is_integer() && b.is_integer() => {
                 Ok(binary_expr(left, op, right))
             }
@@ -160,17 +169,14 @@ impl Typer<'_> {
     }
 
     fn decimals(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
-        let [a, b] = [&left, &right].map(|it| {
-            self.narrowest(it).and_then(ColumnType::as_numeric).unwrap_or(ColumnType::WIDE_NUMERIC)
-        });
+        let [a, b] = [&left, &right]
+            .map(|it| self.narrowest(it).and_then(ColumnType::as_numeric).unwrap_or(PlainNumeric));
         let [x, y] = [a, b].map(|it| {
             let (precision, scale) = it.digits().unwrap_or_default();
             (i32::from(precision) - i32::from(scale), i32::from(scale))
         });
         let result = match op {
-            _ if op == Divide || a.is_plain_numeric() || b.is_plain_numeric() => {
-                ColumnType::WIDE_NUMERIC
-            }
+            _ if op == Divide || a.is_plain_numeric() || b.is_plain_numeric() => PlainNumeric,
             Multiply => ColumnType::numeric(x.0 + y.0 + 1, x.1 + y.1),
             _ => ColumnType::numeric(x.0.max(y.0) + 1, x.1.max(y.1)),
         };
@@ -207,7 +213,7 @@ impl Typer<'_> {
             Some(other) if other.digits().is_none() => {
                 Err(fail("42883", format!("div does not take a value of type {other}")))
             }
-            _ => self.resolve(value, ColumnType::PlainNumeric),
+            _ => self.resolve(value, PlainNumeric),
         }
     }
 

@@ -23,8 +23,10 @@ use crate::dialect::{parse_query, quoted};
 
 /// The start of the alias that requests common types. The time zone follows.
 const COMMON: &str = "$common ";
-/// The start of the alias for the first term of a recursive query, whose decimals must hold those of all later rows.
+/// The start of the alias for a term of a recursive query, whose decimals must hold those of all later rows.
 const WIDENED: &str = "$widened ";
+/// Like [`WIDENED`], for a `UNION` without `ALL`. The engine finds its duplicates by their bytes, so they have no padding.
+const NORMALIZED: &str = "$normalized ";
 
 /// Marks the body of a query whose subqueries have been marked.
 pub(super) fn mark(query: &mut Query, time_zone: &str) {
@@ -35,8 +37,13 @@ pub(super) fn mark(query: &mut Query, time_zone: &str) {
             && let Some((_, body)) = marked(&from.relation, COMMON)
         {
             *table.query.body = body.clone();
-            if let SetExpr::SetOperation { left, .. } = &mut *table.query.body {
-                wrap(left, &format!("{WIDENED}{time_zone}"));
+            if let SetExpr::SetOperation { left, right, set_quantifier, .. } =
+                &mut *table.query.body
+            {
+                let start =
+                    if *set_quantifier == SetQuantifier::All { WIDENED } else { NORMALIZED };
+                wrap(left, &format!("{start}{time_zone}"));
+                wrap(right, &format!("{start}{time_zone}"));
             }
         }
     }
@@ -83,13 +90,13 @@ impl RelationPlanner for TypingPlanner {
     ) -> Result<RelationPlanning> {
         let plan = if let Some((zone, body)) = marked(&table, COMMON) {
             self.combine(body, zone, "$rows", context)?
-        } else if let Some((zone, body)) = marked(&table, WIDENED) {
+        } else if let Some((zone, body)) = marked(&table, WIDENED).or(marked(&table, NORMALIZED)) {
+            let is_distinct = marked(&table, NORMALIZED).is_some();
+            let to = if is_distinct { ColumnType::WIDE_NUMERIC } else { ColumnType::PlainNumeric };
             let plan = self.combine(body, zone, "$rows", context)?;
             let typer = self.typer(plan.schema(), zone);
             let widen = |column: Expr| match typer.type_of(&column) {
-                Some(from) if from.is_decimal() => {
-                    typer.coerce(column, ColumnType::WIDE_NUMERIC).map_err(external)
-                }
+                Some(from) if from.is_decimal() => typer.coerce(column, to).map_err(external),
                 _ => Ok(column),
             };
             let columns = plan.schema().columns().into_iter().map(|it| widen(it.into()));
@@ -183,6 +190,7 @@ impl Typer<'_> {
     fn equalize(&self, values: Vec<&mut Expr>, to: Option<ColumnType>) -> crate::error::Result<()> {
         let tags = values.iter().map(|it| Ok(it.to_field(self.schema)?.1.metadata().clone()));
         let tags = tags.collect::<crate::error::Result<Vec<_>>>()?;
+        let to = to.filter(|it| !matches!(it, ColumnType::Varchar(_)));
         let is_text = || values.iter().any(|it| self.type_of(it).is_some_and(ColumnType::is_text));
         if let Some(to) = to.or_else(|| is_text().then_some(ColumnType::Text))
             && tags.iter().any(|it| *it != tags[0])

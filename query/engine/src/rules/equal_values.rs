@@ -1,0 +1,296 @@
+//! Compares, sorts and groups by a key the values that can be equal without being identical.
+//!
+//! The key of an interval is its [length](interval_length), whereas Arrow compares the months first, then the days, then the
+//! time. The key of a [padded value](crate::padded) is the value without its width.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    Array as _, ArrayRef, AsArray as _, BinaryArray, Decimal128Array, Int64Array, ListArray,
+    UInt64Array, new_empty_array,
+};
+use datafusion::arrow::buffer::OffsetBuffer;
+use datafusion::arrow::compute::take;
+use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit};
+use datafusion::arrow::row::{RowConverter, Rows, SortField};
+use datafusion::common::{Column, DFSchema, JoinConstraint, Result, not_impl_err};
+use datafusion::functions_aggregate::expr_fn::min;
+use datafusion::logical_expr::expr::{InSubquery, SetComparison};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Projection, Signature,
+    Volatility, when,
+};
+
+use super::{
+    ResultConversion, call_parts, compared_operands, convert_aggregates, convert_with_rows,
+    rewrite_expressions,
+};
+use crate::function::scalar_function;
+use crate::interval::interval_length;
+use crate::padded::{self, UNPADDED};
+
+fn has_key(data_type: &DataType) -> bool {
+    *data_type == DataType::Interval(IntervalUnit::MonthDayNano) || padded::is_padded(data_type)
+}
+
+/// Returns the type of an expression, if its values have keys.
+fn keyed_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
+    expr.get_type(schema).ok().filter(has_key)
+}
+
+/// Replaces the operands that have keys with those. Returns whether there was one.
+fn use_keys<'e>(operands: impl IntoIterator<Item = &'e mut Expr>, schema: &DFSchema) -> bool {
+    let mut is_changed = false;
+    for operand in operands {
+        if let Some(data_type) = keyed_type(operand, schema) {
+            (*operand, is_changed) = (key(std::mem::take(operand), &data_type), true);
+        }
+    }
+    is_changed
+}
+
+/// Rewrites what type coercion would reject: the order of a window, and a join of a padded value with another type.
+pub(super) fn before_coercion(mut node: LogicalPlan) -> Result<LogicalPlan> {
+    match &mut node {
+        LogicalPlan::Window(window) => {
+            let schema = Arc::clone(window.input.schema());
+            return rewrite_expressions(node, |mut expr| {
+                if matches!(expr, Expr::WindowFunction(_)) {
+                    use_keys(compared(&mut expr), &schema);
+                }
+                Ok(expr)
+            });
+        }
+        LogicalPlan::Join(_) => use_join_keys(&mut node, padded::is_padded),
+        _ => {}
+    }
+    Ok(node)
+}
+
+fn use_join_keys(node: &mut LogicalPlan, is_wanted: fn(&DataType) -> bool) {
+    let LogicalPlan::Join(join) = node else { return };
+    for (left, right) in &mut join.on {
+        for (operand, schema) in [(left, join.left.schema()), (right, join.right.schema())] {
+            if operand.get_type(schema).is_ok_and(|it| is_wanted(&it))
+                && use_keys([operand], schema)
+            {
+                join.join_constraint = JoinConstraint::On;
+            }
+        }
+    }
+}
+
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    let mut node = rewrite_expressions(node, |expr| rewrite_comparison(expr, &schema))?;
+    use_join_keys(&mut node, has_key);
+    match &mut node {
+        LogicalPlan::Sort(sort) => {
+            use_keys(sort.expr.iter_mut().map(|it| &mut it.expr), &schema);
+        }
+        LogicalPlan::Distinct(Distinct::On(it)) => {
+            let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);
+            use_keys(sorts.chain(&mut it.on_expr), &schema);
+        }
+        LogicalPlan::Distinct(Distinct::All(input))
+            if input.schema().fields().iter().any(|it| has_key(it.data_type())) =>
+        {
+            let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
+            let groups = Aggregate::try_new(Arc::clone(input), columns, Vec::new())?;
+            node = LogicalPlan::Aggregate(groups);
+        }
+        _ => {}
+    }
+    let convert =
+        |node| convert_aggregates(node, |call, result| convert_call(call, result, &schema));
+    if let LogicalPlan::Aggregate(groups) = &node
+        && let Some((groups, columns)) = group_by_keys(groups)?
+    {
+        return Ok(LogicalPlan::Projection(Projection::try_new(
+            columns,
+            Arc::new(convert(groups)?),
+        )?));
+    }
+    convert(node)
+}
+
+fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    match &mut expr {
+        Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+        | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
+            if let Some(data_type) = keyed_type(value, schema) {
+                convert_with_rows(value, subquery, |it| key(it, &data_type))?;
+            }
+        }
+        Expr::ScalarFunction(call)
+            if matches!(call.name(), "nullif" | "greatest" | "least")
+                && let Some(data_type) = keyed_type(&call.args[0], schema) =>
+        {
+            if let ("nullif", [value, other]) = (call.name(), &call.args[..]) {
+                let is_equal = key(value.clone(), &data_type).eq(key(other.clone(), &data_type));
+                return when(is_equal.is_not_true(), value.clone()).end();
+            }
+            // The first of several equal values is the result.
+            let step = if call.name() == "least" { 1 } else { -1 };
+            for (position, value) in (0..).zip(&mut call.args) {
+                *value = pack(std::mem::take(value), position * step);
+            }
+            return Ok(unpack(expr, data_type));
+        }
+        other => {
+            use_keys(compared(other), schema);
+        }
+    }
+    Ok(expr)
+}
+
+/// Converts an aggregate function that compares its values.
+fn convert_call(
+    call: &mut Expr,
+    result: &DataType,
+    schema: &DFSchema,
+) -> Result<Option<ResultConversion>> {
+    let is_distinct = matches!(call, Expr::AggregateFunction(it) if it.params.distinct);
+    let Some((name, [value], _)) = call_parts(call) else { return Ok(None) };
+    let Some(data_type) = keyed_type(value, schema) else { return Ok(None) };
+    match name {
+        "min" | "max" => {
+            *value = pack(value.clone(), 0);
+            Ok(Some(Box::new(|extreme| unpack(extreme, data_type))))
+        }
+        "array_agg" if is_distinct => {
+            let result = result.clone();
+            Ok(Some(Box::new(|list| unary("distinct_keys", list, result, distinct_elements))))
+        }
+        _ if is_distinct => not_impl_err!("{name}(DISTINCT …) of intervals"),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the operands that an expression compares or orders.
+fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
+    match expr {
+        Expr::Case(it) => {
+            let conditions = it.when_then_expr.iter_mut().map(|it| &mut it.0);
+            conditions.chain(&mut it.expr).map(Box::as_mut).collect()
+        }
+        Expr::AggregateFunction(it) => match (it.params.distinct, it.func.name()) {
+            (true, "count") => it.params.args.iter_mut().collect(),
+            (true, _) => Vec::new(),
+            (false, _) => it.params.order_by.iter_mut().map(|it| &mut it.expr).collect(),
+        },
+        Expr::WindowFunction(it) => {
+            let sorts = it.params.order_by.iter_mut().map(|it| &mut it.expr);
+            sorts.chain(&mut it.params.partition_by).collect()
+        }
+        other => compared_operands(other),
+    }
+}
+
+/// Groups by keys, and selects one of the equal values of each group. Also returns the expressions for the original columns.
+/// Returns `None` if no grouping expression has keys.
+fn group_by_keys(node: &Aggregate) -> Result<Option<(LogicalPlan, Vec<Expr>)>> {
+    let (schema, mut groups) = (node.input.schema(), node.group_expr.clone());
+    let operands = groups.iter_mut().flat_map(|group| match group {
+        Expr::GroupingSet(GroupingSet::Rollup(all) | GroupingSet::Cube(all)) => {
+            all.iter_mut().collect()
+        }
+        Expr::GroupingSet(GroupingSet::GroupingSets(sets)) => sets.iter_mut().flatten().collect(),
+        group => vec![group],
+    });
+    if !use_keys(operands, schema) {
+        return Ok(None);
+    }
+    let values = match &node.group_expr[..] {
+        [Expr::GroupingSet(sets)] => sets.distinct_expr(),
+        values => values.iter().collect(),
+    };
+    let mut calls = node.aggr_expr.clone();
+    let mut columns: Vec<_> = node.schema.columns().into_iter().map(Expr::Column).collect();
+    for (index, value) in values.into_iter().enumerate() {
+        let Some(data_type) = keyed_type(value, schema) else { continue };
+        let (name, (table, field)) =
+            (format!("__group{index}"), node.schema.qualified_field(index));
+        calls.push(min(value.clone().unalias()).alias(&name));
+        // The key is null in the rows of a grouping set that omits it.
+        let key = Column::from_name(key(value.clone(), &data_type).schema_name().to_string());
+        let selected =
+            when(Expr::Column(key).is_not_null(), Column::from_name(name).into()).end()?;
+        columns[index] = selected.alias_qualified(table.cloned(), field.name());
+    }
+    let grouped = Aggregate::try_new(Arc::clone(&node.input), groups, calls)?;
+    Ok(Some((LogicalPlan::Aggregate(grouped), columns)))
+}
+
+fn unary(
+    name: &str,
+    argument: Expr,
+    result: DataType,
+    body: impl Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> Expr {
+    let signature = Signature::any(1, Volatility::Immutable);
+    scalar_function(name, signature, Some(result), move |it| body(&it[0])).call(vec![argument])
+}
+
+fn key(value: Expr, data_type: &DataType) -> Expr {
+    let name = if padded::is_padded(data_type) { UNPADDED } else { "interval_key" };
+    unary(name, value.unalias(), key_type(data_type), |values| Ok(keys(values)))
+}
+
+fn key_type(data_type: &DataType) -> DataType {
+    keys(&new_empty_array(data_type)).data_type().clone()
+}
+
+fn keys(values: &ArrayRef) -> ArrayRef {
+    if let Some((values, _)) = padded::parts(values) {
+        return values;
+    }
+    let lengths: Decimal128Array =
+        values.as_primitive::<IntervalMonthDayNanoType>().unary(interval_length);
+    Arc::new(lengths.with_data_type(DataType::Decimal128(38, 0)))
+}
+
+/// Encodes rows as bytes that have their order.
+fn sortable(columns: &[ArrayRef]) -> Result<Rows> {
+    let fields = columns.iter().map(|it| SortField::new(it.data_type().clone()));
+    Ok(RowConverter::new(fields.collect())?.convert_columns(columns)?)
+}
+
+/// Converts a value to bytes that sort like its key and then like `rank`. [`unpack`] restores it.
+fn pack(value: Expr, rank: i64) -> Expr {
+    unary(&format!("pack{rank}"), value, DataType::Binary, move |values| {
+        let ranks = Arc::new(Int64Array::from_value(rank, values.len()));
+        let rows = sortable(&[keys(values), ranks, Arc::clone(values)])?;
+        let rows =
+            rows.iter().enumerate().map(|(index, row)| values.is_valid(index).then_some(row));
+        Ok(Arc::new(rows.collect::<BinaryArray>()))
+    })
+}
+
+fn unpack(bytes: Expr, data_type: DataType) -> Expr {
+    unary("unpack", bytes, data_type.clone(), move |bytes| {
+        let fields = [key_type(&data_type), DataType::Int64, data_type.clone()].map(SortField::new);
+        let (converter, bytes) = (RowConverter::new(fields.into())?, bytes.as_binary::<i32>());
+        let parser = converter.parser();
+        let values = converter.convert_rows(bytes.iter().flatten().map(|it| parser.parse(it)))?;
+        let mut next = 0..;
+        let positions: UInt64Array = bytes.iter().map(|it| it.and_then(|_| next.next())).collect();
+        Ok(take(&values[2], &positions, None)?)
+    })
+}
+
+/// Removes the elements of lists whose keys equal those of earlier elements.
+fn distinct_elements(lists: &ArrayRef) -> Result<ArrayRef> {
+    let (field, offsets, values, nulls) = lists.as_list::<i32>().clone().into_parts();
+    let (keys, mut kept) = (sortable(&[keys(&values)])?, Vec::new());
+    let offsets = OffsetBuffer::from_lengths(offsets.windows(2).map(|bounds| {
+        let (mut seen, before) = (HashSet::new(), kept.len());
+        let all = bounds[0].cast_unsigned() as usize..bounds[1].cast_unsigned() as usize;
+        kept.extend(all.filter(|it| seen.insert(keys.row(*it))).map(|it| it as u64));
+        kept.len() - before
+    }));
+    let values = take(&values, &UInt64Array::from(kept), None)?;
+    Ok(Arc::new(ListArray::try_new(field, offsets, values, nulls)?))
+}

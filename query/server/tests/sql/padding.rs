@@ -1,0 +1,87 @@
+//! The trailing zeros of `numeric` and the blanks of `char(n)` outside the `PostgreSQL` port, which the judges cover.
+
+use std::fs;
+
+use crate::databases::Shop;
+
+const TABLE: &str =
+    "CREATE TABLE t (id INT PRIMARY KEY, p NUMERIC, c CHAR(3)); CREATE CHANGEFEED FOR t INTO feed;
+                     INSERT INTO t VALUES (1, 19.90, 'a'), (2, 7, NULL), (3, NULL, 'abc')";
+const ROWS: &str = "SELECT p, c, coalesce(c, 'z ') AS d FROM t ORDER BY id";
+const CSV: &str = "p,c,d\n19.90,a  ,a  \n7,,z \n,abc,abc\n";
+
+#[test]
+fn files_keep_the_padding() {
+    let shop = Shop::new(TABLE);
+    let export = |name: &str| {
+        let path = shop.cache.path().join(name).display().to_string();
+        shop.run(&format!("COPY ({ROWS}) TO '{path}'")).unwrap();
+        path
+    };
+    assert_eq!(fs::read_to_string(export("t.csv")).unwrap(), CSV);
+    let json = fs::read_to_string(export("t.jsonl")).unwrap();
+    assert!(
+        json.starts_with("{\"p\":19.90,\"c\":\"a  \",\"d\":\"a  \"}\n{\"p\":7,\"d\":\"z \"}\n"),
+        "{json}"
+    );
+    let parquet = format!("SELECT sum(p) AS p, min(d) || '|' AS d FROM '{}'", export("t.parquet"));
+    shop.check(&parquet, "p,d\n26.9,a  |\n");
+}
+
+#[test]
+fn results_keep_the_padding() {
+    let shop = Shop::new(TABLE);
+    shop.check(ROWS, "p,c,d\n19.90,\"a  \",\"a  \"\n7,,\"z \"\n,abc,abc\n");
+    shop.check("SELECT sum(p) FROM t", "sum(t.p)\n26.90\n");
+    let print = |format| {
+        let sql = "SELECT p, c, ARRAY[p, 1] AS l FROM t WHERE id = 1";
+        let output = shop.command_in(sql, format).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert_eq!(print("json"), "{\"p\":19.90,\"c\":\"a  \",\"l\":[19.90,1]}\n");
+    assert!(print("table").contains("19.90  a    [19.90,1]"));
+    assert!(!print("arrow").contains("$width"));
+    assert!(!print("parquet").contains("$width"));
+}
+
+#[test]
+fn feeds_and_logs_keep_the_padding() {
+    let shop = Shop::new(TABLE);
+    let after = r#"SELECT count(*) AS n FROM feed WHERE value LIKE '%"after":{"id":1,"p":19.90,"c":"a  "}%'"#;
+    shop.check(after, "n\n1\n");
+    shop.served.fill("copies", 1, []);
+    shop.run("INSERT INTO copies SELECT p AS _key, p, c FROM t WHERE id = 1").unwrap();
+    shop.check(
+        "SELECT _key, value FROM copies",
+        "19.90,\"{\"\"p\"\":19.90,\"\"c\"\":\"\"a  \"\"}\"\n",
+    );
+}
+
+#[test]
+fn plain_numerics_work_with_indexes_columnar_files_and_temporary_tables() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT PRIMARY KEY, p NUMERIC) CLUSTER BY (p); CREATE INDEX ON t (p);
+         INSERT INTO t SELECT i, nullif(i % 100, 0) * 0.50 FROM generate_series(1, 70000) s (i); ANALYZE t",
+    );
+    assert!(shop.run("EXPLAIN SELECT id FROM t WHERE p > 49").unwrap().contains("IndexScanExec"));
+    shop.check("SELECT count(*) AS n FROM t WHERE p > 49", "n\n700\n");
+    shop.check(
+        "SELECT count(p) AS n, max(p) AS p, sum(p) AS s FROM t",
+        "n,p,s\n69300,49.50,1732500.00\n",
+    );
+    shop.check(
+        "CREATE TEMP TABLE few AS SELECT p FROM t WHERE id < 4; SELECT max(p) AS p FROM few",
+        "p\n1.5\n",
+    );
+}
+
+#[test]
+fn equal_numerics_are_one_key_for_a_schema_category() {
+    let shop = Shop::new(
+        "CREATE TABLE rates (r NUMERIC PRIMARY KEY); CREATE TABLE loans (id INT PRIMARY KEY, r NUMERIC);
+         CREATE SCHEMA CATEGORY bank AS (ARROW rate: loans (r) -> rates);
+         INSERT INTO rates VALUES (1.50); INSERT INTO loans VALUES (1, 1.500)",
+    );
+    assert!(shop.run("DELETE FROM rates").unwrap_err().contains("violates the arrow"));
+}
