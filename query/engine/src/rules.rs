@@ -26,6 +26,7 @@ mod simplifier;
 mod sliding;
 mod subquery;
 mod sum;
+mod table_functions;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -61,6 +62,7 @@ pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use rows::ExpandRowComparisons;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
+pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text::AggregateAsText;
 
 /// Rewrites the syntax that the planner would misread.

@@ -167,6 +167,7 @@ impl Session {
         let mut state = SessionStateBuilder::new()
             .with_analyzer_rules(rules::all())
             .with_physical_optimizer_rules(physical_rules())
+            .with_relation_planners(vec![Arc::new(rules::NameTableFunctions)])
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();

@@ -416,6 +416,7 @@ SELECT c, c || '|' AS d, length(c), octet_length(c), upper(c), trim(c) AS e, c L
     substring(c FROM 1 FOR 3) AS h, position('x' IN c) AS i, c::text AS j, c IN (SELECT b FROM code) AS k, to_json(c) AS l
     FROM (SELECT coalesce(a, b) AS c FROM code) q;
 SELECT id, a = coalesce(v, 'x  ') AS x, a = greatest(v, a) AS y FROM code;
+SELECT (SELECT max(i) FROM generate_series(1, 3) s (i)) AS a, (SELECT max(i) FROM generate_series(1, 4) s (i)) AS b;
 SELECT a FROM code UNION ALL SELECT b FROM code UNION ALL SELECT 'z ';
 SELECT count(*) FROM (SELECT a FROM code UNION SELECT b FROM code) q;
 SELECT max(coalesce(a, b)), string_agg(coalesce(a, b), '|' ORDER BY id), array_agg(a ORDER BY id) FROM code;

@@ -147,9 +147,10 @@ impl TypingPlanner {
         let arguments = arguments.into_iter().map(|it| context.sql_to_expr(it, &schema));
         let mut arguments = arguments.collect::<datafusion::common::Result<Vec<_>>>()?;
         let to = self.typer(&schema, zone).series_arguments(&mut arguments).map_err(external)?;
+        // The engine takes scans with one name for equal.
+        let call = TableReference::bare(format!("{NAME}{arguments:?}"));
         let source = context.context_provider().get_table_function_source(NAME, arguments)?;
-        let mut plan =
-            LogicalPlanBuilder::scan(TableReference::bare(NAME), source, None)?.build()?;
+        let mut plan = LogicalPlanBuilder::scan(call, source, None)?.alias(NAME)?.build()?;
         if to != BigInt {
             let column = Logical::Column(plan.schema().columns().swap_remove(0));
             plan = project(plan, vec![cast(column, to.arrow(&zone.into()))])?;
