@@ -44,6 +44,7 @@ pub mod padded;
 mod parsers;
 mod records;
 mod registry;
+mod repeated;
 mod rules;
 mod scan;
 mod schema;

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
-use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
@@ -466,7 +465,7 @@ impl Session {
             state = self.single_stream_state();
         }
         let context = Arc::new(TaskContext::from(&state));
-        let plan = Box::pin(DataFrame::new(state, plan).create_physical_plan()).await?;
+        let plan = Box::pin(crate::repeated::physical_plan(&state, &plan)).await?;
         Ok((plan, context))
     }
 

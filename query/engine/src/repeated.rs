@@ -1,0 +1,259 @@
+//! Computes an aggregation once if a plan contains it several times, as it does for each reference to a view or a `WITH` query.
+//!
+//! This saves time, and gives all references the same floating-point sums, which depend on the order of the rows. The plans are
+//! compared after optimization, so no reference loses a filter that was pushed into it.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::{DFSchemaRef, DataFusionError, Result, Statistics};
+use datafusion::execution::{SendableRecordBatchStream, SessionState, SpillFile, TaskContext};
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{
+    Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
+};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
+use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PhysicalExpr, PlanProperties,
+    SpillManager, execute_stream,
+};
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+
+use crate::limits::REPEATED_BYTES_MAX;
+
+/// The rows of an aggregation, which the first of its references to run starts to compute.
+type SharedRows = OnceLock<Shared<BoxFuture<'static, Result<Arc<Rows>, Arc<DataFusionError>>>>>;
+
+/// Optimizes a plan, and returns its physical plan.
+pub(crate) async fn physical_plan(
+    state: &SessionState,
+    plan: &LogicalPlan,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let (plan, count) = mark(state.optimize(plan)?)?;
+    let rows = RepeatedPlanner((0..count).map(|_| Arc::default()).collect());
+    let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(rows)]);
+    planner.create_physical_plan(&plan, state).await
+}
+
+/// Wraps the aggregations that occur more than once. Also returns the number of different ones.
+fn mark(plan: LogicalPlan) -> Result<(LogicalPlan, usize)> {
+    // Each iteration of a recursive query has other rows.
+    let next = |node: &LogicalPlan| match node {
+        LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
+        _ => TreeNodeRecursion::Continue,
+    };
+    let mut found = HashMap::<_, (usize, usize)>::new();
+    plan.apply_with_subqueries(|node| {
+        if is_candidate(node)? {
+            let id = found.len();
+            found.entry(node.clone()).or_insert((id, 0)).1 += 1;
+        }
+        Ok(next(node))
+    })?;
+    if found.values().all(|it| it.1 == 1) {
+        return Ok((plan, 0));
+    }
+    let marked = plan.transform_down_with_subqueries(|input| {
+        let Some(&(id, 2..)) = found.get(&input) else {
+            let next = next(&input);
+            return Ok(Transformed::new(input, false, next));
+        };
+        let node = LogicalPlan::Extension(Extension { node: Arc::new(Repeated { id, input }) });
+        Ok(Transformed::new(node, true, TreeNodeRecursion::Jump))
+    });
+    Ok((marked?.data, found.len()))
+}
+
+/// Returns whether a node is an aggregation whose rows are the same wherever it occurs.
+fn is_candidate(node: &LogicalPlan) -> Result<bool> {
+    let varies = |it: &LogicalPlan| {
+        let varies =
+            it.contains_outer_reference() || it.expressions().iter().any(Expr::is_volatile);
+        Ok(if varies { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    };
+    Ok(matches!(node, LogicalPlan::Aggregate(_))
+        && node.apply_with_subqueries(varies)? != TreeNodeRecursion::Stop)
+}
+
+/// One occurrence of the aggregation with this id.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
+struct Repeated {
+    id: usize,
+    input: LogicalPlan,
+}
+
+impl UserDefinedLogicalNodeCore for Repeated {
+    fn name(&self) -> &'static str {
+        "Repeated"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        self.input.schema()
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        Vec::new()
+    }
+
+    fn fmt_for_explain(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Repeated: id={}", self.id)
+    }
+
+    fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
+        Ok(Self { id: self.id, input: inputs.swap_remove(0) })
+    }
+}
+
+/// The rows of each aggregation, by id.
+struct RepeatedPlanner(Vec<Arc<SharedRows>>);
+
+#[async_trait]
+impl ExtensionPlanner for RepeatedPlanner {
+    async fn plan_extension(
+        &self,
+        _: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        _: &dyn Session,
+        _: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let Some(&Repeated { id, .. }) = node.as_any().downcast_ref() else { return Ok(None) };
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(inputs[0].schema()),
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Final,
+            Boundedness::Bounded,
+        ));
+        let (input, rows) = (Arc::clone(&inputs[0]), Arc::clone(&self.0[id]));
+        Ok(Some(Arc::new(RepeatedExec { id, input, rows, properties })))
+    }
+}
+
+#[derive(Clone)]
+struct RepeatedExec {
+    id: usize,
+    input: Arc<dyn ExecutionPlan>,
+    rows: Arc<SharedRows>,
+    properties: Arc<PlanProperties>,
+}
+
+impl fmt::Debug for RepeatedExec {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fmt_as(DisplayFormatType::Default, formatter)
+    }
+}
+
+impl DisplayAs for RepeatedExec {
+    fn fmt_as(&self, _: DisplayFormatType, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "RepeatedExec: id={}", self.id)
+    }
+}
+
+impl ExecutionPlan for RepeatedExec {
+    fn name(&self) -> &'static str {
+        "RepeatedExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.input]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        mut children: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self { input: children.swap_remove(0), ..Self::clone(&self) }))
+    }
+
+    fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(None)]
+    }
+
+    fn statistics_from_inputs(
+        &self,
+        inputs: &[Arc<Statistics>],
+        _: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
+        Ok(Arc::clone(&inputs[0]))
+    }
+
+    fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let collect = || {
+            let rows = Rows::collect(Arc::clone(&self.input), context);
+            rows.map(|it| it.map(Arc::new).map_err(Arc::new)).boxed().shared()
+        };
+        let rows = self.rows.get_or_init(collect).clone();
+        let batches = rows.map(|it| it.map_err(DataFusionError::Shared)?.read());
+        Ok(Box::pin(RecordBatchStreamAdapter::new(
+            self.schema(),
+            stream::once(batches).try_flatten(),
+        )))
+    }
+}
+
+/// The first batches of a result, and the temporary file that has the others.
+struct Rows {
+    first: Vec<RecordBatch>,
+    rest: Option<Arc<dyn SpillFile>>,
+    files: SpillManager,
+}
+
+impl Rows {
+    async fn collect(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<Self> {
+        let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
+        let files = SpillManager::new(context.runtime_env(), metrics, plan.schema());
+        let (mut batches, mut first, mut bytes) = (execute_stream(plan, context)?, Vec::new(), 0);
+        while bytes < REPEATED_BYTES_MAX {
+            let Some(batch) = batches.try_next().await? else {
+                return Ok(Self { first, rest: None, files });
+            };
+            for column in batch.columns() {
+                bytes += column.to_data().get_slice_memory_size()?;
+            }
+            first.push(batch);
+        }
+        let mut file = files.create_in_progress_file("a repeated aggregation")?;
+        while let Some(batch) = batches.try_next().await? {
+            file.append_batch(&batch)?;
+        }
+        Ok(Self { first, rest: file.finish()?, files })
+    }
+
+    fn read(&self) -> Result<impl stream::Stream<Item = Result<RecordBatch>> + use<>> {
+        let rest = self.rest.clone().map(|file| self.files.read_spill_as_stream(file, None));
+        Ok(stream::iter(self.first.clone())
+            .map(Ok)
+            .chain(stream::iter(rest.transpose()?).flatten()))
+    }
+}
