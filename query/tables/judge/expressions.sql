@@ -385,6 +385,7 @@ SELECT * FROM (VALUES (1.5), (2.250), (3), (NULL)) v (x);
 WITH RECURSIVE r (i, x) AS (SELECT 1, 1.0 UNION ALL SELECT i + 1, x * 1.10 FROM r WHERE i < 4) SELECT * FROM r;
 WITH RECURSIVE r (i, x) AS (SELECT 1, 1.0 UNION ALL SELECT i + 1, n::numeric FROM r JOIN price ON id = i) SELECT * FROM r;
 WITH RECURSIVE r (x) AS (SELECT 1.5 UNION SELECT x * 1.0 FROM r) SELECT * FROM r;
+WITH RECURSIVE r (i, x) AS (SELECT 1, 0.50 UNION SELECT i + 1, x + n FROM r JOIN price ON id = i) SELECT * FROM r;
 SELECT to_jsonb(p) AS a, jsonb_build_object('p', p) AS b, row_to_json(price) AS c, (to_jsonb(p))::numeric AS d FROM price;
 SELECT json_agg(p ORDER BY id) AS a, array_agg(p ORDER BY id)::text[] AS b, array_to_string(array_agg(p ORDER BY id), ' ') AS c,
     string_agg(p::text, ' ' ORDER BY p) AS d, array_agg(p ORDER BY id) AS e FROM price;

@@ -86,6 +86,13 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let mut node = rewrite_expressions(node, |expr| rewrite_comparison(expr, &schema))?;
     use_join_keys(&mut node, has_key);
+    // A recursive query removes only identical rows.
+    if let LogicalPlan::RecursiveQuery(query) = &node
+        && query.is_distinct
+        && node.schema().fields().iter().any(|it| has_key(it.data_type()))
+    {
+        return rewrite(LogicalPlan::Distinct(Distinct::All(Arc::new(node))));
+    }
     match &mut node {
         LogicalPlan::Sort(sort) => {
             use_keys(sort.expr.iter_mut().map(|it| &mut it.expr), &schema);

@@ -25,8 +25,6 @@ use crate::dialect::{parse_query, quoted};
 const COMMON: &str = "$common ";
 /// The start of the alias for a term of a recursive query, whose decimals must hold those of all later rows.
 const WIDENED: &str = "$widened ";
-/// Like [`WIDENED`], for a `UNION` without `ALL`. The engine finds its duplicates by their bytes, so they have no padding.
-const NORMALIZED: &str = "$normalized ";
 
 /// Marks the body of a query whose subqueries have been marked.
 pub(super) fn mark(query: &mut Query, time_zone: &str) {
@@ -37,13 +35,9 @@ pub(super) fn mark(query: &mut Query, time_zone: &str) {
             && let Some((_, body)) = marked(&from.relation, COMMON)
         {
             *table.query.body = body.clone();
-            if let SetExpr::SetOperation { left, right, set_quantifier, .. } =
-                &mut *table.query.body
-            {
-                let start =
-                    if *set_quantifier == SetQuantifier::All { WIDENED } else { NORMALIZED };
-                wrap(left, &format!("{start}{time_zone}"));
-                wrap(right, &format!("{start}{time_zone}"));
+            if let SetExpr::SetOperation { left, right, .. } = &mut *table.query.body {
+                wrap(left, &format!("{WIDENED}{time_zone}"));
+                wrap(right, &format!("{WIDENED}{time_zone}"));
             }
         }
     }
@@ -90,13 +84,13 @@ impl RelationPlanner for TypingPlanner {
     ) -> Result<RelationPlanning> {
         let plan = if let Some((zone, body)) = marked(&table, COMMON) {
             self.combine(body, zone, "$rows", context)?
-        } else if let Some((zone, body)) = marked(&table, WIDENED).or(marked(&table, NORMALIZED)) {
-            let is_distinct = marked(&table, NORMALIZED).is_some();
-            let to = if is_distinct { ColumnType::WIDE_NUMERIC } else { ColumnType::PlainNumeric };
+        } else if let Some((zone, body)) = marked(&table, WIDENED) {
             let plan = self.combine(body, zone, "$rows", context)?;
             let typer = self.typer(plan.schema(), zone);
             let widen = |column: Expr| match typer.type_of(&column) {
-                Some(from) if from.is_decimal() => typer.coerce(column, to).map_err(external),
+                Some(from) if from.is_decimal() => {
+                    typer.coerce(column, ColumnType::PlainNumeric).map_err(external)
+                }
                 _ => Ok(column),
             };
             let columns = plan.schema().columns().into_iter().map(|it| widen(it.into()));
