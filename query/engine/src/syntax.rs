@@ -221,7 +221,8 @@ impl VisitorMut for PreserveMeaning {
     }
 }
 
-/// The generic dialect, in which the operators for JSON bind more tightly than comparisons, and those that select also more than arithmetic.
+/// The generic dialect, in which the operators for JSON, strings and bits have one precedence between comparisons and arithmetic,
+/// as in `PostgreSQL`. Those that select a part of a document bind more tightly than arithmetic.
 #[derive(Debug)]
 struct SqlDialect;
 
@@ -239,16 +240,15 @@ impl Dialect for SqlDialect {
 
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
         use Token::{
-            Arrow, ArrowAt, AtArrow, HashArrow, HashLongArrow, HashMinus, LongArrow, Question,
-            QuestionAnd, QuestionPipe,
+            Ampersand, Arrow, ArrowAt, AtArrow, HashArrow, HashLongArrow, HashMinus, LongArrow,
+            Question, QuestionAnd, QuestionPipe, ShiftLeft, ShiftRight, StringConcat,
         };
         match parser.peek_token_ref().token {
             Arrow | LongArrow | HashArrow | HashLongArrow | HashMinus => {
                 Some(Ok(self.prec_value(Precedence::AtTz) + 1))
             }
-            AtArrow | ArrowAt | Question | QuestionAnd | QuestionPipe => {
-                Some(Ok(self.prec_value(Precedence::Pipe)))
-            }
+            AtArrow | ArrowAt | Question | QuestionAnd | QuestionPipe | StringConcat
+            | Ampersand | ShiftLeft | ShiftRight => Some(Ok(self.prec_value(Precedence::Pipe))),
             _ => None,
         }
     }

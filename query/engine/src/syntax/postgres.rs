@@ -37,6 +37,16 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                     word.keyword = Keyword::NoKeyword;
                 }
             }
+            // The planner decides how often a `WITH` query is evaluated, with the same result.
+            (Keyword::AS, Keyword::MATERIALIZED | Keyword::NOT) => {
+                let end = at + 1 + usize::from(keyword(&tokens[at]) == Keyword::NOT);
+                if is_word(tokens.get(end - 1), "materialized")
+                    && tokens.get(end).is_some_and(|it| it.token == Token::LParen)
+                    && is_query(tokens.get(end + 1))
+                {
+                    tokens.drain(at..end);
+                }
+            }
             // The grammar needs the options of a sequence in the opposite order.
             (Keyword::START, Keyword::WITH) if is_definition => {
                 if is_word(tokens.get(at + 2), "increment") && is_word(tokens.get(at + 3), "by") {
@@ -118,6 +128,10 @@ fn is_word(token: Option<&TokenWithSpan>, word: &str) -> bool {
     matches!(token.map(|it| &it.token), Some(Token::Word(it)) if it.quote_style.is_none() && it.value.eq_ignore_ascii_case(word))
 }
 
+fn is_query(start: Option<&TokenWithSpan>) -> bool {
+    ["select", "with", "values", "insert", "update", "delete"].iter().any(|it| is_word(start, it))
+}
+
 fn marker(prefix: &str, text: &str) -> TokenWithSpan {
     TokenWithSpan::wrap(Token::make_word(&[prefix, text].concat(), Some('"')))
 }
@@ -154,8 +168,7 @@ fn insert_target(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Option<()> {
         markers.extend((keyword(next) != Keyword::DEFAULT).then(|| marker(INSERT_ALIAS, &name)));
         tokens.drain(at..at + 2);
     }
-    let is_query = ["select", "with", "values"].iter().any(|it| is_word(tokens.get(at + 1), it));
-    let has_list = tokens[at].token == Token::LParen && !is_query;
+    let has_list = tokens[at].token == Token::LParen && !is_query(tokens.get(at + 1));
     let end = if has_list { find(tokens, at + 1, |it| it.token == Token::RParen)? + 1 } else { at };
     if ["overriding", "system", "value"]
         .iter()
