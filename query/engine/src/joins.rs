@@ -11,4 +11,4 @@ mod outer;
 
 pub(crate) use estimate::with_join_estimates;
 pub(crate) use key_filter::add_key_filters;
-pub(crate) use outer::physical_rules;
+pub(crate) use outer::{OpaqueExec, hide_optional_constants};

@@ -65,4 +65,4 @@ pub use derived::remove_encrypted_files;
 pub use function::{Function, scalar_function};
 pub use interval::{canonical_interval, interval_length, interval_of_length};
 pub use json::PaddedEncoders;
-pub use rules::ExpandRowComparisons;
+pub use rules::{ExpandRowComparisons, free_names, is_volatile};

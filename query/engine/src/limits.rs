@@ -59,7 +59,7 @@ pub const RELATIONS_MAX: usize = 2048;
 /// 0.1 s. Larger inputs are partitioned among the streams, and get no key filter.
 pub const SHARED_JOIN_ROWS_MAX: usize = 1 << 21;
 
-/// The bytes of a repeated aggregation that stay in memory: about 250,000 groups. The rest spills to a temporary file.
+/// The bytes of a repeated subquery that stay in memory: about 250,000 narrow rows. The rest spills to a temporary file.
 pub const REPEATED_BYTES_MAX: usize = 8 << 20;
 
 /// The size of a join's key filter in bits: 512 KiB, which fits a core's cache. With 100,000 keys, it lets 2.4 % of the

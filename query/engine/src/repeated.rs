@@ -1,7 +1,8 @@
-//! Computes an aggregation once if a plan contains it several times, as it does for each reference to a view or a `WITH` query.
+//! Computes the rows of a subquery once, although a plan contains it for each reference to a view or a `WITH` query.
 //!
-//! This saves time, and gives all references the same floating-point sums, which depend on the order of the rows. The plans are
-//! compared after optimization, so no reference loses a filter that was pushed into it.
+//! A `WITH` query that calls a function such as `random()` needs this, and is marked before the plan is optimized. For an
+//! aggregation it saves time, and gives all references the same floating-point sums, which depend on the order of the rows.
+//! Aggregations are compared after optimization, so no reference loses a filter that was pushed into it.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -10,9 +11,10 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{DFSchemaRef, DataFusionError, Result, Statistics};
-use datafusion::execution::{SendableRecordBatchStream, SessionState, SpillFile, TaskContext};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchemaRef, DataFusionError, Result, Statistics, not_impl_err};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::{SendableRecordBatchStream, SpillFile, TaskContext};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
     Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
@@ -31,23 +33,39 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
 use crate::limits::REPEATED_BYTES_MAX;
+use crate::rules::is_work_table;
 
-/// The rows of an aggregation, which the first of its references to run starts to compute.
+/// The start of the alias of a derived table that must be evaluated once. The rest identifies it within its statement.
+pub(crate) const ONCE: &str = "$once ";
+
+/// The rows of a subquery, which the first of its references to run starts to compute.
 type SharedRows = OnceLock<Shared<BoxFuture<'static, Result<Arc<Rows>, Arc<DataFusionError>>>>>;
 
-/// Optimizes a plan, and returns its physical plan.
-pub(crate) async fn physical_plan(
-    state: &SessionState,
-    plan: &LogicalPlan,
-) -> Result<Arc<dyn ExecutionPlan>> {
-    let (plan, count) = mark(state.optimize(plan)?)?;
-    let rows = RepeatedPlanner((0..count).map(|_| Arc::default()).collect());
-    let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(rows)]);
-    planner.create_physical_plan(&plan, state).await
+/// Wraps a node if it is a derived table with the alias [`ONCE`].
+pub(crate) fn wrap_marked(input: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::SubqueryAlias(table) = &input else { return Ok(input) };
+    let id = table.alias.table().to_owned();
+    let depends = |it: &LogicalPlan| {
+        Ok(match it {
+            LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
+            LogicalPlan::TableScan(it) if is_work_table(it) => TreeNodeRecursion::Stop,
+            _ if it.contains_outer_reference() => TreeNodeRecursion::Stop,
+            _ => TreeNodeRecursion::Continue,
+        })
+    };
+    if !id.starts_with(ONCE) {
+        return Ok(input);
+    }
+    if input.apply(depends)? == TreeNodeRecursion::Stop {
+        return not_impl_err!(
+            "a WITH query that calls a function such as random() and refers to an enclosing query"
+        );
+    }
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(Repeated { id, input }) }))
 }
 
-/// Wraps the aggregations that occur more than once. Also returns the number of different ones.
-fn mark(plan: LogicalPlan) -> Result<(LogicalPlan, usize)> {
+/// Wraps the aggregations that occur more than once.
+fn wrap_aggregations(plan: LogicalPlan) -> Result<LogicalPlan> {
     // Each iteration of a recursive query has other rows.
     let next = |node: &LogicalPlan| match node {
         LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
@@ -62,17 +80,19 @@ fn mark(plan: LogicalPlan) -> Result<(LogicalPlan, usize)> {
         Ok(next(node))
     })?;
     if found.values().all(|it| it.1 == 1) {
-        return Ok((plan, 0));
+        return Ok(plan);
     }
     let marked = plan.transform_down_with_subqueries(|input| {
         let Some(&(id, 2..)) = found.get(&input) else {
             let next = next(&input);
             return Ok(Transformed::new(input, false, next));
         };
-        let node = LogicalPlan::Extension(Extension { node: Arc::new(Repeated { id, input }) });
+        let node = LogicalPlan::Extension(Extension {
+            node: Arc::new(Repeated { id: id.to_string(), input }),
+        });
         Ok(Transformed::new(node, true, TreeNodeRecursion::Jump))
     });
-    Ok((marked?.data, found.len()))
+    Ok(marked?.data)
 }
 
 /// Returns whether a node is an aggregation whose rows are the same wherever it occurs.
@@ -86,10 +106,10 @@ fn is_candidate(node: &LogicalPlan) -> Result<bool> {
         && node.apply_with_subqueries(varies)? != TreeNodeRecursion::Stop)
 }
 
-/// One occurrence of the aggregation with this id.
+/// One occurrence of the subquery with this id.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct Repeated {
-    id: usize,
+    id: String,
     input: LogicalPlan,
 }
 
@@ -115,12 +135,40 @@ impl UserDefinedLogicalNodeCore for Repeated {
     }
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
-        Ok(Self { id: self.id, input: inputs.swap_remove(0) })
+        Ok(Self { id: self.id.clone(), input: inputs.swap_remove(0) })
     }
 }
 
-/// The rows of each aggregation, by id.
-struct RepeatedPlanner(Vec<Arc<SharedRows>>);
+/// The planner of a session. A copy that plans one statement has the rows of each subquery, by id.
+#[derive(Default)]
+pub(crate) struct RepeatedPlanner(HashMap<String, Arc<SharedRows>>);
+
+impl fmt::Debug for RepeatedPlanner {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("RepeatedPlanner")
+    }
+}
+
+#[async_trait]
+impl QueryPlanner for RepeatedPlanner {
+    async fn create_physical_plan(
+        &self,
+        plan: &LogicalPlan,
+        session: &dyn Session,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let (plan, mut rows) = (wrap_aggregations(plan.clone())?, HashMap::new());
+        plan.apply_with_subqueries(|node| {
+            if let LogicalPlan::Extension(it) = node
+                && let Some(Repeated { id, .. }) = it.node.as_any().downcast_ref()
+            {
+                rows.insert(id.clone(), Arc::default());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(Self(rows))]);
+        planner.create_physical_plan(&plan, session).await
+    }
+}
 
 #[async_trait]
 impl ExtensionPlanner for RepeatedPlanner {
@@ -133,7 +181,7 @@ impl ExtensionPlanner for RepeatedPlanner {
         _: &dyn Session,
         _: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let Some(&Repeated { id, .. }) = node.as_any().downcast_ref() else { return Ok(None) };
+        let Some(Repeated { id, .. }) = node.as_any().downcast_ref() else { return Ok(None) };
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(inputs[0].schema()),
             Partitioning::UnknownPartitioning(1),
@@ -141,13 +189,13 @@ impl ExtensionPlanner for RepeatedPlanner {
             Boundedness::Bounded,
         ));
         let (input, rows) = (Arc::clone(&inputs[0]), Arc::clone(&self.0[id]));
-        Ok(Some(Arc::new(RepeatedExec { id, input, rows, properties })))
+        Ok(Some(Arc::new(RepeatedExec { id: id.clone(), input, rows, properties })))
     }
 }
 
 #[derive(Clone)]
 struct RepeatedExec {
-    id: usize,
+    id: String,
     input: Arc<dyn ExecutionPlan>,
     rows: Arc<SharedRows>,
     properties: Arc<PlanProperties>,
@@ -243,7 +291,7 @@ impl Rows {
             }
             first.push(batch);
         }
-        let mut file = files.create_in_progress_file("a repeated aggregation")?;
+        let mut file = files.create_in_progress_file("a repeated subquery")?;
         while let Some(batch) = batches.try_next().await? {
             file.append_batch(&batch)?;
         }

@@ -16,6 +16,7 @@ mod order;
 mod overflow;
 mod parameters;
 mod patterns;
+mod physical;
 mod precision;
 mod qualifiers;
 mod quotients;
@@ -32,6 +33,7 @@ mod tests;
 mod text;
 mod unnest;
 mod using;
+mod with;
 mod zones;
 
 use std::sync::Arc;
@@ -54,16 +56,18 @@ use crate::statement::{try_visit, visit};
 
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
-pub(crate) use classes::{mark_table_columns, result_classes};
+pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
+pub(crate) use physical::physical_rules;
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use rows::ExpandRowComparisons;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text::AggregateAsText;
+pub use with::{free_names, is_volatile};
 
 /// Rewrites the syntax that the planner would misread.
 ///
@@ -75,7 +79,10 @@ pub(crate) fn before_planning(statement: &mut Statement, is_on_tables: bool) -> 
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
+    visit(statement, &mut lists::ArraysAsCalls);
     visit(statement, &mut sets::SeparateImplicitCasts);
+    with::separate_names(statement);
+    try_visit(statement, &mut with::MarkVolatileQueries::default())?;
     Ok(())
 }
 
@@ -108,6 +115,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
+        Arc::new(Rule("evaluate_once", crate::repeated::wrap_marked)),
     ]
 }
 

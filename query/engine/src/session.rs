@@ -14,6 +14,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::{DataFusionError, Result, ScalarValue, TableReference};
+use datafusion::dataframe::DataFrame;
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
@@ -36,7 +37,7 @@ use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
 use crate::insert::Insert;
-use crate::joins::{physical_rules, with_join_estimates};
+use crate::joins::with_join_estimates;
 use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::RUNS_MAX;
 use crate::rules;
@@ -165,7 +166,8 @@ impl Session {
             .build_arc();
         let mut state = SessionStateBuilder::new()
             .with_analyzer_rules(rules::all())
-            .with_physical_optimizer_rules(physical_rules())
+            .with_physical_optimizer_rules(rules::physical_rules())
+            .with_query_planner(Arc::new(crate::repeated::RepeatedPlanner::default()))
             .with_relation_planners(vec![Arc::new(rules::NameTableFunctions)])
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
@@ -217,7 +219,7 @@ impl Session {
         if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
         }
-        let statement = &self.with_views(statement)?;
+        let (written, statement) = (statement, &self.with_views(statement)?);
         if let Some(insert) = Insert::of(statement)?
             && !self.context.table_exist(insert.log.as_str()).unwrap_or(false)
         {
@@ -227,7 +229,7 @@ impl Session {
             return Ok(());
         }
         let before = self.views.clone();
-        if let Some(view) = self.views.create(statement)? {
+        if let Some(view) = self.views.create(written)? {
             let made = Box::pin(self.check_view(&view)).await;
             if made.is_err() {
                 self.views = before;
@@ -299,10 +301,8 @@ impl Session {
     /// # Errors
     /// Fails if a name is invalid.
     pub fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
-        let tables: Vec<String> =
-            self.named(statement)?.into_iter().map(|(_, name)| name).collect();
         let mut statement = statement.clone();
-        self.views.expand(&mut statement, &tables)?;
+        self.views.expand(&mut statement)?;
         Ok(statement)
     }
 
@@ -465,7 +465,7 @@ impl Session {
             state = self.single_stream_state();
         }
         let context = Arc::new(TaskContext::from(&state));
-        let plan = Box::pin(crate::repeated::physical_plan(&state, &plan)).await?;
+        let plan = Box::pin(DataFrame::new(state, plan).create_physical_plan()).await?;
         Ok((plan, context))
     }
 

@@ -1,15 +1,16 @@
 //! Session-local views, whose queries are substituted for their names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     CreateView, Ident, ObjectType, Query, Statement as SqlStatement, TableAlias,
-    TableAliasColumnDef, TableFactor, VisitorMut,
+    TableAliasColumnDef, TableFactor, VisitorMut, visit_relations,
 };
 
 use crate::failure::Failure;
+use crate::rules::free_names;
 use crate::session::parse;
 use crate::statement::{dotted, visit};
 
@@ -21,7 +22,12 @@ pub struct Views(BTreeMap<String, View>);
 struct View {
     name: String,
     columns: Vec<TableAliasColumnDef>,
+    /// The query, in which other views have been substituted.
     query: Box<Query>,
+    /// The `CREATE VIEW` statement.
+    written: Statement,
+    /// The keys of the views that the statement names.
+    uses: BTreeSet<String>,
 }
 
 impl Views {
@@ -36,42 +42,8 @@ impl Views {
         self.0.values().map(|view| view.query.to_string().len()).sum()
     }
 
-    /// Replaces each reference to a view with the view's query, if the name is in `tables`.
-    pub(crate) fn expand(
-        &self,
-        statement: &mut Statement,
-        tables: &[String],
-    ) -> Result<(), Failure> {
-        struct Expand<'a>(&'a Views, &'a [String]);
-        impl VisitorMut for Expand<'_> {
-            type Break = ();
-
-            // A pre-visit would also expand the substituted query, which may read a table with the view's name.
-            fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-                if let TableFactor::Table { name, alias, args: None, .. } = table
-                    && self.1.contains(&dotted(name))
-                    && let Some(view) = self.0.0.get(&dotted(name).to_lowercase())
-                {
-                    let name = Ident::with_quote('"', &view.name);
-                    let mut alias = alias.take().unwrap_or(TableAlias {
-                        explicit: true,
-                        name,
-                        columns: Vec::new(),
-                        at: None,
-                    });
-                    if alias.columns.is_empty() {
-                        alias.columns.clone_from(&view.columns);
-                    }
-                    *table = TableFactor::Derived {
-                        lateral: false,
-                        subquery: view.query.clone(),
-                        alias: Some(alias),
-                        sample: None,
-                    };
-                }
-                ControlFlow::Continue(())
-            }
-        }
+    /// Replaces each reference to a view with the view's query.
+    pub(crate) fn expand(&self, statement: &mut Statement) -> Result<(), Failure> {
         if let Statement::Statement(described) = statement
             && let SqlStatement::ExplainTable { table_name, .. } = &**described
             && self.0.contains_key(&dotted(table_name).to_lowercase())
@@ -79,19 +51,39 @@ impl Views {
             let query = parse(&format!("DESCRIBE SELECT * FROM {table_name}"));
             *statement = query?.swap_remove(0);
         }
-        if !self.0.is_empty() {
-            visit(statement, &mut Expand(self, tables));
-        }
+        self.substitute(statement, |_| true);
         Ok(())
+    }
+
+    /// Replaces the references to the views whose keys `is_wanted` accepts. Returns the keys of those that it has found.
+    fn substitute(
+        &self,
+        statement: &mut Statement,
+        is_wanted: impl Fn(&String) -> bool,
+    ) -> BTreeSet<String> {
+        let views: BTreeMap<_, _> = self.0.iter().filter(|it| is_wanted(it.0)).collect();
+        // A `WITH` query must neither be taken for a view, nor hide a table from one.
+        let mut names: Vec<_> = views.keys().map(|it| Ident::new(*it)).collect();
+        for view in views.values() {
+            let _flow: ControlFlow<()> = visit_relations(&view.query, |name| {
+                names.extend(name.0.last().and_then(|it| it.as_ident()).cloned());
+                ControlFlow::Continue(())
+            });
+        }
+        free_names(statement, &names);
+        let mut expand = Expand { views, found: BTreeSet::new() };
+        if !expand.views.is_empty() {
+            visit(statement, &mut expand);
+        }
+        expand.found
     }
 
     /// Adds the view that a statement creates, and returns its name. Returns `None` for any other statement.
     ///
     /// # Errors
     /// Fails if the view exists and the statement lacks `OR REPLACE`.
-    pub(crate) fn create(&mut self, statement: &Statement) -> Result<Option<String>, Failure> {
-        let Statement::Statement(statement) = statement else { return Ok(None) };
-        let SqlStatement::CreateView(view) = &**statement else { return Ok(None) };
+    pub(crate) fn create(&mut self, written: &Statement) -> Result<Option<String>, Failure> {
+        let Some(view) = definition(written) else { return Ok(None) };
         let CreateView { name, columns, query, .. } = view;
         let name = dotted(name);
         if !view.or_replace && self.0.contains_key(&name.to_lowercase()) {
@@ -102,9 +94,51 @@ impl Views {
         }
         let column = |name: &Ident| TableAliasColumnDef { name: name.clone(), data_type: None };
         let columns = columns.iter().map(|defined| column(&defined.name)).collect();
-        let made = View { name: name.clone(), columns, query: query.clone() };
-        self.0.insert(name.to_lowercase(), made);
+        let key = name.to_lowercase();
+        let mut made = View {
+            name: name.clone(),
+            columns,
+            query: query.clone(),
+            written: written.clone(),
+            uses: BTreeSet::new(),
+        };
+        self.resolve(&mut made, |_| true);
+        self.0.insert(key.clone(), made);
+        self.refresh_readers(&mut vec![key]);
         Ok(Some(name))
+    }
+
+    /// Computes the query of a view from its definition.
+    fn resolve(&self, view: &mut View, is_wanted: impl Fn(&String) -> bool) {
+        let mut statement = view.written.clone();
+        view.uses = self.substitute(&mut statement, is_wanted);
+        if let Some(expanded) = definition(&statement) {
+            view.query.clone_from(&expanded.query);
+        }
+    }
+
+    /// Updates the views that read the last view of `path`, and then their readers. A view keeps its copy of one that has been
+    /// dropped, or that it has replaced.
+    fn refresh_readers(&mut self, path: &mut Vec<String>) {
+        let is_reader = |(key, view): &(&String, &View)| {
+            path.last().is_some_and(|it| view.uses.contains(it))
+                && !path.contains(key)
+                && view.uses.iter().all(|it| it != *key && self.0.contains_key(it))
+        };
+        let readers: Vec<_> = self
+            .0
+            .iter()
+            .filter(is_reader)
+            .map(|(key, view)| (key.clone(), view.clone()))
+            .collect();
+        for (key, mut view) in readers {
+            let uses = view.uses.clone();
+            self.resolve(&mut view, |it| uses.contains(it));
+            self.0.insert(key.clone(), view);
+            path.push(key);
+            self.refresh_readers(path);
+            path.pop();
+        }
     }
 
     /// Executes a `DROP VIEW` statement. Returns `false` for any other statement, or if one of the names is not a view
@@ -120,5 +154,46 @@ impl Views {
             self.0.retain(|name, _| !names.contains(name));
         }
         are_ours
+    }
+}
+
+fn definition(statement: &Statement) -> Option<&CreateView> {
+    let Statement::Statement(statement) = statement else { return None };
+    if let SqlStatement::CreateView(view) = &**statement { Some(view) } else { None }
+}
+
+struct Expand<'a> {
+    views: BTreeMap<&'a String, &'a View>,
+    found: BTreeSet<String>,
+}
+
+impl VisitorMut for Expand<'_> {
+    type Break = ();
+
+    // A pre-visit would also expand the substituted query, which may read a table with the view's name.
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, alias, args: None, .. } = table
+            && let key = dotted(name).to_lowercase()
+            && let Some(view) = self.views.get(&key)
+        {
+            let name = Ident::with_quote('"', &view.name);
+            let mut alias = alias.take().unwrap_or(TableAlias {
+                explicit: true,
+                name,
+                columns: Vec::new(),
+                at: None,
+            });
+            if alias.columns.is_empty() {
+                alias.columns.clone_from(&view.columns);
+            }
+            *table = TableFactor::Derived {
+                lateral: false,
+                subquery: view.query.clone(),
+                alias: Some(alias),
+                sample: None,
+            };
+            self.found.insert(key);
+        }
+        ControlFlow::Continue(())
     }
 }

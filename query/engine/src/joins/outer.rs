@@ -6,14 +6,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, replace_children_if_necessary,
@@ -21,44 +18,20 @@ use datafusion::physical_plan::{
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Returns `DataFusion`'s physical rules, with this one after the last rule that needs statistics.
-pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
-    let mut rules = PhysicalOptimizer::new().rules;
-    let selection = rules.iter().position(|rule| rule.name() == "join_selection");
-    rules.insert(selection.expect("joins are selected") + 1, Arc::new(HideOptionalConstants));
-    rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
-    rules
-}
-
-#[derive(Debug)]
-struct HideOptionalConstants;
-
-impl PhysicalOptimizerRule for HideOptionalConstants {
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        let hidden = plan.transform_up(|node| {
-            let is_optional = match join_type(&node) {
-                Some(JoinType::Left) => [false, true],
-                Some(JoinType::Right) => [true, false],
-                Some(JoinType::Full) => [true, true],
-                _ => return Ok(Transformed::no(node)),
-            };
-            let inputs = node.children().into_iter().cloned().zip(is_optional);
-            let inputs = inputs.map(|(input, is_optional)| {
-                if is_optional && has_constants(&input) { OpaqueExec::above(input) } else { input }
-            });
-            let inputs = inputs.collect();
-            replace_children_if_necessary(node, inputs).map(Transformed::yes)
-        });
-        Ok(hidden?.data)
-    }
-
-    fn name(&self) -> &'static str {
-        "hide_optional_constants"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+/// Rewrites a node if it is an outer join.
+pub(crate) fn hide_optional_constants(node: Plan) -> Result<Transformed<Plan>> {
+    let is_optional = match join_type(&node) {
+        Some(JoinType::Left) => [false, true],
+        Some(JoinType::Right) => [true, false],
+        Some(JoinType::Full) => [true, true],
+        _ => return Ok(Transformed::no(node)),
+    };
+    let inputs = node.children().into_iter().cloned().zip(is_optional);
+    let inputs = inputs.map(|(input, is_optional)| {
+        if is_optional && has_constants(&input) { OpaqueExec::above(input) } else { input }
+    });
+    let inputs = inputs.collect();
+    replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
 
 fn join_type(node: &Plan) -> Option<JoinType> {
@@ -76,13 +49,13 @@ fn has_constants(input: &Plan) -> bool {
 
 /// A plan node that passes on the rows of its input, but none of the facts about their values.
 #[derive(Debug)]
-struct OpaqueExec {
+pub(crate) struct OpaqueExec {
     input: Plan,
     properties: Arc<PlanProperties>,
 }
 
 impl OpaqueExec {
-    fn above(input: Plan) -> Plan {
+    pub(crate) fn above(input: Plan) -> Plan {
         let nothing = EquivalenceProperties::new(input.schema());
         let properties = PlanProperties::clone(input.properties()).with_eq_properties(nothing);
         Arc::new(Self { input, properties: Arc::new(properties) })

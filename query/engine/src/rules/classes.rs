@@ -229,7 +229,7 @@ fn mark_work_table(node: &mut LogicalPlan) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn is_work_table(scan: &TableScan) -> bool {
+pub(crate) fn is_work_table(scan: &TableScan) -> bool {
     source_as_provider(&scan.source).is_ok_and(|it| it.is::<CteWorkTable>())
 }
 

@@ -1,19 +1,15 @@
 //! Rewrites or rejects the clauses that the parser accepts and the planner would ignore.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::sql::sqlparser::ast::{
     Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowDefinition,
     NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr, TableFactor, Value,
-    Visit, VisitorMut, WindowSpec, WindowType, visit_expressions, visit_relations,
+    VisitorMut, WindowSpec, WindowType,
 };
 
 type Flow = ControlFlow<DataFusionError>;
-
-/// The functions that return a different value on each call.
-const VOLATILE_FUNCTIONS: [&str; 5] = ["random", "rand", "uuid", "gen_random_uuid", "nextval"];
 
 /// Visits a statement before it is planned. Breaks with the error for an unsupported clause.
 #[derive(Default)]
@@ -32,7 +28,6 @@ impl VisitorMut for CheckClauses {
             (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
         ])?;
         fetch_as_limit(query)?;
-        check_volatile_tables(query)?;
         order_by_position(query);
         // `ORDER BY` can name the windows of the query's `SELECT`.
         self.windows.push(match &*query.body {
@@ -173,46 +168,6 @@ fn inherit(window: &mut WindowSpec, named: &[NamedWindowDefinition]) -> Flow {
     window.partition_by = base.partition_by;
     window.order_by.extend(base.order_by);
     Continue(())
-}
-
-/// Rejects a common table expression with random results that is read more than once. Each read would evaluate it again.
-fn check_volatile_tables(query: &Query) -> Flow {
-    let mut volatile: Vec<&Ident> = Vec::new();
-    for table in query.with.iter().flat_map(|with| &with.cte_tables) {
-        let name = &table.alias.name;
-        let calls = visit_expressions(&table.query, |expr| match expr {
-            Expr::Function(call)
-                if VOLATILE_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase()) =>
-            {
-                Break(())
-            }
-            _ => Continue(()),
-        });
-        if calls.is_continue() && volatile.iter().all(|it| reads(&table.query, it) == 0) {
-            continue;
-        }
-        if reads(query, name) - reads(&table.query, name) > 1 {
-            return Break(not_impl_datafusion_err!(
-                "reading `{}` twice, because it calls a function such as random()\n\
-                 store its rows first with CREATE TABLE … AS",
-                name.value
-            ));
-        }
-        volatile.push(name);
-    }
-    Continue(())
-}
-
-/// Counts the references to a table.
-fn reads(node: &impl Visit, table: &Ident) -> usize {
-    let mut count = 0;
-    let Continue(()) = visit_relations(node, |name| -> ControlFlow<Infallible> {
-        if let [name] = &name.0[..] {
-            count += usize::from(name.as_ident().is_some_and(|it| is_same(it, table)));
-        }
-        Continue(())
-    });
-    count
 }
 
 /// Returns whether two identifiers are the same name. Case matters only if both have quotes.

@@ -12,7 +12,7 @@ use datafusion::arrow::array::{
 };
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::compute::take;
-use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit};
+use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
 use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::common::{Column, DFSchema, JoinConstraint, Result, not_impl_err};
 use datafusion::functions_aggregate::expr_fn::min;
@@ -29,10 +29,15 @@ use super::{
 };
 use crate::function::scalar_function;
 use crate::interval::interval_length;
-use crate::padded::{self, UNPADDED};
+use crate::padded::{Form, UNPADDED};
 
 fn has_key(data_type: &DataType) -> bool {
-    *data_type == DataType::Interval(IntervalUnit::MonthDayNano) || padded::is_padded(data_type)
+    *data_type == DataType::Interval(IntervalUnit::MonthDayNano) || is_padded(data_type)
+}
+
+/// Returns whether values are padded, or are lists or structs of such values.
+fn is_padded(data_type: &DataType) -> bool {
+    data_type.is_nested() && Form::Value.changes(&Field::new("", data_type.clone(), true))
 }
 
 /// Returns the type of an expression, if its values have keys.
@@ -63,7 +68,7 @@ pub(super) fn before_coercion(mut node: LogicalPlan) -> Result<LogicalPlan> {
                 Ok(expr)
             });
         }
-        LogicalPlan::Join(_) => use_join_keys(&mut node, padded::is_padded),
+        LogicalPlan::Join(_) => use_join_keys(&mut node, is_padded),
         _ => {}
     }
     Ok(node)
@@ -242,7 +247,7 @@ fn unary(
 }
 
 fn key(value: Expr, data_type: &DataType) -> Expr {
-    let name = if padded::is_padded(data_type) { UNPADDED } else { "interval_key" };
+    let name = if is_padded(data_type) { UNPADDED } else { "interval_key" };
     unary(name, value.unalias(), key_type(data_type), |values| Ok(keys(values)))
 }
 
@@ -251,8 +256,9 @@ fn key_type(data_type: &DataType) -> DataType {
 }
 
 fn keys(values: &ArrayRef) -> ArrayRef {
-    if let Some((values, _)) = padded::parts(values) {
-        return values;
+    if values.data_type().is_nested() {
+        let field = Field::new("", values.data_type().clone(), true);
+        return Form::Value.array(&field, values).expect("the field has their type");
     }
     let lengths: Decimal128Array =
         values.as_primitive::<IntervalMonthDayNanoType>().unary(interval_length);

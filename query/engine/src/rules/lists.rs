@@ -22,6 +22,22 @@ impl VisitorMut for RewriteListComparisons {
     }
 }
 
+/// Replaces `ARRAY[…]` with `make_array(…)`. The planner resolves only the arguments of the latter in the enclosing queries.
+pub(crate) struct ArraysAsCalls;
+
+impl VisitorMut for ArraysAsCalls {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        if let ast::Expr::Array(array) = expr
+            && array.elem.iter().any(|it| !matches!(it, ast::Expr::Value(_)))
+        {
+            *expr = crate::statement::call("make_array", std::mem::take(&mut array.elem));
+        }
+        ControlFlow::Continue(())
+    }
+}
+
 /// Rewrites `= ANY([…])` and `<> ALL([…])` as `IN` and `NOT IN`, in which each element keeps its own type.
 fn rewrite_as_in_list(expr: &mut ast::Expr) {
     let (left, right, negated) = match expr {

@@ -1,0 +1,74 @@
+//! Corrections to the physical optimizer of `DataFusion`.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+
+use crate::joins::{OpaqueExec, hide_optional_constants};
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Returns `DataFusion`'s physical rules with ours.
+pub(crate) fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+    let mut rules = PhysicalOptimizer::new().rules;
+    // This is the last rule that needs statistics.
+    let selection = rules.iter().position(|rule| rule.name() == "join_selection");
+    let hide = Rule("hide_optional_constants", hide_optional_constants);
+    rules.insert(selection.expect("joins are selected") + 1, Arc::new(hide));
+    rules.insert(0, Arc::new(Rule("filter_volatile_values", filter_volatile_values)));
+    rules.insert(0, Arc::new(crate::file::RemoveFloatExtremes));
+    rules.push(Arc::new(Rule("remove_unusable_limit", remove_unusable_limit)));
+    rules
+}
+
+/// A name, and a function that rewrites one node after its inputs.
+#[derive(Debug)]
+struct Rule(&'static str, fn(Plan) -> Result<Transformed<Plan>>);
+
+impl PhysicalOptimizerRule for Rule {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        Ok(plan.transform_up(self.1)?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        self.0
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Keeps a filter above a projection with a call such as `random()`. Below it, the filter would make a call of its own.
+fn filter_volatile_values(node: Plan) -> Result<Transformed<Plan>> {
+    let input = node.downcast_ref::<FilterExec>().map(FilterExec::input).filter(|input| {
+        let projection = input.downcast_ref::<ProjectionExec>();
+        projection.is_some_and(|it| it.expr().iter().any(|it| is_volatile(&it.expr)))
+    });
+    let Some(input) = input.cloned() else { return Ok(Transformed::no(node)) };
+    replace_children_if_necessary(node, vec![OpaqueExec::above(input)]).map(Transformed::yes)
+}
+
+/// Removes the limit of a `DISTINCT` whose input has become ordered since the limit was pushed into it. Its execution would fail.
+#[expect(clippy::unnecessary_wraps, reason = "all rules have this signature")]
+fn remove_unusable_limit(node: Plan) -> Result<Transformed<Plan>> {
+    Ok(match node.downcast_ref::<AggregateExec>() {
+        Some(it)
+            if it.aggr_expr().is_empty()
+                && it.limit_options().is_some_and(|limit| limit.descending.is_none())
+                && !it.is_unordered_unfiltered_group_by_distinct() =>
+        {
+            Transformed::yes(Arc::new(it.with_new_limit_options(None)))
+        }
+        _ => Transformed::no(node),
+    })
+}
