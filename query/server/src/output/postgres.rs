@@ -452,11 +452,34 @@ fn numeric(text: &str, out: &mut Vec<u8>) {
     let (before, after) = (whole.len().next_multiple_of(4), fraction.len().next_multiple_of(4));
     let digits = format!("{whole:0>before$}{fraction:0<after$}");
     let short = |number: usize| u16::try_from(number).expect("numbers have up to 76 digits");
-    for field in [short(digits.len() / 4), short(before / 4) - 1, sign, short(fraction.len())] {
-        out.extend_from_slice(&field.to_be_bytes());
-    }
-    for group in digits.as_bytes().chunks(4) {
-        let group = group.iter().fold(0, |group, digit| group * 10 + u16::from(digit - b'0'));
-        out.extend_from_slice(&group.to_be_bytes());
+    let group = |digits: &[u8]| digits.iter().fold(0, |sum, it| sum * 10 + u16::from(it - b'0'));
+    let groups: Vec<u16> = digits.as_bytes().chunks(4).map(group).collect();
+    // Some clients rely on the absence of groups of zeros at both ends, and loop for ever on a zero that has one.
+    let start = groups.iter().position(|it| *it != 0);
+    let kept =
+        start.zip(groups.iter().rposition(|it| *it != 0)).map_or(&[][..], |(a, b)| &groups[a..=b]);
+    let weight = start.map_or(0, |it| short(before / 4).wrapping_sub(short(it + 1)));
+    let head = [short(kept.len()), weight, sign, short(fraction.len())];
+    out.extend(head.iter().chain(kept).flat_map(|it| it.to_be_bytes()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_numerics_are_those_of_postgres() {
+        for (text, expected) in [
+            ("0.00", &[0, 0, 0, 2][..]),
+            ("-0.00050000", &[1, 0xffff, 0x4000, 8, 5]),
+            ("120000", &[1, 1, 0, 0, 12]),
+            ("10000.5", &[3, 1, 0, 1, 1, 0, 5000]),
+        ] {
+            let mut bytes = Vec::new();
+            numeric(text, &mut bytes);
+            let fields: Vec<_> =
+                bytes.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it)).collect();
+            assert_eq!(fields, expected, "{text}");
+        }
     }
 }
