@@ -6,11 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
+use datafusion::arrow::datatypes::Field;
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Ident, Query, Select, SelectItem, TableFactor, Value as SqlValue,
+    Array, BinaryOperator, Expr, Ident, Query, Select, SelectItem, TableFactor, Value as SqlValue,
     VisitMut, VisitorMut, visit_expressions,
 };
 use serde_json::Value;
@@ -151,16 +153,45 @@ impl Preparer {
             Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => (left, right, true),
             _ => return None,
         };
-        let array @ ScalarValue::List(_) = self.values.get(placeholder_index(right)?)? else {
+        Some(Expr::InList { expr: left.clone(), list: self.split(right)?, negated })
+    }
+
+    /// Rewrites a [`tuple`] as `ARRAY[…]` with one parameter per element.
+    fn expand_tuple(&mut self, expr: &Expr) -> Option<Expr> {
+        let ScalarValue::Struct(_) = self.values.get(placeholder_index(expr)?)? else {
             return None;
         };
-        let elements = ScalarValue::convert_array_to_scalar_vec(&array.to_array().ok()?).ok()?;
-        let elements = elements.into_iter().next()?.filter(|elements| !elements.is_empty())?;
+        Some(Expr::Array(Array { elem: self.split(expr)?, named: true }))
+    }
+
+    /// Adds a parameter for each element of an array parameter that is not empty, and returns their placeholders.
+    fn split(&mut self, array: &Expr) -> Option<Vec<Expr>> {
+        let elements =
+            elements(self.values.get(placeholder_index(array)?)?).filter(|it| !it.is_empty())?;
         let first = self.values.len() + 1;
         self.values.extend(elements);
-        let list = (first..=self.values.len())
-            .map(|number| Expr::value(SqlValue::Placeholder(format!("${number}"))));
-        Some(Expr::InList { expr: left.clone(), list: list.collect(), negated })
+        let placeholder = |number| Expr::value(SqlValue::Placeholder(format!("${number}")));
+        Some((first..=self.values.len()).map(placeholder).collect())
+    }
+}
+
+/// Returns the value of an array parameter whose elements differ in type, as decimals with different scales do.
+pub(crate) fn tuple(elements: &[ScalarValue]) -> Option<ScalarValue> {
+    let member = |it: &ScalarValue| {
+        Some((Arc::new(Field::new("", it.data_type(), true)), it.to_array().ok()?))
+    };
+    let members: Vec<_> = elements.iter().map(member).collect::<Option<_>>()?;
+    Some(ScalarValue::Struct(Arc::new(members.into())))
+}
+
+/// Returns the elements of a list or a [`tuple`].
+pub(crate) fn elements(array: &ScalarValue) -> Option<Vec<ScalarValue>> {
+    match array {
+        ScalarValue::List(list) => ScalarValue::convert_array_to_scalar_vec(&**list).ok()?.pop()?,
+        ScalarValue::Struct(it) => {
+            it.columns().iter().map(|it| ScalarValue::try_from_array(it, 0).ok()).collect()
+        }
+        _ => None,
     }
 }
 
@@ -220,7 +251,7 @@ impl VisitorMut for Preparer {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-        if let Some(expanded) = self.expand_array(expr) {
+        if let Some(expanded) = self.expand_array(expr).or_else(|| self.expand_tuple(expr)) {
             *expr = expanded;
         }
         self.enter(match expr {

@@ -41,7 +41,8 @@ def execute(connection: Connection, statement: Statement) -> Result:
 def cases() -> Iterator[Statement]:
     text = Path(__file__).with_suffix(".sql").read_text()
     for sql in re.sub(r"(?m)^--.*\n", "", text).split(";\n")[:-1]:
-        yield Statement(sql.strip())
+        sql, _, parameters = sql.strip().partition(" -- with ")
+        yield Statement(sql, parameters.split(" and ") if parameters else None)
 
 
 def judge(ours: System, theirs: System, options: Namespace) -> int:

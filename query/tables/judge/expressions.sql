@@ -423,3 +423,44 @@ SELECT count(*) FROM (SELECT a FROM code UNION SELECT b FROM code) q;
 SELECT max(coalesce(a, b)), string_agg(coalesce(a, b), '|' ORDER BY id), array_agg(a ORDER BY id) FROM code;
 SELECT ARRAY[a] AS x, ARRAY[a, b] AS y, b = ANY (SELECT unnest(ARRAY[a]) FROM code) AS z FROM code;
 UPDATE code SET v = coalesce(a, b), s = coalesce(a, b), b = coalesce(b, 'q') RETURNING *;
+-- WITH queries, arrays and derived tables
+CREATE TABLE job (id int PRIMARY KEY, d numeric(10,2), p numeric, c char(3), v varchar);
+INSERT INTO job SELECT i, i * 0.5, i * 0.5, 'a', 'a ' FROM generate_series(1, 40) s (i);
+CREATE TABLE done (id int PRIMARY KEY);
+WITH pick AS (SELECT id FROM job WHERE id > 10 ORDER BY random() LIMIT 10), gone AS (DELETE FROM job WHERE id IN (SELECT id FROM pick))
+    INSERT INTO done SELECT id FROM pick;
+SELECT count(*) FROM (SELECT id FROM job UNION SELECT id FROM done) q;
+DELETE FROM job WHERE id > 4;
+WITH s AS MATERIALIZED (SELECT gen_random_uuid() AS u) SELECT count(DISTINCT (SELECT u FROM s WHERE job.id > 0)) FROM job;
+WITH s AS (SELECT id, random() AS r FROM job) SELECT count(*) FROM s a JOIN s b ON a.r = b.r;
+WITH RECURSIVE s AS (SELECT random() AS x), r (i, x) AS (SELECT 1, x FROM s UNION ALL SELECT i + 1, s.x FROM r, s WHERE i < 4)
+    SELECT count(DISTINCT x) FROM r;
+SELECT count(*) FILTER (WHERE r >= 0.5) FROM (SELECT random() AS r FROM generate_series(1, 200) s (i) WHERE i > 1) q WHERE r < 0.5;
+WITH job AS NOT MATERIALIZED (SELECT 1 AS id) SELECT job.id, (SELECT count(*) FROM public.job) AS n FROM job;
+WITH job AS (SELECT 1 AS id) DELETE FROM done WHERE NOT EXISTS (SELECT 1 FROM public.job WHERE id = 2);
+WITH job AS (SELECT id FROM public.job WHERE id = 1) UPDATE job SET d = d WHERE id IN (SELECT id FROM job) RETURNING id;
+WITH a AS (SELECT 1 AS n) SELECT * FROM a, (WITH a AS (SELECT n + 1 AS m FROM a) SELECT * FROM a) b;
+SELECT id, (row_number() OVER (ORDER BY id) - 1) / 2 AS a, (cardinality(ARRAY[id, 1, 2]) - 0) / 2 AS b FROM job;
+SELECT DISTINCT id, count(*) OVER (PARTITION BY id) FROM job LIMIT 30;
+SELECT 'n' || id + 1000 AS a, 'x' || d * p AS b, id | 4 & 1 AS c, c = v AS d, c = 'a  '::varchar AS e, c = 'a '::text AS f FROM job;
+SELECT u FROM job, unnest(ARRAY[id, id + 10]) x (u);
+SELECT ARRAY[0.123456789012345, 1.50]::numeric[] AS a, ARRAY[1.25]::numeric(3,1)[] AS b, ARRAY['abcd', 'a']::character(3)[] AS c,
+    ('{a,' || 'b}')::text[] AS d, ARRAY[]::numeric[] AS e, ARRAY[1, 2]::text[] AS f, NULL::int[] AS g;
+SELECT c = ANY ((SELECT array_agg(c) FROM job)::text[]) AS a, 1.5 = ANY ((SELECT array_agg(p) FROM job)::numeric[]) AS b,
+    d <> ALL (ARRAY[0.500, 1]::numeric(5,3)[]) AS e, id = ANY (ARRAY[1.0, 2.5]::numeric[]) AS f FROM job;
+SELECT count(DISTINCT (x, 1)) AS a, count(DISTINCT ARRAY[x]) AS b FROM (VALUES (1.5), (1.50)) v (x);
+SELECT count(*) FROM (VALUES (1.5), (1.50)) v (x) GROUP BY ARRAY[x];
+CREATE TABLE derived AS SELECT id, d, d + 1 AS e, 0::numeric AS f, p::numeric(5,1) AS g, round(p, 1) AS h, 0.5 AS i, max(d) OVER () AS j FROM job;
+UPDATE derived SET d = 1.005, e = 1.005, f = 11.49, g = 1.25, h = 1.25, i = 12.345, j = 1.005 RETURNING *;
+SELECT d FROM job UNION SELECT d FROM derived UNION ALL SELECT d + 1 FROM job;
+SELECT id, d FROM job UNION ALL SELECT 0, 0;
+CREATE TABLE tariff (r numeric REFERENCES rate ON UPDATE CASCADE);
+INSERT INTO rate VALUES (2.5, 'e');
+INSERT INTO tariff VALUES (2.5);
+UPDATE rate SET r = 2.500 WHERE r = 2.5;
+SELECT * FROM tariff;
+SELECT id FROM job WHERE c <> ALL ($1::char(3)[]) -- with {a,b};
+SELECT id FROM job WHERE c = ANY ($1::char(3)[]) AND d = ANY ($2) AND p = ANY ($3::numeric[]) -- with {a,b} and {0.5,1} and {0.50,1.0};
+SELECT id FROM job WHERE d = ANY ($1) OR c = $2::text -- with {} and a  x;
+INSERT INTO rate SELECT unnest($1::numeric[]), 'f' RETURNING r -- with {3.5,0.125,7};
+SELECT * FROM unnest($1::numeric[], $2::char(2)[]) u (x, y) -- with {3.5,NULL,0.125} and {a,bcd};

@@ -417,7 +417,11 @@ fn value_rows<'q>(
     let needs_cast = |position: usize, data_type: &_| {
         let target = slots.get(position).map(|slot| table.columns[*slot].column_type);
         match (ColumnType::from_sql(data_type), target) {
-            (Ok(ColumnType::Text), Some(ColumnType::Varchar(_) | ColumnType::Char(_))) => false,
+            (Ok(ColumnType::Text | ColumnType::UNLIMITED_VARCHAR), Some(target))
+                if target.is_text() =>
+            {
+                false
+            }
             (cast, target) => cast.ok() != target,
         }
     };

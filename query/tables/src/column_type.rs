@@ -69,7 +69,7 @@ const NAMES: [(ColumnType, &[&str]); 18] = [
     (ColumnType::Real, &["real", "float4"]),
     (ColumnType::Double, &["double precision", "double", "float", "float8"]),
     (ColumnType::PlainNumeric, &["numeric", "decimal", "numeric"]),
-    (ColumnType::Text, &["text", "varchar", "character varying", "string", "text"]),
+    (ColumnType::Text, &["text", "string", "text"]),
     (ColumnType::Bytea, &["bytea", "blob", "bytea"]),
     (ColumnType::Date, &["date"]),
     (ColumnType::Time, &["time without time zone", "time"]),
@@ -87,6 +87,7 @@ impl fmt::Display for ColumnType {
         match self {
             &Self::WIDE_NUMERIC => formatter.write_str("numeric"),
             Self::Numeric(precision, scale) => write!(formatter, "numeric({precision},{scale})"),
+            &Self::UNLIMITED_VARCHAR => formatter.write_str("character varying"),
             Self::Varchar(length) => write!(formatter, "character varying({length})"),
             Self::Char(0) => formatter.write_str("character"),
             Self::Char(length) => write!(formatter, "character({length})"),
@@ -102,6 +103,8 @@ impl fmt::Display for ColumnType {
 }
 
 impl ColumnType {
+    /// `varchar` without a length.
+    pub const UNLIMITED_VARCHAR: Self = Self::Varchar(u32::MAX);
     /// The type in which values of [`Self::PlainNumeric`] are compared. No column has it.
     pub(crate) const WIDE_NUMERIC: Self = Self::Numeric(WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE);
     /// The `numeric` that holds every `bigint`.
@@ -132,6 +135,7 @@ impl ColumnType {
                 "22023",
                 format!("{text} is invalid: the length must be 1 to {CHAR_LENGTH_MAX}"),
             )),
+            ("varchar" | "character varying", []) => Ok(Self::UNLIMITED_VARCHAR),
             ("varchar" | "character varying", [length]) => Ok(Self::Varchar(*length)),
             ("float", [..=f32::MANTISSA_DIGITS]) => Ok(Self::Real),
             (name, _) => {
@@ -185,6 +189,13 @@ impl ColumnType {
             _ if let Some(length @ 1..) = padded::char_length(field) => Ok(Self::Char(length)),
             _ if crate::json::is_json(field) => Ok(Self::Json),
             &crate::json::JSONB => Ok(Self::Jsonb),
+            // A computed value has no declared scale, to which later values would be rounded.
+            other
+                if other.is_decimal()
+                    && field.metadata().get(TYPE_KEY) != Self::of_values(other)?.tag().as_ref() =>
+            {
+                Ok(Self::PlainNumeric)
+            }
             other => Self::from_arrow(other),
         }
     }
@@ -313,7 +324,7 @@ impl ColumnType {
     /// Returns the value of [`TYPE_KEY`].
     pub(crate) fn tag(self) -> Option<String> {
         match self {
-            Self::Uuid | Self::Json | Self::Bytea => Some(self.to_string()),
+            Self::Uuid | Self::Json | Self::Bytea | Self::Numeric(..) => Some(self.to_string()),
             Self::Varchar(_) => Some("varchar".to_owned()),
             Self::Char(length) => Some(format!("bpchar({length})")),
             _ => None,

@@ -247,6 +247,10 @@ pub fn unsupported_statement(sql: &str) -> Option<Failure> {
         "ALTER" if is_in("INDEX VIEW DEFAULT SYSTEM", &object) => {
             Some(unsupported(format!("this form of ALTER {object}")))
         }
+        "COPY" => sql
+            .to_uppercase()
+            .contains(" TO STDOUT")
+            .then(|| unsupported("COPY TO STDOUT").hint("use SELECT, or pyralog sql --format csv")),
         "CREATE" | "ALTER" | "DROP" => {
             is_in(UNSUPPORTED_OBJECTS, &object).then(|| unsupported(format!("{command} {object}")))
         }
@@ -500,9 +504,8 @@ fn copy_from(parser: &mut Parser<'_>) -> Parsed<Option<CopyFrom>> {
         match &*option.to_string().to_lowercase() {
             "csv" => is_csv = true,
             "format"
-                if let Some(format) = parser
-                    .maybe_parse(|it| it.parse_literal_string().map(|it| it.to_lowercase()))?
-                    && ["csv", "text"].contains(&&*format) =>
+                if let format = parser.next_token().to_string().to_lowercase()
+                    && let format @ ("csv" | "text") = format.trim_matches(['\'', '"']) =>
             {
                 is_csv = format == "csv";
             }

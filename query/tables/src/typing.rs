@@ -6,6 +6,7 @@
 //! without the operator, such as those of queries on logs, keep their meaning.
 
 mod aggregates;
+mod arrays;
 mod coercion;
 mod functions;
 mod joins;
@@ -22,12 +23,12 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    AggregateUDF, Cast, Expr as Logical, Operator, TryCast, binary_expr, lit,
+    AggregateUDF, Cast, Expr as Logical, Operator, TryCast, binary_expr, cast, lit,
 };
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DateTimeField, Expr, Function, Interval, NamedWindowExpr, Query,
-    Select, TableFactor, UnaryOperator, Value, VisitorMut, WindowFrameBound, WindowSpec,
-    WindowType,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType as SqlType, DateTimeField, Expr, Function,
+    Interval, NamedWindowExpr, Query, Select, TableFactor, UnaryOperator, Value, VisitorMut,
+    WindowFrameBound, WindowSpec, WindowType,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
@@ -61,6 +62,8 @@ enum Request {
     Number,
     Parameter(ColumnType),
     Cast(ColumnType),
+    /// Casts to an array of this type.
+    ArrayCast(ColumnType),
     Extract,
     /// Applies `AT TIME ZONE` to the operands of an equality.
     AtTimeZone,
@@ -78,8 +81,8 @@ enum Request {
     Negative,
     /// Applies the operator `+` to one operand.
     Positive,
-    /// Removes the widths of the padded values in the expression's result.
-    Unpadded,
+    /// Converts an operand of `ANY` or `ALL`.
+    Comparable,
 }
 
 /// The visitor that [`mark`] returns.
@@ -186,7 +189,7 @@ impl Marker<'_> {
                 data_type,
                 array: false,
                 format: None,
-            } if let Ok(to) = ColumnType::from_sql(data_type) => (Request::Cast(to), take(operand)),
+            } if let Some(request) = cast_request(data_type) => (request, take(operand)),
             Expr::TypedString(it) => (
                 Request::Cast(ColumnType::from_sql(&it.data_type).ok()?),
                 Expr::Value(it.value.clone()),
@@ -214,8 +217,8 @@ impl Marker<'_> {
             Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. }
                 if !matches!(**right, Expr::Subquery(_)) && !matches!(**left, Expr::Tuple(_)) =>
             {
-                self.wrap(left, &Request::Unpadded);
-                self.wrap(right, &Request::Unpadded);
+                self.wrap(left, &Request::Comparable);
+                self.wrap(right, &Request::Comparable);
                 return Some(Request::Operands);
             }
             // The planner rejects the sign of a padded value.
@@ -259,6 +262,15 @@ impl Marker<'_> {
             }
             _ => return None,
         })
+    }
+}
+
+fn cast_request(data_type: &SqlType) -> Option<Request> {
+    match data_type {
+        SqlType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
+            ColumnType::from_sql(element).ok().map(Request::ArrayCast)
+        }
+        other => ColumnType::from_sql(other).ok().map(Request::Cast),
     }
 }
 
@@ -379,7 +391,8 @@ impl Typer<'_> {
                 Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
             }
             (Request::Cast(to), value) => self.cast(value, to),
-            (Request::Unpadded, mut value) => self.unpad(&mut value).map(|()| value),
+            (Request::Comparable, value) => self.comparable(value),
+            (Request::ArrayCast(to), value) => Ok(self.cast_array(value, to)),
             (Request::Positive | Request::Negative, value)
                 if let Some(other) = self
                     .type_of(&value)
@@ -404,6 +417,15 @@ impl Typer<'_> {
             }
             (Request::Power, Logical::BinaryExpr(it)) => self.power(*it.left, *it.right),
             (_, expr) => self.operands(expr),
+        }
+    }
+
+    /// Makes a `bigint` of an unsigned result, which the engine would combine with a signed number as a decimal.
+    fn signed(&self, call: Logical) -> Logical {
+        if self.field(&call).is_some_and(|it| *it.data_type() == DataType::UInt64) {
+            cast(call, DataType::Int64)
+        } else {
+            call
         }
     }
 
@@ -448,18 +470,17 @@ impl Typer<'_> {
             }
             Logical::Cast(Cast { expr: value, field })
             | Logical::TryCast(TryCast { expr: value, field }) => {
-                let to = if let DataType::List(it) = field.data_type() { it } else { field };
-                if to.data_type().is_string()
-                    && self.type_of(value).is_none_or(ColumnType::is_number)
+                if field.data_type().is_string()
+                    && self.type_of(value) == Some(ColumnType::PlainNumeric)
                 {
                     self.show(value)?;
                 }
                 self.unpad(value)?;
             }
             Logical::Negative(value) => return self.negate(std::mem::take(value)),
-            Logical::ScalarFunction(_) => return self.function(expr),
+            Logical::ScalarFunction(_) => return self.function(expr).map(|it| self.signed(it)),
             Logical::AggregateFunction(_) | Logical::WindowFunction(_) => {
-                return self.aggregate(expr);
+                return self.aggregate(expr).map(|it| self.signed(it));
             }
             _ => {}
         }

@@ -293,11 +293,14 @@ impl<'a> Writer<'a> {
             let moved = new.map(|new| {
                 slots.iter().flat_map(|slot| cell::cell(new, *slot)).copied().collect::<Vec<_>>()
             });
-            let kept = new.and_then(|new| values(new, slots));
-            let Some(cells) = values(old, slots).filter(|cells| kept.as_ref() != Some(cells))
-            else {
-                continue;
-            };
+            // A cascade also passes on a change to an equal value, such as that from 1.5 to 1.50.
+            let is_kept = new.is_some_and(|new| match child.foreign_keys[*key].on_update {
+                ReferentialAction::Cascade => {
+                    slots.iter().all(|it| cell::cell(old, *it) == cell::cell(new, *it))
+                }
+                _ => values(old, slots) == values(new, slots),
+            });
+            let Some(cells) = values(old, slots).filter(|_| !is_kept) else { continue };
             let reference =
                 Reference { child: self.transaction.table(&child.name)?, key: *key, cells };
             if referencing_rows(self.transaction, &reference).next().is_some() {

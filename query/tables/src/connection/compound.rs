@@ -2,6 +2,7 @@
 //!
 //! All parts of such a query read the state before the statement. They communicate only through `RETURNING`.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use datafusion::common::{ScalarValue, TableReference};
 use datafusion::datasource::MemTable;
 use datafusion::sql::sqlparser::ast::{Cte, Query, SetExpr, Statement as Sql, With};
 use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::is_volatile;
 use pyralog_engine::session::{Description, Session, Sink};
 
 use super::read::{Attached, query_statement};
@@ -26,9 +28,9 @@ use crate::sequence::{Restart, Sequences};
 use crate::statement::change_in;
 use crate::writer::{Writer, check_immediate};
 
-/// A change or the final query of a statement.
+/// A change or a query of a statement.
 struct Part<'a> {
-    /// The `WITH` query that the part is.
+    /// The `WITH` query that the part is. It changes rows, or is volatile.
     name: Option<&'a Cte>,
     /// The `WITH` queries before it that only read.
     with: Option<With>,
@@ -37,7 +39,7 @@ struct Part<'a> {
 
 enum Body<'a> {
     Change(&'a Sql),
-    Query(&'a Query),
+    Query(Cow<'a, Query>),
 }
 
 /// The rows of a final query, which are sent only after the commit.
@@ -80,7 +82,9 @@ fn parts(sql: &Sql) -> Result<Vec<Part<'_>>> {
             cte_tables: reads.to_vec(),
         })
     };
-    for cte in query.with.iter().flat_map(|it| &it.cte_tables) {
+    let tables = || query.with.iter().flat_map(|it| &it.cte_tables);
+    let has_several_parts = tables().any(|it| change_in(&it.query.body).is_some());
+    for cte in tables() {
         match change_in(&cte.query.body) {
             Some(_) if cte.query.with.is_some() || !cte.alias.columns.is_empty() => {
                 return Err(unsupported("a column list or a nested WITH for a change in WITH"));
@@ -92,10 +96,22 @@ fn parts(sql: &Sql) -> Result<Vec<Part<'_>>> {
                     body: Body::Change(change),
                 });
             }
+            // Each part would evaluate it again, and could get other rows.
+            None if has_several_parts && is_volatile(&cte.query) => {
+                reads.push(cte.clone());
+                let rows =
+                    crate::dialect::parse_query(&format!("SELECT * FROM {}", cte.alias.name))?;
+                parts.push(Part {
+                    name: Some(cte),
+                    with: with(&reads),
+                    body: Body::Query(Cow::Owned(*rows)),
+                });
+                reads.pop();
+            }
             None => reads.push(cte.clone()),
         }
     }
-    let body = change_in(&query.body).map_or(Body::Query(query), Body::Change);
+    let body = change_in(&query.body).map_or(Body::Query(Cow::Borrowed(query)), Body::Change);
     parts.push(Part { name: None, with: with(&reads), body });
     Ok(parts)
 }
@@ -111,7 +127,7 @@ impl Part<'_> {
         Ok(outer)
     }
 
-    /// Makes the result of a change available to the later parts.
+    /// Makes the result available to the later parts.
     fn publish(
         &self,
         session: &Session,
@@ -181,8 +197,8 @@ impl Connection {
         let before = (parts.len() > 1).then(|| view.clone());
         view.transaction.constraints.is_statement_open = before.is_some();
         for part in &parts {
-            outcome = match part.body {
-                Body::Change(sql) => {
+            outcome = match &part.body {
+                &Body::Change(sql) => {
                     let mut change = self.plan_change(session, sql, view, planner).await?;
                     let reaches_rows = !matches!(&change.action, Action::Insert(_, upsert) if upsert.as_ref().is_none_or(|it| it.assignments.is_empty()));
                     if reaches_rows && !modified.insert(change.table.name.clone()) {
@@ -275,8 +291,8 @@ impl Connection {
         let (mut results, _) = Self::begin_parts(session, sql, &view).await?;
         let mut all = Description::new(Arc::new(Schema::empty()));
         for part in parts(sql)? {
-            let sql = match part.body {
-                Body::Change(sql) => sql,
+            let sql = match &part.body {
+                Body::Change(sql) => *sql,
                 Body::Query(query) => {
                     let attached = self
                         .attach(
@@ -288,6 +304,12 @@ impl Connection {
                         .await?;
                     all.add_parameters(session.describe(&attached.statement).await?);
                     all.schema = session.result_schema(&attached.statement).await?;
+                    drop(attached);
+                    part.publish(
+                        session,
+                        &mut results,
+                        Some((Arc::clone(&all.schema), Vec::new())),
+                    )?;
                     continue;
                 }
             };

@@ -252,8 +252,10 @@ impl Ddl<'_> {
         }
         let (slot, rules) = (table.slot(name)?, table.rules(self.planner)?);
         let mut expressions = rules.checks.iter().chain(rules.fills.iter().flatten());
-        if table.columns[slot].column_type != ColumnType::Text
-            || table.columns[slot].fill != Fill::Null
+        if !matches!(
+            table.columns[slot].column_type,
+            ColumnType::Text | ColumnType::UNLIMITED_VARCHAR
+        ) || table.columns[slot].fill != Fill::Null
             || table.indexes.iter().any(|index| index.slots.contains(&slot))
             || expressions.any(|it| it.slots().any(|used| used == slot))
         {

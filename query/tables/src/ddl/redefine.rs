@@ -25,6 +25,7 @@ impl Ddl<'_> {
         converted: &[(usize, Expression)],
     ) -> Result<Arc<Table>> {
         self.add_internals(&mut table)?;
+        old.map_or(Ok(()), |old| check_feed_keys(old, &table))?;
         self.transaction.catalog.name_sequences(&mut table);
         let added = old.map_or(&[][..], |old| &table.columns[old.columns.len()..]);
         let changes_rows = !converted.is_empty() || added.iter().any(|it| it.fill != Fill::Null);
@@ -191,4 +192,22 @@ impl Ddl<'_> {
         }
         writer.finish()
     }
+}
+
+/// Rejects a type that would change the keys of a table's feed. Its consumers would keep the rows under the old keys.
+fn check_feed_keys(old: &Table, new: &Table) -> Result<()> {
+    let is_changed = |slot: &usize| {
+        let types = [old, new].map(|it| it.columns[*slot].column_type);
+        types[0] != types[1]
+            && !types.iter().all(|it| it.is_integer())
+            && !types.iter().all(|it| matches!(it, ColumnType::Text | ColumnType::Varchar(_)))
+    };
+    if old.feed.is_some() && old.primary().slots.iter().any(is_changed) {
+        return Err(fail(
+            "2BP01",
+            "this change of the primary key's type would change the keys of the change feed",
+        )
+        .hint("drop the change feed, and create another one afterwards"));
+    }
+    Ok(())
 }

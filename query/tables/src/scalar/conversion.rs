@@ -61,7 +61,9 @@ impl ColumnType {
         if self == Self::Jsonb {
             return crate::json::canonical(values);
         }
-        if values.data_type() == &target && (self == Text || target != DataType::Utf8) {
+        if values.data_type() == &target
+            && (matches!(self, Text | Self::UNLIMITED_VARCHAR) || target != DataType::Utf8)
+        {
             return Ok(Arc::clone(values));
         }
         if let Some((numbers, _)) = padded::parts(values).filter(|it| *it.0.data_type() == target)
@@ -99,6 +101,16 @@ impl ColumnType {
             }
             _ => strict_cast(&values, &target),
         }
+    }
+
+    /// Converts values as an explicit cast does, which truncates a text that is too long.
+    pub(crate) fn cast(self, values: &ArrayRef, time_zone: &Arc<str>) -> Result<ArrayRef> {
+        if !matches!(self, Self::Varchar(_) | Self::Char(_)) {
+            return self.convert(values, time_zone);
+        }
+        let texts = Text.convert(values, time_zone)?;
+        let texts = texts.as_string::<i32>().iter().map(|it| it.map(|it| self.truncate(it)));
+        Ok(Arc::new(texts.collect::<StringArray>()))
     }
 
     /// Rounds times to a multiple of `step_us`. A tie goes away from zero, which is the year 2000 for a timestamp.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
@@ -65,7 +65,11 @@ impl Typer<'_> {
         (name, result): (impl ToString, ColumnType),
         body: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
     ) -> Function {
-        Function::new(name.to_string(), result.field("", &self.time_zone), move |call| {
+        let mut field = result.field("", &self.time_zone);
+        if result.is_decimal() {
+            field.metadata_mut().clear(); // Only a column or a cast declares a scale.
+        }
+        Function::new(name.to_string(), field, move |call| {
             body(&ColumnarValue::values_to_arrays(&call.args)?)
         })
     }
@@ -207,20 +211,20 @@ impl Typer<'_> {
             (Operand::Foreign, _) if target.is_integer() => return Ok(cast(expr, target)),
             _ => {}
         }
-        if !matches!(to, Varchar(_) | Char(_)) {
-            let to = if to == PlainNumeric { self.plain_numeric(&expr)? } else { to };
-            // An invalid string is an error even if no row needs its value.
-            if text(&expr).is_some() {
-                self.coerce(expr.clone(), to)?;
-            }
+        let is_declared = matches!(to, Numeric(..) | Varchar(_) | Char(_));
+        let to = if to == PlainNumeric { self.plain_numeric(&expr)? } else { to };
+        // An invalid string is an error even if no row needs its value.
+        if text(&expr).is_some() && !to.is_text() {
+            self.coerce(expr.clone(), to)?;
+        }
+        if !is_declared {
             return Ok(self.conversion(expr, to));
         }
-        let zone = Arc::clone(&self.time_zone);
-        Ok(self.call((to, to), vec![expr], move |values| {
-            let texts = Text.convert(&values[0], &zone)?;
-            let texts = texts.as_string::<i32>().iter().map(|it| it.map(|it| to.truncate(it)));
-            Ok(Arc::new(texts.collect::<StringArray>()))
-        }))
+        let (result, zone) = (to.field("", &self.time_zone), Arc::clone(&self.time_zone));
+        let function = Function::new(to.to_string(), result, move |call| {
+            to.cast(&ColumnarValue::values_to_arrays(&call.args)?[0], &zone)
+        });
+        Ok(ScalarUDF::from(function).call(vec![expr]))
     }
 
     /// Casts a JSON number to a number, or a JSON boolean to a boolean.

@@ -37,7 +37,7 @@ const TYPES: [(u32, u32, &[&str]); 21] = [
     (NUMERIC, 1231, &["numeric", "decimal"]),
     (TEXT, 1009, &["text"]),
     (19, 1003, &["name"]),
-    (BPCHAR, 1014, &["bpchar", "character"]),
+    (BPCHAR, 1014, &["bpchar", "character", "char"]),
     (1043, 1015, &["varchar", "character varying"]),
     (JSON, 199, &["json"]),
     (JSONB, 3807, &["jsonb"]),

@@ -10,6 +10,7 @@ use datafusion::common::ScalarValue;
 use datafusion::common::utils::SingleRowListArrayBuilder;
 
 use super::fields::{Fields, utf8};
+use crate::arguments::tuple;
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
@@ -153,7 +154,12 @@ impl Decoder<'_> {
             elements.into_iter().map(|it| it.map(Bytes::from)).collect::<Vec<_>>()
         };
         let values = elements.into_iter().map(|element| self.decode(element));
-        Ok(list(&values.collect::<Result<Vec<_>, _>>()?, data_type))
+        let values = values.collect::<Result<Vec<_>, _>>()?;
+        let mut scales = values.iter().filter(|it| !it.is_null()).map(scale);
+        if scales.next().is_some_and(|first| scales.any(|it| it != first)) {
+            return Ok(tuple(&values));
+        }
+        Ok(list(&values, data_type))
     }
 }
 
@@ -191,12 +197,16 @@ fn with_numbers(texts: &[ScalarValue]) -> Option<ScalarValue> {
     Some(SingleRowListArrayBuilder::new(Arc::new(elements)).build_list_scalar())
 }
 
-/// Returns a list whose elements have `data_type`. Decimals get the largest of their scales.
-fn list(values: &[ScalarValue], data_type: DataType) -> Option<ScalarValue> {
-    let scale = values.iter().map(|value| match value {
+fn scale(value: &ScalarValue) -> i8 {
+    match value {
         ScalarValue::Decimal128(.., scale) | ScalarValue::Decimal256(.., scale) => *scale,
         _ => 0,
-    });
+    }
+}
+
+/// Returns a list whose elements have `data_type`. Decimals get the largest of their scales.
+fn list(values: &[ScalarValue], data_type: DataType) -> Option<ScalarValue> {
+    let scale = values.iter().map(scale);
     let data_type = match data_type {
         DataType::Decimal128(..) => DataType::Decimal128(38, scale.max().unwrap_or(0)),
         other => other,

@@ -15,7 +15,7 @@ use super::statement::{
     Command, Prepared, TypeHints, column_types, needs_inference, stated_columns, translate,
 };
 use super::{Connection, Stop, missing_portal, unless_disconnected};
-use crate::arguments::prepare_typed;
+use crate::arguments::{elements, prepare_typed};
 use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{Forms, StatedColumn, count, message, row_description, string};
@@ -496,6 +496,14 @@ impl Connection {
 
 /// Converts a decimal or a list of decimals to the nearest floats. Arrow's direct cast can be off by one bit.
 fn to_float(value: &ScalarValue) -> Result<ScalarValue, DataFusionError> {
+    if let ScalarValue::Struct(_) = value {
+        let floats = elements(value)
+            .unwrap_or_default()
+            .iter()
+            .map(to_float)
+            .collect::<Result<Vec<_>, _>>()?;
+        return Ok(ScalarValue::List(ScalarValue::new_list(&floats, &DataType::Float64, true)));
+    }
     let is_list = matches!(value, ScalarValue::List(_));
     let target = |element| if is_list { DataType::new_list(element, true) } else { element };
     value.cast_to(&target(DataType::Utf8))?.cast_to(&target(DataType::Float64))

@@ -8,7 +8,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, FetchDirection, FunctionArg,
     FunctionArgExpr, Ident, ObjectName, SelectItem, SetExpr, Statement as Sql, TableFactor, Value,
-    VisitorMut,
+    VisitorMut, visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
@@ -309,6 +309,15 @@ fn cast_column(expr: &Expr) -> Option<&Ident> {
 
 /// Rewrites the `PostgreSQL` syntax that the engine lacks, for parameters of these types.
 pub(super) fn translate(statement: &mut Statement, types: &[u32]) {
+    let mut qualified = Vec::new();
+    if let Statement::Statement(sql) = &*statement {
+        let _flow: ControlFlow<()> = visit_relations(sql, |name| {
+            qualified.extend(name.0.get(1).and_then(|it| it.as_ident()).cloned());
+            ControlFlow::Continue(())
+        });
+    }
+    // Without its schema, a table could be taken for a `WITH` query.
+    pyralog_engine::free_names(statement, &qualified);
     visit(statement, &mut Translator(types));
 }
 
@@ -346,8 +355,8 @@ impl VisitorMut for Translator<'_> {
             }
             Expr::Cast { expr: operand, data_type, .. } => {
                 let name = data_type.to_string();
-                let target =
-                    type_named(&name).filter(|it| !name.contains('(') && *it != oid::BPCHAR);
+                let target = type_named(&name)
+                    .filter(|it| !name.contains('(') && ![oid::BPCHAR, oid::TEXT].contains(it));
                 let source = placeholder_index(operand).and_then(|index| self.0.get(index));
                 if target.is_some_and(|it| !matches!(it, oid::JSON | oid::JSONB))
                     && target == source.copied()

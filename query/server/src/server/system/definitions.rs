@@ -169,6 +169,7 @@ impl Definitions {
         };
         let type_name = column.column_type.to_string();
         let (length, precision, scale) = match column.column_type {
+            ColumnType::UNLIMITED_VARCHAR => (None, None, None),
             ColumnType::Varchar(length) | ColumnType::Char(length) => (Some(length), None, None),
             ColumnType::Numeric(precision, scale) => (None, Some(precision), Some(scale)),
             ColumnType::SmallInt => (None, Some(16), Some(0)),
@@ -210,6 +211,7 @@ impl Definitions {
         mut row: Value,
     ) {
         let modifier = match column_type {
+            ColumnType::UNLIMITED_VARCHAR => -1,
             ColumnType::Varchar(length) | ColumnType::Char(length) => {
                 i64::from(length) + MODIFIER_BASE
             }
