@@ -46,6 +46,9 @@ ROWS = [
     "SELECT d.v AS x FROM b d JOIN (SELECT count(*) AS n FROM b WHERE {}) c ON c.n = d.k",
     "SELECT d.k AS x FROM b JOIN b d ON d.id = b.id + 1 WHERE {}",
     "SELECT d.v AS x FROM b LEFT JOIN b d ON d.id = b.id + a.k WHERE {}",
+    "SELECT b.v AS x FROM b WHERE {} UNION SELECT k FROM b WHERE id < 18",
+    "SELECT b.v AS x FROM b WHERE {} UNION ALL SELECT d.k FROM b d WHERE d.v = a.v UNION ALL SELECT a.k",
+    "SELECT count(*) AS x FROM (SELECT a.v AS v UNION SELECT b.v FROM b WHERE {}) d",
     "SELECT b.v AS x FROM b WHERE {} EXCEPT ALL SELECT k FROM b WHERE id < 22",
     "SELECT b.v AS x FROM b WHERE {} INTERSECT ALL SELECT k FROM b WHERE id < 22",
 ]

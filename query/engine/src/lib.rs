@@ -61,3 +61,4 @@ pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
 pub use function::scalar_function;
 pub use rules::{ExpandRowComparisons, canonical_interval, interval_length, interval_of_length};
+pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};

@@ -12,6 +12,7 @@ mod floats;
 mod instants;
 mod intervals;
 mod lists;
+mod numbers;
 mod order;
 mod overflow;
 mod parameters;
@@ -21,6 +22,7 @@ mod qualifiers;
 mod quotients;
 mod rounding;
 mod rows;
+mod selects;
 mod sets;
 mod simplifier;
 mod sliding;
@@ -31,6 +33,7 @@ mod tests;
 mod text;
 mod unnest;
 mod using;
+mod whole_row;
 mod zones;
 
 use std::sync::Arc;
@@ -53,8 +56,11 @@ use crate::statement::{try_visit, visit};
 
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
+pub(crate) use calls::separate_items;
 pub(crate) use classes::{mark_table_columns, result_classes};
 pub use intervals::{canonical_interval, interval_length, interval_of_length};
+pub use numbers::scale_interval;
+pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
@@ -63,14 +69,16 @@ pub use rows::ExpandRowComparisons;
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use text::AggregateAsText;
+pub(crate) use using::merge_using_columns;
+pub use whole_row::{MATCHED, add_matched_columns, table_name};
 
 /// Rewrites the syntax that the planner would misread.
 ///
 /// # Errors
 /// Fails if the statement has a clause that the planner would ignore.
-pub(crate) fn before_planning(statement: &mut Statement, is_on_tables: bool) -> Result<()> {
+pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
-    try_visit(statement, &mut using::MergeUsingColumns { is_on_tables })?;
+    whole_row::count_matched_rows(statement);
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);

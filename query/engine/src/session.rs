@@ -174,6 +174,7 @@ impl Session {
         state.expr_planners().get_or_insert_default().push(Arc::new(rules::AggregateAsText));
         let functions = json_functions::all()
             .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
+            .chain([rules::sign()])
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());

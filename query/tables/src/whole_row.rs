@@ -1,28 +1,24 @@
-//! Makes a reference to a whole row, as in `count(t.*)` or `to_json(t)`, null if an outer join has found no row for `t`.
-//!
-//! A row whose columns are all null looks the same, so such a table gets a hidden column that is true in each of its rows.
+//! Marks the references to a whole row, as in `count(DISTINCT t.*)` or `to_json(t)`. Such a value is null if an outer join has
+//! found no row for `t`, which the engine's hidden column shows.
 
 use std::ops::ControlFlow::{self, Continue};
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DuplicateTreatment, ExcludeSelectItem, Expr, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, JoinOperator, Select, SelectItem, SelectItemQualifiedWildcardKind,
-    SetExpr, TableAlias, TableFactor, TableWithJoins, Value, VisitorMut,
+    BinaryOperator, DuplicateTreatment, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    Ident, Select, SelectItem, TableFactor, Value, VisitorMut,
 };
 use pyralog_engine::statement::visit;
+use pyralog_engine::{add_matched_columns, table_name};
 
-use crate::dialect::{binary, last_name, name, parse_query, quoted, take};
+use crate::dialect::{binary, last_name, name, quoted, take};
 use crate::json::syntax::{ROW, takes_rows};
-
-/// The start of the name of the hidden column. The name of the table follows.
-pub(crate) const MATCHED: &str = "$matched ";
 
 /// Adds the hidden columns, and the operator [`ROW`] to the arguments that need it. Returns whether any does.
 pub(crate) fn mark(statement: &mut Statement, is_on_tables: bool) -> bool {
     let mut marker = Marker { is_on_tables, ..Marker::default() };
     visit(statement, &mut marker);
-    if marker.used.iter().any(|it| marker.tables.contains(it)) {
+    if marker.used.iter().any(|it| marker.tables.contains(&name(it))) {
         for pass in [Pass::AddColumns, Pass::AddOperators] {
             marker.pass = pass;
             visit(statement, &mut marker);
@@ -46,61 +42,8 @@ struct Marker {
     /// The names of all tables.
     tables: Vec<String>,
     /// The names that may stand for a whole row.
-    used: Vec<String>,
-    /// The names of the tables that have the hidden column.
-    nullable: Vec<String>,
+    used: Vec<Ident>,
     has_operator: bool,
-}
-
-fn table_name(table: &TableFactor) -> Option<&Ident> {
-    match table {
-        TableFactor::Table { alias: Some(alias), .. }
-        | TableFactor::Derived { alias: Some(alias), .. } => Some(&alias.name),
-        TableFactor::Table { name, .. } => name.0.last()?.as_ident(),
-        _ => None,
-    }
-}
-
-fn hidden_column(table: &str) -> Ident {
-    quoted(&format!("{MATCHED}{table}"))
-}
-
-impl Marker {
-    /// Adds the hidden column to the used tables that an outer join can replace with nulls, and their names to `changed`.
-    fn add_columns(&self, from: &mut TableWithJoins, is_nullable: bool, changed: &mut Vec<String>) {
-        use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
-        let (mut tables, mut is_nullable) = (Vec::new(), is_nullable);
-        for join in from.joins.iter_mut().rev() {
-            let is_optional = matches!(join.join_operator, Left(_) | LeftOuter(_) | FullOuter(_));
-            tables.push((&mut join.relation, is_nullable || is_optional));
-            is_nullable |= matches!(join.join_operator, Right(_) | RightOuter(_) | FullOuter(_));
-        }
-        tables.push((&mut from.relation, is_nullable));
-        for (table, is_nullable) in tables {
-            if let TableFactor::NestedJoin { table_with_joins, alias: None } = table {
-                self.add_columns(table_with_joins, is_nullable, changed);
-            } else if let Some(alias) = table_name(table).filter(|_| is_nullable).cloned()
-                && self.used.contains(&name(&alias))
-            {
-                *table = with_column(table, &alias).expect("the query is valid");
-                changed.push(name(&alias));
-            }
-        }
-    }
-}
-
-fn with_column(table: &TableFactor, alias: &Ident) -> Option<TableFactor> {
-    let column = hidden_column(&name(alias));
-    let mut subquery = parse_query(&format!("SELECT {alias}.*, true AS {column} FROM t")).ok()?;
-    let SetExpr::Select(select) = &mut *subquery.body else { return None };
-    select.from[0].relation = table.clone();
-    let lateral = match &mut select.from[0].relation {
-        TableFactor::Derived { lateral, .. } => std::mem::take(lateral),
-        _ => false,
-    };
-    let alias =
-        Some(TableAlias { explicit: true, name: alias.clone(), columns: Vec::new(), at: None });
-    Some(TableFactor::Derived { lateral, subquery, alias, sample: None })
 }
 
 impl VisitorMut for Marker {
@@ -112,31 +55,9 @@ impl VisitorMut for Marker {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let mut changed = Vec::new();
-        for from in select.from.iter_mut().filter(|_| self.pass == Pass::AddColumns) {
-            self.add_columns(from, false, &mut changed);
+        if self.pass == Pass::AddColumns {
+            add_matched_columns(select, &self.used);
         }
-        for item in &mut select.projection {
-            let (table, options) = match item {
-                SelectItem::Wildcard(options) => (None, options),
-                SelectItem::QualifiedWildcard(
-                    SelectItemQualifiedWildcardKind::ObjectName(table),
-                    options,
-                ) => (Some(last_name(table)), options),
-                _ => continue,
-            };
-            for hidden in changed.iter().filter(|it| table.as_ref().is_none_or(|name| name == *it))
-            {
-                let mut names = match options.opt_exclude.take() {
-                    Some(ExcludeSelectItem::Single(name)) => vec![name],
-                    Some(ExcludeSelectItem::Multiple(names)) => names,
-                    None => Vec::new(),
-                };
-                names.push(hidden_column(hidden).into());
-                options.opt_exclude = Some(ExcludeSelectItem::Multiple(names));
-            }
-        }
-        self.nullable.extend(changed);
         Continue(())
     }
 
@@ -162,7 +83,8 @@ impl VisitorMut for Marker {
         for argument in list.args.iter_mut().filter(|_| is_count || takes_rows(&function)) {
             let FunctionArg::Unnamed(argument) = argument else { continue };
             let (table, is_table) = match &*argument {
-                FunctionArgExpr::QualifiedWildcard(it) => {
+                // The engine counts the rows of `t.*` itself.
+                FunctionArgExpr::QualifiedWildcard(it) if !counts_all => {
                     (it.0.last().and_then(|it| it.as_ident()), true)
                 }
                 FunctionArgExpr::Expr(Expr::Identifier(it)) if self.is_on_tables || !is_count => {
@@ -171,13 +93,9 @@ impl VisitorMut for Marker {
                 _ => continue,
             };
             let Some(table) = table.cloned() else { continue };
-            let needs_operator = if is_table {
-                !counts_all || self.nullable.contains(&name(&table))
-            } else {
-                is_count && self.tables.contains(&name(&table))
-            };
+            let needs_operator = is_table || is_count && self.tables.contains(&name(&table));
             if self.pass == Pass::CollectNames {
-                self.used.push(name(&table));
+                self.used.push(table);
             } else if self.pass == Pass::AddOperators && needs_operator {
                 let operator = BinaryOperator::Custom(ROW.into());
                 let is_table = Expr::value(Value::Boolean(is_table));

@@ -23,6 +23,7 @@ use datafusion::sql::sqlparser::ast::{
     UnaryOperator, Value, VisitorMut,
 };
 
+use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, wide_decimal};
 use super::rounding::check_fits_double;
 use crate::limits::FACTOR_FRACTION_DIGITS;
@@ -101,7 +102,7 @@ fn fraction_literal(expr: &ast::Expr) -> Option<String> {
     }
 }
 
-/// Plans quotients and products of decimals, the sum of a date and an interval, and the marked expressions.
+/// Plans quotients and products of decimals, arithmetic with intervals, and the marked expressions.
 #[derive(Debug)]
 pub(crate) struct ExactArithmetic;
 
@@ -111,6 +112,9 @@ impl ExprPlanner for ExactArithmetic {
         mut expr: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if let Some(interval) = scaled_interval(&expr, schema) {
+            return Ok(PlannerResult::Planned(interval));
+        }
         match &expr.op {
             BinaryOperator::Custom(name) if name == PLAIN_NUMERIC => {
                 return exact_cast(plain_numeric(expr.left, schema), schema)

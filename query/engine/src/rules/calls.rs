@@ -1,18 +1,20 @@
-//! Separates calls and grouping keys that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
+//! Separates calls, grouping keys and selected items that differ only in casts or parentheses, such as `max(n)` and `max(CAST(n AS TEXT))`.
 //!
 //! The planner identifies these calls by names that omit both. It rejects two aggregates with the same name, and computes only
 //! the first of two such calls of `unnest`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{self, Continue};
 
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, Query,
-    Select, SelectItem, SetExpr, Value, VisitMut, VisitorMut, visit_expressions_mut,
+    CaseWhen, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
+    SelectItem, SetExpr, Value, VisitMut, VisitorMut, visit_expressions_mut,
 };
 
 use super::clauses::is_same;
+use super::selects::{column_name, each_select, quoted};
 
 /// The functions that are separated also without a window.
 const FUNCTIONS: [&str; 8] = ["unnest", "count", "sum", "avg", "min", "max", "median", "array_agg"];
@@ -79,6 +81,42 @@ impl VisitorMut for SeparateGroupKeys {
     }
 }
 
+/// Names the items of a select list that the planner would reject as duplicates, such as those of `SELECT ts::date, ts::time`.
+/// The name is the item's text. A repeated item also gets its position.
+pub(crate) fn separate_items(statement: &mut Statement) {
+    each_select(statement, |select, _| {
+        let (mut counts, mut used) = (BTreeMap::<_, usize>::new(), BTreeSet::new());
+        let mut star = None;
+        for item in &select.projection {
+            match item {
+                SelectItem::UnnamedExpr(expr) => {
+                    *counts.entry(planned_name(expr)).or_default() += 1
+                }
+                SelectItem::Wildcard(options) => star = Some(options.to_string()),
+                _ => {}
+            }
+        }
+        for (item, position) in select.projection.iter_mut().zip(1..) {
+            let SelectItem::UnnamedExpr(expr) = item else { continue };
+            let (key, text) = (bare(expr), expr.to_string());
+            let is_in_star = matches!((&key, &star), (Expr::Identifier(name), Some(options)) if !options.contains(&name.value));
+            if counts[&key.to_string()] == 1 && !is_in_star {
+                continue;
+            }
+            let alias = match (
+                column_name(expr),
+                used.insert(column_name(expr).map_or_else(|| text.clone(), |_| key.to_string())),
+            ) {
+                (Some(_), true) if !is_in_star => continue,
+                (Some(name), _) => format!("{}_{position}", name.value),
+                (None, true) => text,
+                (None, false) => format!("{text}_{position}"),
+            };
+            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias: quoted(&alias) };
+        }
+    });
+}
+
 /// Renames the longer of each two keys with the same name. Returns the renamed keys, in the order of their numbers.
 fn separate_keys(select: &mut Select) -> Vec<Expr> {
     let mut separated = Vec::new();
@@ -91,7 +129,7 @@ fn separate_keys(select: &mut Select) -> Vec<Expr> {
         let Some(key) = second.cloned() else { break };
         for item in &mut select.projection {
             if matches!(item, SelectItem::UnnamedExpr(it) if *it == key) {
-                let alias = Ident::with_quote('"', key.to_string());
+                let alias = quoted(&key.to_string());
                 *item = SelectItem::ExprWithAlias { expr: key.clone(), alias };
             }
         }
@@ -153,12 +191,26 @@ fn renamed(result: Expr, number: usize) -> Expr {
 
 /// Returns the text of an expression without its casts and parentheses.
 pub(super) fn planned_name(expr: &Expr) -> String {
+    bare(expr).to_string()
+}
+
+/// Returns an expression without its casts and parentheses, and with all names in quotes.
+fn bare(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
     let _flow: ControlFlow<()> = visit_expressions_mut(&mut expr, |expr| {
-        if let Expr::Cast { expr: inner, .. } | Expr::Nested(inner) = expr {
-            *expr = std::mem::replace(inner, Expr::value(Value::Null));
+        match expr {
+            Expr::Cast { expr: inner, .. } | Expr::Nested(inner) => {
+                *expr = std::mem::replace(inner, Expr::value(Value::Null));
+            }
+            Expr::Identifier(name) => name.quote_style = Some('"'),
+            Expr::CompoundIdentifier(names) => {
+                for name in names {
+                    name.quote_style = Some('"');
+                }
+            }
+            _ => {}
         }
         Continue(())
     });
-    expr.to_string()
+    expr
 }

@@ -100,10 +100,15 @@ fn is_built_in(key: &Expr) -> bool {
     key.try_as_col().is_some_and(|it| SYSTEM.contains(&it.name.as_str()))
 }
 
-/// Returns whether a join shares all built-in columns. `SELECT *` may have omitted `value`.
+/// Returns whether a join that still has `USING`, as a pipe operator can, shares all built-in columns.
 fn is_natural_join_of_logs(join: &Join) -> bool {
-    join.join_constraint == JoinConstraint::Using
-        && join.on.iter().filter(|it| is_built_in(&it.0)).count() + 1 >= SYSTEM.len()
+    let names = join.on.iter().filter_map(|it| Some(&*it.0.try_as_col()?.name));
+    join.join_constraint == JoinConstraint::Using && has_built_in_columns(names)
+}
+
+/// Returns whether these are the names of all built-in columns, or more. `SELECT *` may have omitted `value`.
+pub(super) fn has_built_in_columns<'a>(names: impl Iterator<Item = &'a str>) -> bool {
+    names.filter(|it| SYSTEM.contains(it)).count() + 1 >= SYSTEM.len()
 }
 
 /// Returns whether a join is an `EXCEPT ALL` or `INTERSECT ALL` whose left input can have duplicates.

@@ -1,351 +1,409 @@
-//! Gives the shared column of `RIGHT JOIN … USING` and `FULL JOIN … USING` the value of whichever side has a row. The planner
-//! always takes one side's column, which is null in the rows that only the other side has.
+//! Rewrites `JOIN … USING` and `NATURAL JOIN` to use `ON`, and replaces `*` and the names of shared columns.
 //!
-//! For `*` it takes the side whose name sorts first, which is also wrong for some left joins.
+//! The planner takes a shared column from a fixed side, which is null in the rows that only the other side of an outer join has.
+//! Only the planner knows the columns of a table, so a trial statement selects an unknown name, and its error lists them.
 
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow;
 
-use datafusion::common::{DataFusionError, not_impl_datafusion_err};
+use datafusion::common::{
+    Column, DataFusionError, Result, SchemaError, TableReference, not_impl_err, plan_err,
+    schema_err,
+};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, ExcludeSelectItem, Expr, Function, FunctionArg, FunctionArgumentList,
-    FunctionArguments, Ident, JoinConstraint, JoinOperator, OrderByKind, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor, TableWithJoins,
-    VisitMut as _, VisitorMut, WildcardAdditionalOptions,
+    BinaryOperator, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator, ObjectName,
+    ObjectNamePart, OrderBy, OrderByKind, Select, SelectItem, TableAlias, TableFactor,
+    TableWithJoins, Value, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
 use super::clauses::is_same;
+use super::selects::{
+    column_name, each_own_expression, each_select, parse_select, quoted, select_from,
+};
+use super::sets::has_built_in_columns;
+use crate::schema::SYSTEM;
+use crate::statement::{call, dotted, visit};
 
-type Flow<T = ()> = ControlFlow<DataFusionError, T>;
+/// The unknown name in a trial statement, and the start of the names of the tables that separate its other tables.
+const TRIAL: &str = "$trial";
 
-/// Visits a statement before it is planned.
-pub(crate) struct MergeUsingColumns {
-    /// Whether `*` has the shared columns first, as in `PostgreSQL`.
-    pub(crate) is_on_tables: bool,
-}
-
-impl VisitorMut for MergeUsingColumns {
-    type Break = DataFusionError;
-
-    fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
-        let SetExpr::Select(select) = &mut *query.body else { return Continue(()) };
-        let mut scope = merge(select)?;
-        if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_mut().map(|it| &mut it.kind)
-        {
-            let is_output = |key: &Expr| {
-                select.projection.iter().any(|item| match (item, key) {
-                    (SelectItem::ExprWithAlias { alias, .. }, Expr::Identifier(name)) => {
-                        is_same(alias, name)
-                    }
-                    _ => false,
-                })
-            };
-            for key in keys.iter_mut().filter(|key| !is_output(&key.expr)) {
-                key.visit(&mut scope)?;
+/// Rewrites the joins of each `SELECT`. In a statement on tables, `*` has the shared columns first, as in `PostgreSQL`.
+///
+/// # Errors
+/// Fails if the tables of such a join cannot be planned, or lack a shared column.
+pub(crate) async fn merge_using_columns<F: Future<Output = Result<LogicalPlan>>>(
+    statement: &mut Statement,
+    is_on_tables: bool,
+    plan: impl Fn(Statement) -> F,
+) -> Result<()> {
+    visit(statement, &mut NamedJoins);
+    // A trial can fail because of a `SELECT` that is planned earlier and has not been rewritten yet, so it is repeated later.
+    let (mut skipped, mut first_error) = (0, None);
+    while with_pending(statement, skipped, |_, _| ()).is_some() {
+        let mut tables = columns_of_tables(statement.clone(), skipped, &plan).await;
+        // Subqueries without names may have columns with the same name.
+        if tables.is_err() {
+            let mut named = statement.clone();
+            with_pending(&mut named, skipped, |select, _| name_subqueries(select));
+            if let Ok(found) = columns_of_tables(named.clone(), skipped, &plan).await {
+                (*statement, tables) = (named, Ok(found));
             }
         }
-        Continue(())
+        match tables {
+            Ok(tables) => {
+                let joins = Joins { tables: tables.into_iter(), is_on_tables };
+                with_pending(statement, skipped, |select, order| joins.rewrite(select, order))
+                    .transpose()?;
+                (skipped, first_error) = (0, None);
+            }
+            Err(error) => (skipped, first_error) = (skipped + 1, first_error.or(Some(error))),
+        }
     }
+    first_error.map_or(Ok(()), Err)
+}
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
-        merge(select)?;
-        keep_left_columns(select, self.is_on_tables)
+/// Turns a join in parentheses with an alias into a subquery, so that it has each shared column once.
+struct NamedJoins;
+
+impl VisitorMut for NamedJoins {
+    type Break = ();
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::NestedJoin { table_with_joins, alias: alias @ Some(_) } = table
+            && shares_columns(table_with_joins)
+        {
+            let (subquery, alias) = (select_from("*", (**table_with_joins).clone()), alias.take());
+            *table = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
+        }
+        ControlFlow::Continue(())
     }
 }
 
-/// The tables of a `FROM` clause. As a visitor, it replaces the names of their shared columns.
-#[derive(Default)]
-struct Scope {
-    tables: Vec<Ident>,
-    shared: Vec<SharedColumn>,
-    /// The number of subqueries around the visited expression. They have their own columns.
-    depth: usize,
-    /// Whether a shared column may come from an unknown table on the left. It then has an empty name for that table.
-    allows_unknown: bool,
+/// Calls `change` with the first `SELECT` after `skipped` others that has a join with shared columns.
+fn with_pending<T>(
+    statement: &mut Statement,
+    skipped: usize,
+    change: impl FnOnce(&mut Select, &mut Option<OrderBy>) -> T,
+) -> Option<T> {
+    let (mut count, mut change, mut result) = (0, Some(change), None);
+    each_select(statement, |select, order| {
+        count += usize::from(select.from.iter_mut().any(shares_columns));
+        if let Some(change) = change.take_if(|_| count > skipped) {
+            result = Some(change(select, order));
+        }
+    });
+    result
 }
 
-/// A column of `USING`. In each row, all of its values that are not null are equal.
-struct SharedColumn {
-    name: Ident,
-    tables: Vec<Ident>,
+fn shares_columns(from: &mut TableWithJoins) -> bool {
+    let is_nested = |table: &mut TableFactor| match table {
+        TableFactor::NestedJoin { table_with_joins, .. } => shares_columns(table_with_joins),
+        _ => false,
+    };
+    is_nested(&mut from.relation)
+        || from.joins.iter_mut().any(|join| {
+            use JoinConstraint::{Natural, Using};
+            is_nested(&mut join.relation)
+                || matches!(constraint(&mut join.join_operator), Some(Using(_) | Natural))
+        })
 }
 
-impl SharedColumn {
-    fn of(&self, table: &Ident) -> Expr {
-        Expr::CompoundIdentifier(vec![table.clone(), self.name.clone()])
+fn constraint(operator: &mut JoinOperator) -> Option<&mut JoinConstraint> {
+    use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
+    match operator {
+        Join(it) | Inner(it) | Left(it) | LeftOuter(it) | Right(it) | RightOuter(it)
+        | FullOuter(it) => Some(it),
+        _ => None,
+    }
+}
+
+/// Returns the tables of a chain of joins, in order.
+fn tables_of(from: &mut TableWithJoins) -> Vec<&mut TableFactor> {
+    let joined = from.joins.iter_mut().map(|it| &mut it.relation);
+    let tables = [&mut from.relation].into_iter().chain(joined).flat_map(|table| match table {
+        TableFactor::NestedJoin { table_with_joins, alias: None } => tables_of(table_with_joins),
+        table => vec![table],
+    });
+    tables.collect()
+}
+
+fn name_subqueries(select: &mut Select) {
+    for (table, number) in select.from.iter_mut().flat_map(tables_of).zip(1..) {
+        if let TableFactor::Derived { alias: alias @ None, .. } = table {
+            // The name cannot be written without quotes, so it hides no other.
+            let name = quoted(&format!("subquery {number}"));
+            *alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+        }
+    }
+}
+
+/// Returns the columns of each table of the `SELECT` that [`with_pending`] finds.
+async fn columns_of_tables<F: Future<Output = Result<LogicalPlan>>>(
+    mut trial: Statement,
+    skipped: usize,
+    plan: &impl Fn(Statement) -> F,
+) -> Result<Vec<Vec<Column>>> {
+    with_pending(&mut trial, skipped, |select, _| {
+        let mut from = std::mem::take(&mut select.from);
+        for (number, table) in from.iter_mut().flat_map(tables_of).enumerate() {
+            select.from.push(TableWithJoins { relation: table.clone(), joins: Vec::new() });
+            select
+                .from
+                .extend(parse_select(&format!("1 FROM (SELECT 1) \"{TRIAL}{number}\"")).from);
+        }
+        // The other expressions stay, because the column of a table function is named after them.
+        select.projection.insert(0, SelectItem::UnnamedExpr(Expr::Identifier(quoted(TRIAL))));
+        select.projection.extend(select.selection.take().map(SelectItem::UnnamedExpr));
+    });
+    // Sort keys may fail until they have been rewritten too.
+    each_select(&mut trial, |_, order| *order = None);
+    let Err(error) = plan(trial).await else { return not_impl_err!("USING in this place") };
+    if let DataFusionError::SchemaError(missing, _) = error.find_root()
+        && let SchemaError::FieldNotFound { field, valid_fields } = &**missing
+        && field.name == TRIAL
+    {
+        let is_separator =
+            |it: &Column| it.relation.as_ref().is_some_and(|it| it.table().starts_with(TRIAL));
+        return Ok(valid_fields.split(is_separator).map(<[_]>::to_vec).collect());
+    }
+    Err(error)
+}
+
+/// A column of a join.
+#[derive(Clone)]
+struct JoinColumn {
+    /// The column in whose position `*` has this one. Of shared columns, it is the one whose table has the smallest name.
+    position: Column,
+    /// The value is the first of these that is not null.
+    sources: Vec<Column>,
+    is_shared: bool,
+    /// Whether the column in `position` also has this value.
+    is_in_position: bool,
+}
+
+impl JoinColumn {
+    fn name(&self) -> Ident {
+        quoted(&self.position.name)
     }
 
     fn value(&self) -> Expr {
-        if let [table] = &self.tables[..] {
-            return self.of(table);
+        match &self.sources[..] {
+            [column] => reference(column),
+            columns => call("coalesce", columns.iter().map(reference).collect()),
         }
-        let args = self.tables.iter().map(|it| FunctionArg::Unnamed(self.of(it).into())).collect();
-        let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
-        Expr::Function(Function {
-            name: Ident::new("coalesce").into(),
-            uses_odbc_syntax: false,
-            parameters: FunctionArguments::None,
-            args: FunctionArguments::List(list),
-            filter: None,
-            null_treatment: None,
-            over: None,
-            within_group: Vec::new(),
-        })
     }
-}
 
-/// Rewrites a `SELECT` with such a join to use `ON` and `coalesce`. The scope of any other `SELECT` is empty.
-fn merge(select: &mut Select) -> Flow<Scope> {
-    let mut scope = Scope::default();
-    if !select.from.iter().any(is_affected) {
-        qualify_condition(select);
-        return Continue(scope);
-    }
-    for from in &mut select.from {
-        scope.add(from)?;
-    }
-    for item in std::mem::take(&mut select.projection) {
-        match item {
-            SelectItem::Wildcard(options) => select.projection.extend(scope.expand(&options)?),
-            SelectItem::UnnamedExpr(Expr::Identifier(name)) if scope.find(&name).is_some() => {
-                let expr = Expr::Identifier(name.clone());
-                select.projection.push(SelectItem::ExprWithAlias { expr, alias: name });
-            }
-            item => select.projection.push(item),
+    fn item(&self) -> SelectItem {
+        match self.value() {
+            expr @ Expr::Function(_) => SelectItem::ExprWithAlias { expr, alias: self.name() },
+            column => SelectItem::UnnamedExpr(column),
         }
     }
-    // The conditions of the joins have been rewritten, each with the columns that it sees.
-    let from = std::mem::take(&mut select.from);
-    select.visit(&mut scope)?;
-    select.from = from;
-    Continue(scope)
-}
 
-/// Expands `*` if the planner would take a shared column from the right side of a left join.
-fn keep_left_columns(select: &mut Select, is_on_tables: bool) -> Flow {
-    let has_wildcard = select.projection.iter().any(|it| matches!(it, SelectItem::Wildcard(_)));
-    if !has_wildcard || !select.from.iter().any(|it| prefers_right(it, &mut Vec::new())) {
-        return Continue(());
-    }
-    let mut scope = Scope { allows_unknown: !is_on_tables, ..Scope::default() };
-    for from in &mut select.from {
-        let mut named = from.clone();
-        scope.add(&mut named)?;
-        // Derived tables keep the names that they have been given, and the joins keep `USING`.
-        let tables =
-            from.joins.iter_mut().zip(named.joins).map(|(a, b)| (&mut a.relation, b.relation));
-        for (table, named) in tables.chain([(&mut from.relation, named.relation)]) {
-            if matches!(table, TableFactor::Derived { .. }) {
-                *table = named;
-            }
-        }
-    }
-    for item in std::mem::take(&mut select.projection) {
-        let SelectItem::Wildcard(options) = item else {
-            select.projection.push(item);
-            continue;
+    fn merged(&self, operator: &JoinOperator, right: &Self) -> Self {
+        use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
+        let first = if right.position < self.position { right } else { self };
+        let (sources, is_in_position) = match operator {
+            Left(_) | LeftOuter(_) => (self.sources.clone(), false),
+            Right(_) | RightOuter(_) => (right.sources.clone(), false),
+            FullOuter(_) => ([&self.sources[..], &right.sources].concat(), false),
+            _ => (self.sources.clone(), first.is_in_position),
         };
-        let first = scope.shared.iter().filter(|_| is_on_tables);
-        select.projection.extend(first.map(|it| SelectItem::UnnamedExpr(it.of(&it.tables[0]))));
-        select.projection.extend(scope.other_columns(&options, usize::from(!is_on_tables))?);
+        Self { position: first.position.clone(), sources, is_shared: true, is_in_position }
     }
-    Continue(())
 }
 
-/// Returns whether the right side of a left join with shared columns has a name that sorts before one of the `earlier` tables.
-fn prefers_right<'a>(from: &'a TableWithJoins, earlier: &mut Vec<Option<&'a str>>) -> bool {
-    use JoinConstraint::{Natural, Using};
-    use JoinOperator::{Left, LeftOuter};
-    let joined = from.joins.iter().map(|it| {
-        (
-            &it.relation,
-            matches!(it.join_operator, Left(Using(_) | Natural) | LeftOuter(Using(_) | Natural)),
-        )
+fn reference(column: &Column) -> Expr {
+    let Some(table) = column.relation.as_ref().map(TableReference::to_vec) else {
+        return Expr::Identifier(quoted(&column.name));
+    };
+    Expr::CompoundIdentifier(table.iter().chain([&column.name]).map(|it| quoted(it)).collect())
+}
+
+/// Returns the position of the only column with a name. An exact match is preferred.
+fn find(columns: &[JoinColumn], name: &Ident) -> Result<usize> {
+    let is_exact = columns.iter().any(|it| it.position.name == name.value);
+    let name = if is_exact { &quoted(&name.value) } else { name };
+    let mut found = (0..columns.len()).filter(|at| is_same(&columns[*at].name(), name));
+    let field = Box::new(Column::from_name(&name.value));
+    match (found.next(), found.next()) {
+        (Some(at), None) => Ok(at),
+        (Some(_), Some(_)) => schema_err!(SchemaError::AmbiguousReference { field }),
+        (None, _) => {
+            let valid_fields = columns.iter().map(|it| it.position.clone()).collect();
+            schema_err!(SchemaError::FieldNotFound { field, valid_fields })
+        }
+    }
+}
+
+fn shared<'a>(columns: &'a [JoinColumn], expr: &Expr) -> Option<&'a JoinColumn> {
+    let Expr::Identifier(name) = expr else { return None };
+    Some(&columns[find(columns, name).ok()?]).filter(|it| it.is_shared)
+}
+
+fn replace_shared(node: &mut impl VisitMut, columns: &[JoinColumn]) {
+    each_own_expression(node, |expr| {
+        if let Some(column) = shared(columns, expr) {
+            *expr = column.value();
+        }
     });
-    [(&from.relation, false)].into_iter().chain(joined).any(|(table, is_optional)| {
-        let count = earlier.len();
-        match table {
-            TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                if prefers_right(table_with_joins, earlier) {
-                    return true;
+}
+
+/// Rewrites the joins of one `SELECT`.
+struct Joins {
+    /// The columns of each table that has not been visited yet.
+    tables: std::vec::IntoIter<Vec<Column>>,
+    is_on_tables: bool,
+}
+
+impl Joins {
+    fn rewrite(mut self, select: &mut Select, order: &mut Option<OrderBy>) -> Result<()> {
+        // The condition of each join sees only some of the columns.
+        let (mut from, mut columns) = (std::mem::take(&mut select.from), Vec::new());
+        for from in &mut from {
+            columns.extend(self.chain(from)?);
+        }
+        for item in std::mem::take(&mut select.projection) {
+            match item {
+                SelectItem::Wildcard(options) => {
+                    select.projection.extend(expand(&columns, &options)?)
                 }
-            }
-            TableFactor::Table { alias: Some(alias), .. }
-            | TableFactor::Derived { alias: Some(alias), .. } => {
-                earlier.push(Some(&alias.name.value));
-            }
-            TableFactor::Table { name, .. } => {
-                earlier.push(name.0.last().and_then(|it| Some(&*it.as_ident()?.value)));
-            }
-            _ => earlier.push(None),
-        }
-        is_optional && earlier[count..].iter().min() < earlier[..count].iter().max()
-    })
-}
-
-/// Qualifies the shared columns of other joins in `WHERE`, where the planner would report them as ambiguous.
-fn qualify_condition(select: &mut Select) {
-    let mut scope = Scope::default();
-    let mut joined = select.from.iter().filter(|it| !it.joins.is_empty());
-    if joined.all(|from| scope.add(&mut from.clone()).is_continue()) {
-        scope.shared.iter_mut().for_each(|it| it.tables.truncate(1));
-        drop(select.selection.visit(&mut scope)); // A scope never breaks.
-    }
-}
-
-fn is_affected(from: &TableWithJoins) -> bool {
-    use JoinOperator::{FullOuter, Right, RightOuter};
-    let is_nested = |table: &TableFactor| match table {
-        TableFactor::NestedJoin { table_with_joins, .. } => is_affected(table_with_joins),
-        _ => false,
-    };
-    let shares_columns = |operator: &JoinOperator| match operator {
-        Right(it) | RightOuter(it) | FullOuter(it) => {
-            matches!(it, JoinConstraint::Using(_) | JoinConstraint::Natural)
-        }
-        _ => false,
-    };
-    is_nested(&from.relation)
-        || from.joins.iter().any(|it| is_nested(&it.relation) || shares_columns(&it.join_operator))
-}
-
-fn unsupported<T>(reason: &str) -> Flow<T> {
-    Break(not_impl_datafusion_err!(
-        "an outer join without ON {reason}\nwrite ON a.id = b.id, and select coalesce(a.id, b.id)"
-    ))
-}
-
-impl Scope {
-    fn find(&self, name: &Ident) -> Option<&SharedColumn> {
-        self.shared.iter().find(|it| is_same(&it.name, name))
-    }
-
-    /// Adds the tables of a chain of joins, and turns each `USING` into `ON`.
-    fn add(&mut self, from: &mut TableWithJoins) -> Flow {
-        use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
-        let first = self.tables.len();
-        self.add_table(&mut from.relation)?;
-        for join in &mut from.joins {
-            let right = self.tables.len();
-            self.add_table(&mut join.relation)?;
-            let (Join(it) | Inner(it) | Left(it) | LeftOuter(it) | Right(it) | RightOuter(it)
-            | FullOuter(it)) = &mut join.join_operator
-            else {
-                continue;
-            };
-            match it {
-                JoinConstraint::On(condition) => condition.visit(self)?,
-                JoinConstraint::Natural => return unsupported("in a query with NATURAL JOIN"),
-                JoinConstraint::Using(names) => {
-                    let mut equalities = Vec::new();
-                    for name in names.iter().filter_map(|it| it.0.last()?.as_ident()) {
-                        equalities.push(self.share(name, first, right)?);
-                    }
-                    let all =
-                        equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
-                    *it = all.map_or(JoinConstraint::None, JoinConstraint::On);
+                SelectItem::UnnamedExpr(expr) if let Some(column) = shared(&columns, &expr) => {
+                    select.projection.push(column.item());
                 }
-                JoinConstraint::None => {}
+                item => select.projection.push(item),
             }
         }
-        Continue(())
-    }
-
-    fn add_table(&mut self, table: &mut TableFactor) -> Flow {
-        use TableFactor::{Derived, NestedJoin, Table, UNNEST};
-        let name = match table {
-            NestedJoin { table_with_joins, alias: None } => return self.add(table_with_joins),
-            Table { alias: Some(alias), .. }
-            | Derived { alias: Some(alias), .. }
-            | UNNEST { alias: Some(alias), .. } => Some(alias.name.clone()),
-            Table { name, args: None, .. } => name.0.last().and_then(|it| it.as_ident()).cloned(),
-            // The name cannot be written without quotes, so it hides no other.
-            Derived { alias, .. } => {
-                let name = Ident::with_quote('"', format!("subquery {}", self.tables.len() + 1));
-                let columns = Vec::new();
-                let new = TableAlias { explicit: true, name, columns, at: None };
-                Some(alias.insert(new).name.clone())
-            }
-            _ => None,
+        replace_shared(select, &columns);
+        select.from = from;
+        let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
+            return Ok(());
         };
-        let Some(name) = name else { return unsupported("on a table without a name") };
-        self.tables.push(name);
-        Continue(())
-    }
-
-    /// Joins the tables from `first` with those from `right` by a column, and returns the condition.
-    fn share(&mut self, name: &Ident, first: usize, right: usize) -> Flow<Expr> {
-        let mut sides = Vec::new();
-        for tables in [&self.tables[first..right], &self.tables[right..]] {
-            let is_known =
-                |it: &SharedColumn| is_same(&it.name, name) && tables.contains(&it.tables[0]);
-            sides.push(match (self.shared.iter().position(is_known), tables) {
-                (Some(at), _) => self.shared.remove(at),
-                (None, [_]) => SharedColumn { name: name.clone(), tables: tables.to_vec() },
-                _ if self.allows_unknown && sides.is_empty() => {
-                    SharedColumn { name: name.clone(), tables: vec![Ident::new("")] }
-                }
-                _ => return unsupported("after a join by other columns"),
-            });
-        }
-        let condition = binary(sides[0].value(), BinaryOperator::Eq, sides[1].value());
-        let tables = sides.into_iter().flat_map(|it| it.tables).collect();
-        self.shared.push(SharedColumn { name: name.clone(), tables });
-        Continue(condition)
-    }
-
-    /// Returns the items that `*` stands for: the shared columns, and then the other columns of each table.
-    fn expand(&self, options: &WildcardAdditionalOptions) -> Flow<Vec<SelectItem>> {
-        let shared = self
-            .shared
-            .iter()
-            .map(|it| SelectItem::ExprWithAlias { expr: it.value(), alias: it.name.clone() });
-        Continue(shared.chain(self.other_columns(options, 0)?).collect())
-    }
-
-    /// Returns an item for the columns of each table. Only the first `kept` tables of a shared column have it.
-    fn other_columns(
-        &self,
-        options: &WildcardAdditionalOptions,
-        kept: usize,
-    ) -> Flow<Vec<SelectItem>> {
-        if *options != WildcardAdditionalOptions::default() {
-            return unsupported("and with options after *");
-        }
-        let others = self.tables.iter().map(|table| {
-            let shared = self.shared.iter().filter(|it| it.tables[kept..].contains(table));
-            let names: Vec<_> = shared.map(|it| it.name.clone().into()).collect();
-            let opt_exclude = (!names.is_empty()).then_some(ExcludeSelectItem::Multiple(names));
-            let table = SelectItemQualifiedWildcardKind::ObjectName(table.clone().into());
-            SelectItem::QualifiedWildcard(
-                table,
-                WildcardAdditionalOptions { opt_exclude, ..options.clone() },
-            )
+        let outputs = select.projection.iter().filter_map(|item| match item {
+            SelectItem::ExprWithAlias { alias, .. } => Some(alias),
+            SelectItem::UnnamedExpr(expr) => column_name(expr),
+            _ => None,
         });
-        Continue(others.collect())
+        for key in keys {
+            let is_key =
+                |it: &&Ident| matches!(&key.expr, Expr::Identifier(name) if is_same(it, name));
+            if outputs.clone().filter(is_key).count() != 1 {
+                replace_shared(key, &columns);
+            }
+        }
+        Ok(())
+    }
+
+    /// Rewrites a chain of joins, and returns its columns.
+    fn chain(&mut self, from: &mut TableWithJoins) -> Result<Vec<JoinColumn>> {
+        use JoinOperator::{Anti, LeftAnti, LeftSemi, RightAnti, RightSemi, Semi};
+        let mut left = self.table(&mut from.relation)?;
+        for join in &mut from.joins {
+            let right = self.table(&mut join.relation)?;
+            left = match &mut join.join_operator {
+                Semi(_) | Anti(_) | LeftSemi(_) | LeftAnti(_) => left,
+                RightSemi(_) | RightAnti(_) => right,
+                operator => self.join(&left, operator, &right)?,
+            };
+        }
+        Ok(left)
+    }
+
+    fn table(&mut self, table: &mut TableFactor) -> Result<Vec<JoinColumn>> {
+        if let TableFactor::NestedJoin { table_with_joins, alias: None } = table {
+            return self.chain(table_with_joins);
+        }
+        let columns = self.tables.next().into_iter().flatten().map(|position| {
+            let sources = vec![position.clone()];
+            JoinColumn { position, sources, is_shared: false, is_in_position: true }
+        });
+        Ok(columns.collect())
+    }
+
+    /// Gives a join an `ON` condition, and returns its columns.
+    fn join(
+        &self,
+        left: &[JoinColumn],
+        operator: &mut JoinOperator,
+        right: &[JoinColumn],
+    ) -> Result<Vec<JoinColumn>> {
+        let (mut columns, kind) = ([left, right].concat(), operator.clone());
+        let Some(constraint) = constraint(operator) else { return Ok(columns) };
+        let names: Vec<_> = match constraint {
+            JoinConstraint::Using(names) => {
+                let name = |it: &ObjectName| match &it.0[..] {
+                    [ObjectNamePart::Identifier(name)] => Ok(name.clone()),
+                    _ => {
+                        plan_err!("USING takes the names of columns without their table, not {it}")
+                    }
+                };
+                names.iter().map(name).collect::<Result<_>>()?
+            }
+            JoinConstraint::Natural => {
+                let names = left.iter().map(JoinColumn::name);
+                names.filter(|name| right.iter().any(|it| it.position.name == name.value)).collect()
+            }
+            other => {
+                replace_shared(other, &columns);
+                return Ok(columns);
+            }
+        };
+        let is_of_logs = has_built_in_columns(names.iter().map(|it| &*it.value));
+        let (mut equalities, mut first, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        for name in &names {
+            let [a, b] = [find(left, name)?, left.len() + find(right, name)?];
+            let (left, right) = (&left[a], &right[b - left.len()]);
+            if !is_of_logs || !SYSTEM.contains(&&*name.value) {
+                equalities.push(binary(left.value(), BinaryOperator::Eq, right.value()));
+            }
+            let merged = left.merged(&kind, right);
+            if self.is_on_tables {
+                first.push(JoinColumn { is_in_position: false, ..merged });
+                removed.extend([a, b]);
+            } else {
+                let [kept, other] = if merged.position == left.position { [a, b] } else { [b, a] };
+                columns[kept] = merged;
+                removed.push(other);
+            }
+        }
+        let all = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
+        *constraint = JoinConstraint::On(all.unwrap_or_else(|| Expr::value(Value::Boolean(true))));
+        let others = columns.into_iter().enumerate().filter(|it| !removed.contains(&it.0));
+        Ok(first.into_iter().chain(others.map(|it| it.1)).collect())
     }
 }
 
-impl VisitorMut for Scope {
-    type Break = DataFusionError;
-
-    fn pre_visit_query(&mut self, _: &mut Query) -> Flow {
-        self.depth += 1;
-        Continue(())
+/// Returns the items that `*` stands for.
+fn expand(columns: &[JoinColumn], options: &WildcardAdditionalOptions) -> Result<Vec<SelectItem>> {
+    if options.opt_ilike.is_some() || options.opt_rename.is_some() {
+        return not_impl_err!("ILIKE or RENAME after *");
     }
-
-    fn post_visit_query(&mut self, _: &mut Query) -> Flow {
-        self.depth -= 1;
-        Continue(())
+    let item = |it: &JoinColumn| {
+        Some(if it.is_in_position {
+            SelectItem::UnnamedExpr(reference(&it.position))
+        } else {
+            it.item()
+        })
+    };
+    let mut items: Vec<_> = columns.iter().map(item).collect();
+    for it in options.opt_replace.iter().flat_map(|it| &it.items) {
+        let (expr, alias) = (it.expr.clone(), it.column_name.clone());
+        items[find(columns, &it.column_name)?] = Some(SelectItem::ExprWithAlias { expr, alias });
     }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> Flow {
-        if let Expr::Identifier(name) = expr
-            && let Some(shared) = self.find(name).filter(|_| self.depth == 0)
-        {
-            *expr = shared.value();
+    let excluded = options.opt_exclude.iter().flat_map(|it| match it {
+        ExcludeSelectItem::Single(name) => std::slice::from_ref(name),
+        ExcludeSelectItem::Multiple(names) => names,
+    });
+    for name in excluded {
+        items[find(columns, &Ident::new(dotted(name)))?] = None;
+    }
+    if let Some(except) = &options.opt_except {
+        for name in except.additional_elements.iter().chain([&except.first_element]) {
+            items[find(columns, name)?] = None;
         }
-        Continue(())
     }
+    Ok(items.into_iter().flatten().collect())
 }
 
 fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {

@@ -49,11 +49,12 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
-        rules::before_planning(&mut statement, is_on_tables)?;
+        rules::before_planning(&mut statement)?;
         if is_on_tables && state.config_options().execution.time_zone.is_none() {
             time_zone::apply(&mut state, "UTC")?;
         }
         let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
+        rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
         if let Some(state) = time_zone::implied_for(&state, &mut statement)? {
             let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
@@ -72,6 +73,7 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        rules::separate_items(&mut statement);
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         } else {

@@ -9,13 +9,13 @@ use datafusion::logical_expr::planner::{
 };
 use datafusion::logical_expr::{Case, Expr, ExprSchemable as _, GetFieldAccess, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator as Op;
+use pyralog_engine::MATCHED;
 use pyralog_engine::error::external;
 
 use super::functions::call;
 use super::syntax::{KEEP_TYPE, ROW};
 use super::{JSONB, is_json};
 use crate::error::fail;
-use crate::whole_row::MATCHED;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operand {

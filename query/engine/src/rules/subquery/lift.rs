@@ -18,7 +18,7 @@ use datafusion::logical_expr::utils::{
 };
 use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprFunctionExt as _, FetchType, Join, Limit, LogicalPlan,
-    LogicalPlanBuilder, SkipType, WindowFrame, binary_expr, ident, lit,
+    LogicalPlanBuilder, SkipType, Union, WindowFrame, binary_expr, ident, lit,
 };
 
 use super::{OuterQuery, filter, with_names};
@@ -118,6 +118,7 @@ impl Lifter<'_> {
             }
             LogicalPlan::Join(join) => self.lift_join(join.clone()),
             LogicalPlan::Limit(limit) => self.lift_limit(limit),
+            LogicalPlan::Union(_) => self.lift_union(plan),
             LogicalPlan::Aggregate(it) => match it.group_expr[..] {
                 // An outer join of one row with the aggregate preserves the result for an empty input.
                 [] => {
@@ -138,7 +139,7 @@ impl Lifter<'_> {
     /// Lifts a node with one input. An aggregate returns no row for an empty input afterwards.
     pub(super) fn lift_node(&self, node: &LogicalPlan) -> Result<Lifted> {
         let [input] = node.inputs()[..] else {
-            return unsupported("it refers to the outer query in UNION or VALUES");
+            return unsupported("it refers to the outer query in VALUES or in a recursive query");
         };
         // In standard SQL, such a call aggregates the rows of the outer query.
         let is_outer = |it: &Expr| it.contains_outer() && !it.any_column_refs();
@@ -243,6 +244,34 @@ impl Lifter<'_> {
         rows.keys.extend(other.keys);
         rows.conditions.extend(other.conditions);
         self.lift_condition(rows, condition.unwrap_or_else(|| lit(true)))
+    }
+
+    /// Gives all inputs the same keys: the values of the outer columns that any of them uses.
+    fn lift_union(&self, union: &LogicalPlan) -> Result<Lifted> {
+        let references = union.all_out_ref_exprs();
+        let new_names = |count| Vec::from_iter((0..count).map(|_| self.names.next("__column")));
+        let (keys, values) =
+            (new_names(references.len()), new_names(union.schema().fields().len()));
+        let outer = references.iter().zip(&keys).map(|(it, name)| it.clone().alias(name));
+        let outer = LogicalPlanBuilder::empty(true).project(outer)?.build()?;
+        let mut inputs = Vec::new();
+        for input in union.inputs() {
+            let mut rows = self.lift(input)?;
+            let mut outputs = self.join_outer_values(&mut rows, outer.clone())?.expressions();
+            let own = columns(input.schema()).into_iter().zip(&values);
+            outputs.extend(own.map(|(it, name)| it.alias(name)));
+            inputs.push(Arc::new(LogicalPlanBuilder::from(rows.plan).project(outputs)?.build()?));
+        }
+        let [keys, values] =
+            [keys, values].map(|names| Vec::from_iter(names.into_iter().map(ident)));
+        let plan =
+            LogicalPlanBuilder::from(LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?))
+                .project([keys.clone(), with_names(values, union.schema())].concat())?
+                .build()?;
+        let pairs = keys.iter().zip(references);
+        let conditions =
+            pairs.map(|(key, it)| binary_expr(key.clone(), IsNotDistinctFrom, it)).collect();
+        Ok(Lifted { plan, keys, conditions })
     }
 
     /// Numbers the rows of each combination of keys.

@@ -1,0 +1,86 @@
+//! Adds `sign`, and the product and the quotient of an interval and a number, which `DataFusion` lacks.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, IntervalMonthDayNanoArray};
+use datafusion::arrow::datatypes::{
+    DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+};
+use datafusion::common::{DFSchema, Result, exec_datafusion_err, exec_err};
+use datafusion::logical_expr::planner::RawBinaryExpr;
+use datafusion::logical_expr::{
+    Expr, ExprSchemable as _, Operator, ScalarUDF, Signature, Volatility, cast,
+};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+
+use crate::function::{conversion, scalar_function};
+
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+pub(crate) fn sign() -> ScalarUDF {
+    conversion("sign", [DataType::Float64, DataType::Int64], |values| {
+        let sign = |it: f64| i64::from(it > 0.0) - i64::from(it < 0.0);
+        Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Int64Type>(sign)))
+    })
+}
+
+/// Plans an operator if it multiplies or divides an interval by a number.
+pub(super) fn scaled_interval(expr: &RawBinaryExpr, schema: &DFSchema) -> Option<Expr> {
+    // The type of a long chain of products takes long to compute, and is never an interval.
+    let is_interval = |it: &Expr| match it {
+        Expr::BinaryExpr(it) if !matches!(it.op, Operator::Plus | Operator::Minus) => false,
+        _ => matches!(it.get_type(schema), Ok(DataType::Interval(_))),
+    };
+    let (interval, number) = match expr.op {
+        BinaryOperator::Multiply if is_interval(&expr.right) => (&expr.right, &expr.left),
+        BinaryOperator::Multiply | BinaryOperator::Divide if is_interval(&expr.left) => {
+            (&expr.left, &expr.right)
+        }
+        _ => return None,
+    };
+    number.get_type(schema).ok().filter(|it| it.is_numeric() || it.is_null())?;
+    let is_quotient = expr.op == BinaryOperator::Divide;
+    let name = if is_quotient { "divide_interval" } else { "multiply_interval" };
+    let signature = Signature::exact(vec![INTERVAL, DataType::Float64], Volatility::Immutable);
+    let function = scalar_function(name, signature, Some(INTERVAL), move |operands| {
+        let intervals = operands[0].as_primitive::<IntervalMonthDayNanoType>().iter();
+        let results = intervals.zip(operands[1].as_primitive::<Float64Type>()).map(|pair| {
+            let (Some(interval), Some(number)) = pair else { return Ok(None) };
+            if is_quotient && number == 0.0 {
+                return exec_err!("division by zero");
+            }
+            let result =
+                scale_interval(interval, |it| if is_quotient { it / number } else { it * number });
+            result.map(Some).ok_or_else(|| exec_datafusion_err!("the interval is out of range"))
+        });
+        Ok(Arc::new(results.collect::<Result<IntervalMonthDayNanoArray>>()?))
+    });
+    Some(function.call(vec![interval.clone(), cast(number.clone(), DataType::Float64)]))
+}
+
+/// Multiplies or divides each part. The fraction of a month goes to the days, and that of a day to the time, which is rounded
+/// to microseconds unless it has nanoseconds. Returns `None` if the result is out of range.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    reason = "the casts saturate, and the conversions after them fail"
+)]
+pub fn scale_interval(
+    interval: IntervalMonthDayNano,
+    scaled: impl Fn(f64) -> f64,
+) -> Option<IntervalMonthDayNano> {
+    let rounded = |it: f64| (it * 1e6).round_ties_even() / 1e6;
+    let (months, days) = (scaled(interval.months.into()), scaled(interval.days.into()));
+    let more_days = rounded(months.fract() * 30.0);
+    let seconds = rounded((days.fract() + more_days.fract()) * 86_400.0);
+    let days = days.trunc() + more_days.trunc() + (seconds / 86_400.0).trunc();
+    let unit_ns = if interval.nanoseconds % 1000 == 0 { 1000 } else { 1 };
+    let time = scaled((interval.nanoseconds / unit_ns) as f64)
+        + seconds % 86_400.0 * (1e9 / unit_ns as f64);
+    let whole = |it: f64| it.is_finite().then_some(it as i128);
+    Some(IntervalMonthDayNano::new(
+        whole(months)?.try_into().ok()?,
+        whole(days)?.try_into().ok()?,
+        whole(time.round_ties_even())?.checked_mul(unit_ns.into())?.try_into().ok()?,
+    ))
+}
