@@ -3,6 +3,7 @@
 mod embedding;
 mod missing;
 mod planning;
+mod prepared;
 mod resolve;
 mod rights;
 mod schemas;
@@ -104,6 +105,7 @@ pub struct Session {
     progress: Option<ProgressListener>,
     pub(crate) cache: QueryCache,
     views: Views,
+    prepared: prepared::PreparedQueries,
     warnings: crate::file::Warnings,
 }
 
@@ -190,6 +192,7 @@ impl Session {
             progress: None,
             cache,
             views: Views::default(),
+            prepared: prepared::PreparedQueries::default(),
             warnings: bridge::SharedCell::default(),
         })
     }
@@ -217,6 +220,9 @@ impl Session {
     ) -> Result<(), Failure> {
         if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
+        }
+        if self.prepared.change(statement)? {
+            return Ok(());
         }
         let statement = &self.with_views(statement)?;
         if let Some(insert) = Insert::of(statement)?
@@ -295,14 +301,14 @@ impl Session {
         described.ok_or_else(|| Failure::usage("the statement has no plan"))
     }
 
-    /// Returns the statement with the session's views replaced by their queries.
+    /// Returns the statement with the session's views and prepared statements replaced by their queries.
     ///
     /// # Errors
     /// Fails if a name is invalid.
     pub fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
+        let mut statement = self.prepared.expand(statement)?;
         let tables: Vec<String> =
-            self.named(statement)?.into_iter().map(|(_, name)| name).collect();
-        let mut statement = statement.clone();
+            self.named(&statement)?.into_iter().map(|(_, name)| name).collect();
         self.views.expand(&mut statement, &tables)?;
         Ok(statement)
     }

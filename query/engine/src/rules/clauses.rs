@@ -5,9 +5,10 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::sql::sqlparser::ast::{
-    Expr, Fetch, FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowDefinition,
-    NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr, TableFactor, Value,
-    Visit, VisitorMut, WindowSpec, WindowType, visit_expressions, visit_relations,
+    DuplicateTreatment, Expr, Fetch, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+    Ident, LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query,
+    Select, SelectItem, SetExpr, TableFactor, Value, Visit, VisitorMut, WindowSpec, WindowType,
+    visit_expressions, visit_relations,
 };
 
 type Flow = ControlFlow<DataFusionError>;
@@ -97,6 +98,11 @@ impl VisitorMut for CheckClauses {
             inherit(window, self.windows.last().map_or(&[], Vec::as_slice))?;
         }
         reject([
+            (
+                matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+                    && matches!(list.args[..], [FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_))])),
+                "DISTINCT t.* in this place\ncount the rows of SELECT DISTINCT",
+            ),
             (call.parameters != FunctionArguments::None, "a second list of arguments"),
             (
                 matches!(call.args, FunctionArguments::Subquery(_)),

@@ -250,6 +250,21 @@ fn replace_shared(node: &mut impl VisitMut, columns: &[JoinColumn]) {
     });
 }
 
+/// Renames `a.id` if the computed `id` of a full join is selected too, because the planner rejects these names together.
+fn separate_sides(items: &mut [SelectItem], columns: &[JoinColumn]) {
+    for column in columns.iter().filter(|it| it.sources.len() > 1) {
+        let is_selected = items.contains(&column.item());
+        for (item, position) in items.iter_mut().zip(1..).filter(|_| is_selected) {
+            if let SelectItem::UnnamedExpr(expr) = item
+                && column_name(expr).is_some_and(|it| is_same(it, &column.name()))
+            {
+                let alias = quoted(&format!("{}_{position}", column.position.name));
+                *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+            }
+        }
+    }
+}
+
 /// Rewrites the joins of one `SELECT`.
 struct Joins {
     /// The columns of each table that has not been visited yet.
@@ -275,6 +290,7 @@ impl Joins {
                 item => select.projection.push(item),
             }
         }
+        separate_sides(&mut select.projection, &columns);
         replace_shared(select, &columns);
         select.from = from;
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {

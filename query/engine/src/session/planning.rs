@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{
-    Column, DataFusionError, Result, SchemaError, TableReference, schema_err,
+    Column, DFSchema, DataFusionError, Result, SchemaError, TableReference, schema_err,
 };
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast;
 
 use super::time_zone::{self, IMPLIED_ZONE};
 use super::{Session, StatementRewrite};
@@ -49,6 +50,7 @@ impl Session {
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
         rules::before_planning(&mut statement)?;
         if is_on_tables && state.config_options().execution.time_zone.is_none() {
             time_zone::apply(&mut state, "UTC")?;
@@ -56,16 +58,27 @@ impl Session {
         let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
         rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
-        if let Some(state) = time_zone::implied_for(&state, &mut statement)? {
-            let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
-            if time_zone::converts_implied_zone(&zoned)? {
-                return Ok(zoned);
+        let is_rewritten = written.as_ref() != Some(&statement);
+        let plan = 'plan: {
+            if let Some(state) = time_zone::implied_for(&state, &mut statement)? {
+                let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
+                if time_zone::converts_implied_zone(&zoned)? {
+                    break 'plan zoned;
+                }
             }
+            Box::pin(self.plan_names(state.clone(), statement, rewrite)).await?
+        };
+        let has_computed_name =
+            plan.schema().fields().iter().any(|it| it.name().contains([' ', '(']));
+        if let Some(written) = written.filter(|_| is_rewritten || has_computed_name)
+            && let Ok(uncorrected) = Box::pin(resolve_names(&state, written, false)).await
+        {
+            return Ok(with_names(plan, uncorrected.schema()));
         }
-        Box::pin(self.plan_names(state, statement, rewrite)).await
+        Ok(plan)
     }
 
-    /// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
+    /// Applies the last rewrites to a statement, and plans it.
     async fn plan_names(
         &self,
         mut state: SessionState,
@@ -81,53 +94,82 @@ impl Session {
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
-        let mut nested = Vec::new();
-        let plan = |mut statement, nested: &[Column]| {
-            rules::mark_outer_columns(&mut statement, nested);
-            state.statement_to_plan(statement)
+        Box::pin(resolve_names(&state, statement, is_on_tables)).await
+    }
+}
+
+fn is_query(statement: &Statement) -> bool {
+    matches!(statement, Statement::Statement(it) if matches!(**it, ast::Statement::Query(_)))
+}
+
+/// Gives a plan the column names of the statement as it was written. The planner names a column after its expression, so a
+/// correction of that expression would change the name.
+fn with_names(plan: LogicalPlan, names: &DFSchema) -> LogicalPlan {
+    let (own, names) = (plan.schema().columns(), names.columns());
+    let is_renamed = |(it, name): (&Column, &Column)| it.relation.is_none() && it.name != name.name;
+    if own.len() != names.len() || !own.iter().zip(&names).any(is_renamed) {
+        return plan;
+    }
+    let outputs = own.iter().zip(&names).map(|pair @ (it, name)| match Expr::Column(it.clone()) {
+        column if is_renamed(pair) => column.alias_qualified(name.relation.clone(), &name.name),
+        column => column,
+    });
+    Projection::try_new(outputs.collect(), Arc::new(plan.clone()))
+        .map_or(plan, LogicalPlan::Projection)
+}
+
+/// Plans a statement in which an unquoted column name without an exact match is resolved case-insensitively.
+async fn resolve_names(
+    state: &SessionState,
+    mut statement: Statement,
+    is_on_tables: bool,
+) -> Result<LogicalPlan> {
+    let mut nested = Vec::new();
+    let plan = |mut statement, nested: &[Column]| {
+        rules::mark_outer_columns(&mut statement, nested);
+        state.statement_to_plan(statement)
+    };
+    for _ in 0..NAMES_MAX {
+        let error = match plan(statement.clone(), &nested).await {
+            Ok(plan) => return rules::correct_set_operations(plan),
+            Err(error) => error,
         };
-        for _ in 0..NAMES_MAX {
-            let error = match plan(statement.clone(), &nested).await {
-                Ok(plan) => return rules::correct_set_operations(plan),
-                Err(error) => error,
-            };
-            let DataFusionError::SchemaError(missing, _) = error.find_root() else {
-                return Err(error);
-            };
-            let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
-                return Err(error);
-            };
-            let outer = rules::unmarked_column(field);
-            let field = outer.as_ref().unwrap_or(field);
-            // The qualifier may itself be a column, with the name as one of its nested fields.
-            let written =
-                [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
-            let found = written.into_iter().flatten().find_map(|written| {
-                let names = valid_fields.iter().map(Column::name);
-                let mut alike: Vec<&str> =
-                    names.filter(|name| name.eq_ignore_ascii_case(written)).collect();
-                alike.sort_unstable();
-                alike.dedup();
-                let [name] = alike[..] else { return None };
-                (name != written).then_some((written, name))
-            });
-            let before = statement.to_string();
-            match found {
-                // A quoted name is case-sensitive, and stays as it is.
-                Some((written, name)) => rename(&mut statement, written, name),
-                None => quote_subscript(&mut statement, &field.name),
-            }
-            match outer {
-                _ if statement.to_string() != before => {}
-                None => return Err(error),
-                // The outer log lacks the column, so the name can only be a nested field in the subquery.
-                Some(column) if !is_on_tables => nested.push(column),
-                Some(column) => {
-                    let (field, valid_fields) = (Box::new(column), valid_fields.clone());
-                    return schema_err!(SchemaError::FieldNotFound { field, valid_fields });
-                }
+        let DataFusionError::SchemaError(missing, _) = error.find_root() else {
+            return Err(error);
+        };
+        let SchemaError::FieldNotFound { field, valid_fields } = &**missing else {
+            return Err(error);
+        };
+        let outer = rules::unmarked_column(field);
+        let field = outer.as_ref().unwrap_or(field);
+        // The qualifier may itself be a column, with the name as one of its nested fields.
+        let written =
+            [Some(field.name.as_str()), field.relation.as_ref().map(TableReference::table)];
+        let found = written.into_iter().flatten().find_map(|written| {
+            let names = valid_fields.iter().map(Column::name);
+            let mut alike: Vec<&str> =
+                names.filter(|name| name.eq_ignore_ascii_case(written)).collect();
+            alike.sort_unstable();
+            alike.dedup();
+            let [name] = alike[..] else { return None };
+            (name != written).then_some((written, name))
+        });
+        let before = statement.to_string();
+        match found {
+            // A quoted name is case-sensitive, and stays as it is.
+            Some((written, name)) => rename(&mut statement, written, name),
+            None => quote_subscript(&mut statement, &field.name),
+        }
+        match outer {
+            _ if statement.to_string() != before => {}
+            None => return Err(error),
+            // The outer log lacks the column, so the name can only be a nested field in the subquery.
+            Some(column) if !is_on_tables => nested.push(column),
+            Some(column) => {
+                let (field, valid_fields) = (Box::new(column), valid_fields.clone());
+                return schema_err!(SchemaError::FieldNotFound { field, valid_fields });
             }
         }
-        rules::correct_set_operations(plan(statement, &nested).await?)
     }
+    rules::correct_set_operations(plan(statement, &nested).await?)
 }
