@@ -66,3 +66,4 @@ pub use function::{Function, scalar_function};
 pub use interval::{canonical_interval, interval_length, interval_of_length};
 pub use json::PaddedEncoders;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
+pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};

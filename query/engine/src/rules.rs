@@ -12,6 +12,7 @@ mod equivalence;
 mod floats;
 mod instants;
 mod lists;
+mod numbers;
 mod order;
 mod overflow;
 mod parameters;
@@ -22,6 +23,7 @@ mod qualifiers;
 mod quotients;
 mod rounding;
 mod rows;
+mod selects;
 mod sets;
 mod simplifier;
 mod sliding;
@@ -33,6 +35,7 @@ mod tests;
 mod text;
 mod unnest;
 mod using;
+mod whole_row;
 mod with;
 mod zones;
 
@@ -56,7 +59,10 @@ use crate::statement::{try_visit, visit};
 
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
+pub(crate) use calls::separate_items;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
+pub use numbers::scale_interval;
+pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::mixed_operands;
@@ -67,15 +73,17 @@ pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use text::AggregateAsText;
+pub(crate) use using::merge_using_columns;
+pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
 
 /// Rewrites the syntax that the planner would misread.
 ///
 /// # Errors
 /// Fails if the statement has a clause that the planner would ignore.
-pub(crate) fn before_planning(statement: &mut Statement, is_on_tables: bool) -> Result<()> {
+pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     try_visit(statement, &mut clauses::CheckClauses::default())?;
-    try_visit(statement, &mut using::MergeUsingColumns { is_on_tables })?;
+    whole_row::count_matched_rows(statement);
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);

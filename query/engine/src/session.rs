@@ -3,6 +3,7 @@
 mod embedding;
 mod missing;
 mod planning;
+mod prepared;
 mod resolve;
 mod rights;
 mod schemas;
@@ -104,6 +105,7 @@ pub struct Session {
     progress: Option<ProgressListener>,
     pub(crate) cache: QueryCache,
     views: Views,
+    prepared: prepared::PreparedQueries,
     warnings: crate::file::Warnings,
 }
 
@@ -176,6 +178,7 @@ impl Session {
         state.expr_planners().get_or_insert_default().push(Arc::new(rules::AggregateAsText));
         let functions = json_functions::all()
             .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
+            .chain([rules::sign()])
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
@@ -191,6 +194,7 @@ impl Session {
             progress: None,
             cache,
             views: Views::default(),
+            prepared: prepared::PreparedQueries::default(),
             warnings: bridge::SharedCell::default(),
         })
     }
@@ -218,6 +222,9 @@ impl Session {
     ) -> Result<(), Failure> {
         if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
+        }
+        if self.prepared.change(statement)? {
+            return Ok(());
         }
         let (written, statement) = (statement, &self.with_views(statement)?);
         if let Some(insert) = Insert::of(statement)?
@@ -296,12 +303,12 @@ impl Session {
         described.ok_or_else(|| Failure::usage("the statement has no plan"))
     }
 
-    /// Returns the statement with the session's views replaced by their queries.
+    /// Returns the statement with the session's views and prepared statements replaced by their queries.
     ///
     /// # Errors
     /// Fails if a name is invalid.
     pub fn with_views(&self, statement: &Statement) -> Result<Statement, Failure> {
-        let mut statement = statement.clone();
+        let mut statement = self.prepared.expand(statement)?;
         self.views.expand(&mut statement)?;
         Ok(statement)
     }
