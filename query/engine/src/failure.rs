@@ -4,6 +4,7 @@ mod sqlstate;
 
 use std::fmt::Write as _;
 
+use datafusion::arrow::datatypes::DataType;
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::{Column, DataFusionError, Diagnostic, SchemaError};
 use datafusion::parquet::errors::ParquetError;
@@ -13,6 +14,7 @@ pub use pyralog_text::exit::Status;
 use serde_json::{Value, json};
 
 use crate::error::{TypeMismatch, cause};
+use crate::padded;
 
 /// A location in the SQL text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -269,6 +271,10 @@ fn explain_text(status: Status, text: &str) -> Failure {
         "IO error: ",
     ];
     let text = prefixes.iter().fold(text, |text, prefix| text.strip_prefix(prefix).unwrap_or(text));
+    let padded = [(padded::NUMBER, "numeric"), (DataType::Utf8, "character")];
+    let text = padded.into_iter().fold(text.to_owned(), |text, (value, name)| {
+        text.replace(&padded::padded_type(value).to_string(), name)
+    });
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let message = without_debug_output(lines.next().unwrap_or("the query failed"));
     let failure = Failure::new(status, message.trim_end_matches('.'));

@@ -120,10 +120,10 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("slide_without_subtraction", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
+        Arc::new(Rule("evaluate_once", crate::repeated::wrap_marked)),
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),
-        Arc::new(Rule("evaluate_once", crate::repeated::wrap_marked)),
     ]
 }
 

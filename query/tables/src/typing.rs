@@ -9,7 +9,6 @@ mod aggregates;
 mod arrays;
 mod coercion;
 mod functions;
-mod joins;
 mod operators;
 mod padding;
 mod relations;
@@ -83,6 +82,8 @@ enum Request {
     Positive,
     /// Converts an operand of `ANY` or `ALL`.
     Comparable,
+    /// Completes `ANY` or `ALL` of a list.
+    Quantified,
 }
 
 /// The visitor that [`mark`] returns.
@@ -124,7 +125,6 @@ impl VisitorMut for Marker<'_> {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        joins::mark(select);
         for window in &mut select.named_window {
             if let NamedWindowExpr::WindowSpec(window) = &mut window.1 {
                 unmark_frame(window);
@@ -219,7 +219,7 @@ impl Marker<'_> {
             {
                 self.wrap(left, &Request::Comparable);
                 self.wrap(right, &Request::Comparable);
-                return Some(Request::Operands);
+                return Some(Request::Quantified);
             }
             // The planner rejects the sign of a padded value.
             Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand }
@@ -392,6 +392,7 @@ impl Typer<'_> {
             }
             (Request::Cast(to), value) => self.cast(value, to),
             (Request::Comparable, value) => self.comparable(value),
+            (Request::Quantified, test) => self.operands(self.widen_searched(test)?),
             (Request::ArrayCast(to), value) => Ok(self.cast_array(value, to)),
             (Request::Positive | Request::Negative, value)
                 if let Some(other) = self

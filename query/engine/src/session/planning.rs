@@ -106,7 +106,7 @@ fn is_query(statement: &Statement) -> bool {
 /// correction of that expression would change the name.
 fn with_names(plan: LogicalPlan, names: &DFSchema) -> LogicalPlan {
     let (own, names) = (plan.schema().columns(), names.columns());
-    let is_renamed = |(it, name): (&Column, &Column)| it.relation.is_none() && it.name != name.name;
+    let is_renamed = |(it, name): (&Column, &Column)| it.relation.is_none() && it != name;
     if own.len() != names.len() || !own.iter().zip(&names).any(is_renamed) {
         return plan;
     }

@@ -3,8 +3,10 @@
 //! The format is `{"columns":[{"name":…,"type":…}],"rows":[[…],…],"count":…}`. A row is an array, because two columns
 //! may have the same name.
 
+use std::sync::Arc;
+
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{DataType, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::make_encoder;
 use pyralog_engine::{PaddedEncoders, padded};
@@ -15,7 +17,18 @@ fn name(kind: &DataType) -> String {
     match padded::value_type(kind) {
         DataType::Utf8View | DataType::LargeUtf8 => "Utf8".to_owned(),
         DataType::BinaryView | DataType::LargeBinary => "Binary".to_owned(),
-        kind => kind.to_string(),
+        kind => without_metadata(kind).to_string(),
+    }
+}
+
+fn without_metadata(kind: &DataType) -> DataType {
+    let plain = |it: &FieldRef| {
+        Arc::new(Field::new(it.name(), without_metadata(it.data_type()), it.is_nullable()))
+    };
+    match padded::value_type(kind) {
+        DataType::List(element) => DataType::List(plain(element)),
+        DataType::Struct(members) => DataType::Struct(members.iter().map(plain).collect()),
+        other => other.clone(),
     }
 }
 

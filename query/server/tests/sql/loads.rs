@@ -160,3 +160,14 @@ fn a_load_that_is_killed_is_never_partly_visible() {
     shop.cache = tempfile::tempdir().unwrap();
     assert_eq!(shop.run(TOTALS).unwrap(), totals);
 }
+
+#[test]
+fn the_format_of_a_copy_needs_no_quotes() {
+    let shop = Shop::new("CREATE TABLE t (a INT, b TEXT)");
+    let path = shop.cache.path().join("rows");
+    for (format, rows) in [("csv", "1,x\n"), ("TEXT", "2\ty\n"), ("'csv'", "3,z\n")] {
+        std::fs::write(&path, rows).unwrap();
+        shop.run(&format!("COPY t FROM '{}' (FORMAT {format})", path.display())).unwrap();
+    }
+    shop.check("SELECT * FROM t ORDER BY a", "1,x\n2,y\n3,z\n");
+}

@@ -85,3 +85,11 @@ fn equal_numerics_are_one_key_for_a_schema_category() {
     );
     assert!(shop.run("DELETE FROM rates").unwrap_err().contains("violates the arrow"));
 }
+
+#[test]
+fn a_feed_keeps_the_text_of_its_keys() {
+    let shop =
+        Shop::new("CREATE TABLE t (c CHAR(3) PRIMARY KEY); CREATE CHANGEFEED FOR t INTO feed");
+    let failure = shop.run("ALTER TABLE t ALTER c TYPE CHAR(5)").unwrap_err();
+    assert!(failure.contains("keys of the change feed"), "{failure}");
+}

@@ -151,22 +151,11 @@ pub fn format((months, days, time_us): (i32, i32, i64)) -> String {
 }
 
 /// Multiplies or divides each part. The fraction of a month goes to the days, and that of a day to the time.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_precision_loss,
-    reason = "the casts saturate, and `new` checks"
-)]
 pub(crate) fn scale(interval: Interval, scaled: impl Fn(f64) -> f64) -> Result<Interval> {
     if !scaled(1.0).is_finite() {
         return Err(fail("22008", "an interval cannot be infinite"));
     }
-    let rounded = |it: f64| (it * 1e6).round_ties_even() / 1e6;
-    let (months, days) = (scaled(interval.months.into()), scaled(interval.days.into()));
-    let more_days = rounded(months.fract() * 30.0);
-    let seconds = rounded((days.fract() + more_days.fract()) * 86_400.0);
-    let days = days.trunc() + more_days.trunc() + (seconds / 86_400.0).trunc();
-    let time_us = scaled((interval.nanoseconds / 1000) as f64) + seconds % 86_400.0 * 1e6;
-    new(months as i64, days as i64, time_us.round_ties_even() as i64)
+    pyralog_engine::scale_interval(interval, scaled).ok_or_else(super::calendar::out_of_range)
 }
 
 /// Returns a field of `extract`.

@@ -6,7 +6,9 @@ use datafusion::arrow::array::{
     ArrayRef, AsArray as _, ListArray, ListBuilder, StringBuilder, UInt32Array,
 };
 use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, cast};
+use pyralog_engine::error::external;
 use pyralog_engine::{Function, padded};
 
 use super::coercion::Typer;
@@ -57,6 +59,21 @@ impl Typer<'_> {
             Some(other) if other.is_decimal() => self.coerce(value, ColumnType::WIDE_NUMERIC),
             _ => Ok(value),
         }
+    }
+
+    /// Converts the other numbers that the plan of `ANY` or `ALL` looks for in a list of decimals.
+    pub(super) fn widen_searched(&self, test: Expr) -> Result<Expr> {
+        let decimals = DataType::new_list(padded::NUMBER, true);
+        let widened = test.transform_up(|mut expr| {
+            if let Expr::ScalarFunction(call) = &mut expr
+                && let ("array_has", [list, value]) = (call.func.name(), &mut call.args[..])
+                && self.field(list).is_some_and(|it| *it.data_type() == decimals)
+            {
+                *value = self.coerce(value.clone(), ColumnType::WIDE_NUMERIC).map_err(external)?;
+            }
+            Ok(Transformed::yes(expr))
+        });
+        Ok(widened?.data)
     }
 }
 

@@ -96,8 +96,6 @@ impl RelationPlanner for TypingPlanner {
             let columns = plan.schema().columns().into_iter().map(|it| widen(it.into()));
             let columns = columns.collect::<Result<_>>()?;
             project(plan, columns)?
-        } else if let Some(plan) = super::joins::plan(&table, context)? {
-            plan
         } else if let Some(planned) = self.series(&table, context)? {
             return Ok(RelationPlanning::Planned(Box::new(planned)));
         } else {
