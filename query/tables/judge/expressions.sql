@@ -443,7 +443,7 @@ WITH a AS (SELECT 1 AS n) SELECT * FROM a, (WITH a AS (SELECT n + 1 AS m FROM a)
 SELECT id, (row_number() OVER (ORDER BY id) - 1) / 2 AS a, (cardinality(ARRAY[id, 1, 2]) - 0) / 2 AS b FROM job;
 SELECT DISTINCT id, count(*) OVER (PARTITION BY id) FROM job LIMIT 30;
 SELECT 'n' || id + 1000 AS a, 'x' || d * p AS b, id | 4 & 1 AS c, c = v AS d, c = 'a  '::varchar AS e, c = 'a '::text AS f FROM job;
-SELECT u FROM job, unnest(ARRAY[id, id + 10]) x (u);
+SELECT u, v FROM job, unnest(ARRAY[id, id + 10]) x (u), unnest(ARRAY[d, p]) v;
 SELECT ARRAY[0.123456789012345, 1.50]::numeric[] AS a, ARRAY[1.25]::numeric(3,1)[] AS b, ARRAY['abcd', 'a']::character(3)[] AS c,
     ('{a,' || 'b}')::text[] AS d, ARRAY[]::numeric[] AS e, ARRAY[1, 2]::text[] AS f, NULL::int[] AS g;
 SELECT c = ANY ((SELECT array_agg(c) FROM job)::text[]) AS a, 1.5 = ANY ((SELECT array_agg(p) FROM job)::numeric[]) AS b,

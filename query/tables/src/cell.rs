@@ -178,7 +178,7 @@ pub(crate) fn key(cell: &[u8]) -> Cow<'_, [u8]> {
     match cell {
         [value @ .., 1..=u8::MAX] if cell[0] == NUMERIC => key.extend(value.iter().chain(&[0])),
         _ if let Some(it) = interval(cell) => {
-            push_interval(&mut key, canonical_interval(interval_length(it)))
+            push_interval(&mut key, canonical_interval(interval_length(it)));
         }
         _ => return cell.into(),
     }

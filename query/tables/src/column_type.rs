@@ -15,6 +15,8 @@ use crate::error::{Result, fail, unsupported};
 use crate::limits::{CHAR_LENGTH_MAX, NUMERIC_DIGITS_MAX, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE};
 use crate::uuid;
 
+const _: () = assert!(WIDE_NUMERIC_SCALE == padded::NUMBER_SCALE);
+
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the variants are the SQL types of the same names")]
@@ -104,7 +106,7 @@ impl fmt::Display for ColumnType {
 
 impl ColumnType {
     /// `varchar` without a length.
-    pub const UNLIMITED_VARCHAR: Self = Self::Varchar(u32::MAX);
+    pub(crate) const UNLIMITED_VARCHAR: Self = Self::Varchar(u32::MAX);
     /// The type in which values of [`Self::PlainNumeric`] are compared. No column has it.
     pub(crate) const WIDE_NUMERIC: Self = Self::Numeric(WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE);
     /// The `numeric` that holds every `bigint`.
@@ -187,6 +189,13 @@ impl ColumnType {
         match field.data_type() {
             _ if field.metadata().get(TYPE_KEY) == Self::Uuid.tag().as_ref() => Ok(Self::Uuid),
             _ if let Some(length @ 1..) = padded::char_length(field) => Ok(Self::Char(length)),
+            other if padded::is_padded(other) && padded::value_type(other).is_string() => {
+                let failure = unsupported(format!(
+                    "the column `{}`, whose values have several lengths,",
+                    field.name()
+                ));
+                Err(failure.hint("cast it to text or to char(n)"))
+            }
             _ if crate::json::is_json(field) => Ok(Self::Json),
             &crate::json::JSONB => Ok(Self::Jsonb),
             // A computed value has no declared scale, to which later values would be rounded.

@@ -194,7 +194,7 @@ pub const NUMERIC_DIGITS_MAX: u8 = 38;
 pub const WIDE_NUMERIC_DIGITS: u8 = 76;
 
 /// Decimal places of a `numeric` without a declared scale.
-pub const WIDE_NUMERIC_SCALE: i8 = pyralog_engine::padded::NUMBER_SCALE;
+pub const WIDE_NUMERIC_SCALE: i8 = 44;
 
 /// Schema categories of a database. Every commit looks at each of them.
 pub const CATEGORIES_MAX: usize = 100;

@@ -26,8 +26,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{
     ArrayElemTypeDef, BinaryOperator, CastKind, DataType as SqlType, DateTimeField, Expr, Function,
-    Interval, NamedWindowExpr, Query, Select, TableFactor, UnaryOperator, Value, VisitorMut,
-    WindowFrameBound, WindowSpec, WindowType,
+    Interval, NamedWindowExpr, Query, Select, TableAliasColumnDef, TableFactor, UnaryOperator,
+    Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
@@ -115,6 +115,12 @@ impl VisitorMut for Marker<'_> {
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
         self.table_functions -= usize::from(is_call(table));
+        // The column of a single array has the name of its table.
+        if let TableFactor::UNNEST { alias: Some(alias), array_exprs, .. } = table
+            && (alias.columns.is_empty() && array_exprs.len() == 1)
+        {
+            alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
+        }
         series::mark(table, |expr| self.wrap(expr, &Request::Operands), self.time_zone);
         ControlFlow::Continue(())
     }

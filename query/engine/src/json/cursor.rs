@@ -282,11 +282,11 @@ fn container(text: &[u8]) -> Result<usize, Malformed> {
     Err(Malformed)
 }
 
-/// Returns the number of bytes before the first quote or backslash. The compiler checks each block with vector instructions,
-/// which is faster than calling `memchr2` for the short strings that are typical of records.
+/// Returns the number of bytes before the first quote or backslash. The compiler checks each block with vector instructions.
+/// That is faster than calling `memchr2` for the short strings that are typical of records.
 #[inline]
 fn quote_or_backslash(text: &[u8]) -> usize {
-    let is_special = |byte: u8| (byte == b'"') | (byte == b'\\');
+    let is_special = |byte: u8| matches!(byte, b'"' | b'\\');
     let (blocks, tail) = text.as_chunks::<16>();
     for (index, block) in blocks.iter().enumerate() {
         let found = u128::from_le_bytes(block.map(|it| if is_special(it) { u8::MAX } else { 0 }));

@@ -90,7 +90,7 @@ pub(crate) fn separate_items(statement: &mut Statement) {
         for item in &select.projection {
             match item {
                 SelectItem::UnnamedExpr(expr) => {
-                    *counts.entry(planned_name(expr)).or_default() += 1
+                    *counts.entry(planned_name(expr)).or_default() += 1;
                 }
                 SelectItem::Wildcard(options) => star = Some(options.to_string()),
                 _ => {}

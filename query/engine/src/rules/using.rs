@@ -282,7 +282,7 @@ impl Joins {
         for item in std::mem::take(&mut select.projection) {
             match item {
                 SelectItem::Wildcard(options) => {
-                    select.projection.extend(expand(&columns, &options)?)
+                    select.projection.extend(expand(&columns, &options)?);
                 }
                 SelectItem::UnnamedExpr(expr) if let Some(column) = shared(&columns, &expr) => {
                     select.projection.push(column.item());

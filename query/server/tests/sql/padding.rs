@@ -1,4 +1,4 @@
-//! The trailing zeros of `numeric` and the blanks of `char(n)` outside the `PostgreSQL` port, which the judges cover.
+//! The trailing zeros of `numeric` and the blanks of `char(n)` outside the `PostgreSQL` port.
 
 use std::fs;
 
@@ -84,6 +84,12 @@ fn equal_numerics_are_one_key_for_a_schema_category() {
          INSERT INTO rates VALUES (1.50); INSERT INTO loans VALUES (1, 1.500)",
     );
     assert!(shop.run("DELETE FROM rates").unwrap_err().contains("violates the arrow"));
+}
+
+#[test]
+fn a_column_cannot_have_several_lengths() {
+    let failure = Shop::new(TABLE).run(&format!("CREATE TABLE u AS {ROWS}")).unwrap_err();
+    assert!(failure.contains("`d`, whose values have several lengths"), "{failure}");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 //!
 //! All parts of such a query read the state before the statement. They communicate only through `RETURNING`.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -39,7 +38,7 @@ struct Part<'a> {
 
 enum Body<'a> {
     Change(&'a Sql),
-    Query(Cow<'a, Query>),
+    Query(Box<Query>),
 }
 
 /// The rows of a final query, which are sent only after the commit.
@@ -101,17 +100,13 @@ fn parts(sql: &Sql) -> Result<Vec<Part<'_>>> {
                 reads.push(cte.clone());
                 let rows =
                     crate::dialect::parse_query(&format!("SELECT * FROM {}", cte.alias.name))?;
-                parts.push(Part {
-                    name: Some(cte),
-                    with: with(&reads),
-                    body: Body::Query(Cow::Owned(*rows)),
-                });
+                parts.push(Part { name: Some(cte), with: with(&reads), body: Body::Query(rows) });
                 reads.pop();
             }
             None => reads.push(cte.clone()),
         }
     }
-    let body = change_in(&query.body).map_or(Body::Query(Cow::Borrowed(query)), Body::Change);
+    let body = change_in(&query.body).map_or_else(|| Body::Query(query.clone()), Body::Change);
     parts.push(Part { name: None, with: with(&reads), body });
     Ok(parts)
 }

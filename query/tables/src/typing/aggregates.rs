@@ -45,7 +45,7 @@ impl Typer<'_> {
                 return self.sum_or_average(&name, expr, (value, from));
             }
             ("array_agg", [value]) if matches!(first, Some(Char(1..))) => {
-                self.keep_length(value)?
+                self.keep_length(value)?;
             }
             ("count" | "array_agg" | "grouping", _) => {}
             (name, _) if SELECTING.contains(&name) => return self.tagged(expr, first),
@@ -65,10 +65,10 @@ impl Typer<'_> {
             let (mut call, function) = (call.clone(), Arc::clone(function));
             match &mut call {
                 Expr::AggregateFunction(it) => {
-                    (it.func, it.params.args) = (function, vec![argument])
+                    (it.func, it.params.args) = (function, vec![argument]);
                 }
                 Expr::WindowFunction(it) => {
-                    (it.fun, it.params.args) = (function.into(), vec![argument])
+                    (it.fun, it.params.args) = (function.into(), vec![argument]);
                 }
                 _ => {}
             }

@@ -35,7 +35,7 @@ impl Typer<'_> {
         let function = Arc::clone(&call.func);
         let first = call.args.first().and_then(|it| self.type_of(it));
         self.convert_arguments(function.name(), &mut call.args, first)?;
-        let replaced = match (function.name(), &mut call.args[..]) {
+        match (function.name(), &mut call.args[..]) {
             ("nullif", [value, other]) => {
                 let original = value.clone();
                 self.compare(vec![value, other])?;
@@ -47,15 +47,11 @@ impl Typer<'_> {
                         when(value.clone().eq(other.clone()).is_not_true(), original).end()?;
                     return self.tagged(kept, first);
                 }
-                return if first == Some(Real) {
-                    self.coerce(expr, Real)
-                } else {
-                    self.tagged(expr, first)
-                };
+                if first == Some(Real) { self.coerce(expr, Real) } else { self.tagged(expr, first) }
             }
             ("coalesce" | "greatest" | "least", values) => {
                 let to = self.choose(values.iter_mut().collect())?;
-                return self.tagged(expr, to);
+                self.tagged(expr, to)
             }
             ("make_array", values)
                 if values
@@ -67,19 +63,25 @@ impl Typer<'_> {
                 if let Some(Char(_)) = self.choose(values.iter_mut().collect())? {
                     values.iter_mut().try_for_each(|it| self.keep_length(it))?;
                 }
-                return Ok(expr);
+                Ok(expr)
             }
+            (name, _) if name.contains("json") || KEEP_PADDING.split(' ').any(|it| it == name) => {
+                Ok(expr)
+            }
+            _ => self.computation(expr, first),
+        }
+    }
+
+    /// Types a call of a function that does not only select among its arguments. `first` is the type of the first one.
+    fn computation(&self, mut expr: Expr, first: Option<ColumnType>) -> Result<Expr> {
+        let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
+        let function = Arc::clone(&call.func);
+        let replaced = match (function.name(), &mut call.args[..]) {
             ("abs", [value]) if first == Some(PlainNumeric) => {
                 Some(self.call(("abs", PlainNumeric), vec![value.clone()], |values| {
                     let numbers = Decimal::read(&values[0]).into_iter();
                     Decimal::write(numbers.map(|it| Ok(it.map(Decimal::abs))), PlainNumeric)
                 }))
-            }
-            (name, _)
-                if name.contains("json")
-                    || KEEP_PADDING.split_whitespace().any(|it| it == name) =>
-            {
-                return Ok(expr);
             }
             // The query server gives a parameter its type in this way.
             ("arrow_cast", [value @ (Expr::Placeholder(_) | Expr::Column(_)), name]) => {

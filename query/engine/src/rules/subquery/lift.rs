@@ -249,7 +249,7 @@ impl Lifter<'_> {
     /// Gives all inputs the same keys: the values of the outer columns that any of them uses.
     fn lift_union(&self, union: &LogicalPlan) -> Result<Lifted> {
         let references = union.all_out_ref_exprs();
-        let new_names = |count| Vec::from_iter((0..count).map(|_| self.names.next("__column")));
+        let new_names = |count| (0..count).map(|_| self.names.next("__column")).collect::<Vec<_>>();
         let (keys, values) =
             (new_names(references.len()), new_names(union.schema().fields().len()));
         let outer = references.iter().zip(&keys).map(|(it, name)| it.clone().alias(name));
@@ -263,7 +263,7 @@ impl Lifter<'_> {
             inputs.push(Arc::new(LogicalPlanBuilder::from(rows.plan).project(outputs)?.build()?));
         }
         let [keys, values] =
-            [keys, values].map(|names| Vec::from_iter(names.into_iter().map(ident)));
+            [keys, values].map(|names| names.into_iter().map(ident).collect::<Vec<_>>());
         let plan =
             LogicalPlanBuilder::from(LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?))
                 .project([keys.clone(), with_names(values, union.schema())].concat())?

@@ -169,8 +169,9 @@ impl Definitions {
         };
         let type_name = column.column_type.to_string();
         let (length, precision, scale) = match column.column_type {
-            ColumnType::UNLIMITED_VARCHAR => (None, None, None),
-            ColumnType::Varchar(length) | ColumnType::Char(length) => (Some(length), None, None),
+            ColumnType::Varchar(length) | ColumnType::Char(length) if length < u32::MAX => {
+                (Some(length), None, None)
+            }
             ColumnType::Numeric(precision, scale) => (None, Some(precision), Some(scale)),
             ColumnType::SmallInt => (None, Some(16), Some(0)),
             ColumnType::Integer => (None, Some(32), Some(0)),
@@ -211,8 +212,7 @@ impl Definitions {
         mut row: Value,
     ) {
         let modifier = match column_type {
-            ColumnType::UNLIMITED_VARCHAR => -1,
-            ColumnType::Varchar(length) | ColumnType::Char(length) => {
+            ColumnType::Varchar(length) | ColumnType::Char(length) if length < u32::MAX => {
                 i64::from(length) + MODIFIER_BASE
             }
             ColumnType::Rounded(_, places) => places.into(),
