@@ -39,10 +39,11 @@ def execute(connection: Connection, statement: Statement) -> Result:
 
 
 def cases() -> Iterator[Statement]:
+    """Yield the statements of the file. One can end with its parameters, as in `-- with 1 and {a,b}`."""
     text = Path(__file__).with_suffix(".sql").read_text()
     for sql in re.sub(r"(?m)^--.*\n", "", text).split(";\n")[:-1]:
         sql, _, parameters = sql.strip().partition(" -- with ")
-        yield Statement(sql, parameters.split(" and ") if parameters else None)
+        yield Statement(sql, [*parameters.split(" and ")] if parameters else None)
 
 
 def judge(ours: System, theirs: System, options: Namespace) -> int:
