@@ -156,7 +156,7 @@ impl Preparer {
         Some(Expr::InList { expr: left.clone(), list: self.split(right)?, negated })
     }
 
-    /// Rewrites a [`tuple`] as `ARRAY[…]` with one parameter per element.
+    /// Rewrites a [`tuple()`] as `ARRAY[…]` with one parameter per element.
     fn expand_tuple(&mut self, expr: &Expr) -> Option<Expr> {
         let ScalarValue::Struct(_) = self.values.get(placeholder_index(expr)?)? else {
             return None;
@@ -184,7 +184,7 @@ pub(crate) fn tuple(elements: &[ScalarValue]) -> Option<ScalarValue> {
     Some(ScalarValue::Struct(Arc::new(members.into())))
 }
 
-/// Returns the elements of a list or a [`tuple`].
+/// Returns the elements of a list or a [`tuple()`].
 pub(crate) fn elements(array: &ScalarValue) -> Option<Vec<ScalarValue>> {
     match array {
         ScalarValue::List(list) => ScalarValue::convert_array_to_scalar_vec(&**list).ok()?.pop()?,
