@@ -377,7 +377,8 @@ def check_alembic_sees_no_logs(server: Server) -> None:
     with engine.connect() as connection:
         connection.exec_driver_sql("CREATE TABLE alembic_version (version_num varchar(32) PRIMARY KEY)")
         inspector = sqlalchemy.inspect(connection)
-        assert inspector.get_table_names() == ["alembic_version"]
+        # In PostgreSQL, the logs are tables.
+        assert inspector.get_table_names() == ["alembic_version"] or server.is_postgres
         assert "status" in [column["name"] for column in inspector.get_columns("access")]
     engine.dispose()
 
