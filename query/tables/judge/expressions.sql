@@ -464,3 +464,10 @@ SELECT id FROM job WHERE c = ANY ($1::char(3)[]) AND d = ANY ($2) AND p = ANY ($
 SELECT id FROM job WHERE d = ANY ($1) OR c = $2::text -- with {} and a  x;
 INSERT INTO rate SELECT unnest($1::numeric[]), 'f' RETURNING r -- with {3.5,0.125,7};
 SELECT * FROM unnest($1::numeric[], $2::char(2)[]) u (x, y) -- with {3.5,NULL,0.125} and {a,bcd};
+SELECT c = ANY (ARRAY['a ']) AS a, c <> ALL (ARRAY['a ', 'b']) AS b, c = ANY ('{"a "}') AS c, c = ANY (ARRAY['a ']::text[]) AS d,
+    c = ANY (ARRAY[c, 'a ']) AS e, v = ANY (ARRAY['a ', NULL]) AS f, c >= ALL (ARRAY['a ']) AS g, c IN ('a ', 'b') AS h FROM job;
+DELETE FROM job WHERE c = ANY (ARRAY['a ', 'b']);
+DELETE FROM job WHERE c = ANY ($1::text[]) -- with {"a ",NULL};
+SELECT id FROM job WHERE c = ANY ($1) AND v = ANY ($2::text[]) -- with {"a ",b} and {"a ",b};
+SELECT id FROM job WHERE c = ANY (ARRAY[$1, 'a  ']) OR c = $2::text -- with a  and a ;
+SELECT gcd(d, 1.5) AS a, lcm(d, -0.750) AS b, gcd(p, id) AS c, lcm(p, 0) AS d, gcd(0.0, 0.00) AS e, gcd(id, 6) AS f FROM job;

@@ -2,12 +2,13 @@
 
 use std::ops::ControlFlow;
 
+use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{
     Array, ArrayElemTypeDef, BinaryOperator as Op, CastKind, DataType, Expr, Select, SelectItem,
     TableFactor, Value, VisitorMut,
 };
 
-use crate::dialect::{binary, literal};
+use crate::dialect::{binary, literal, take};
 use crate::error::{Result, fail};
 
 /// Splits an array literal into its elements. Returns `None` if it is malformed.
@@ -109,8 +110,29 @@ fn combine(tests: &[Expr], op: &Op) -> Option<Expr> {
     Some(Expr::Nested(Box::new(binary(combine(first, op)?, op.clone(), combine(second, op)?))))
 }
 
+/// Gives the type `text` to the strings of `ANY (ARRAY[…])` whose trailing blanks a comparison with `char(n)` would ignore.
+fn keep_blanks(expr: &mut Expr) {
+    let (Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }) = expr else { return };
+    let Expr::Array(Array { elem, .. }) = &mut **right else { return };
+    // The query server passes a parameter to `arrow_cast`.
+    let is_text = |it: &Expr| {
+        matches!(
+            it,
+            Expr::Value(_) | Expr::Function(_) | Expr::Cast { data_type: DataType::Text, .. }
+        )
+    };
+    if elem.iter().all(is_text) {
+        for element in elem {
+            if matches!(literal(element), Some(ScalarValue::Utf8(Some(it))) if it.ends_with(' ')) {
+                *element = cast(take(element), &DataType::Text);
+            }
+        }
+    }
+}
+
 /// Replaces a literal that is cast to an array type with an array of casts, and expands a comparison with one that is not cast.
 pub(crate) fn adapt(expr: &mut Expr) {
+    keep_blanks(expr);
     if let Some(expanded) = expand_comparison(expr) {
         *expr = expanded;
     }

@@ -1,5 +1,6 @@
 //! The `PostgreSQL` protocol, version 3: the simple and the extended query protocol, with values in text or binary format.
 
+mod blanks;
 mod control;
 mod database;
 mod fields;

@@ -141,6 +141,16 @@ impl Decimal {
         self.aligned(other, i256::checked_rem)
     }
 
+    /// Returns the greatest common divisor.
+    pub(crate) fn gcd(self, other: Self) -> Option<Self> {
+        self.abs().aligned(other.abs(), |a, b| Some(gcd(a, b)))
+    }
+
+    /// Returns the least common multiple.
+    pub(crate) fn lcm(self, other: Self) -> Option<Self> {
+        self.abs().aligned(other.abs(), |a, b| (a / gcd(a, b).max(i256::ONE)).checked_mul(b))
+    }
+
     /// Divides and drops the fraction.
     pub(crate) fn quotient(self, other: Self) -> Option<Self> {
         Some(Self { scale: 0, ..self.aligned(other, i256::checked_div)? })
@@ -279,6 +289,13 @@ impl fmt::Display for Decimal {
         let (whole, fraction) = digits.split_at(digits.len() - places);
         write!(formatter, "{sign}{whole}.{fraction}")
     }
+}
+
+fn gcd(mut a: i256, mut b: i256) -> i256 {
+    while b != i256::ZERO {
+        (a, b) = (b, a % b);
+    }
+    a
 }
 
 fn divide(dividend: i256, divisor: i256, rounding: Rounding) -> Option<i256> {

@@ -83,6 +83,11 @@ impl Typer<'_> {
                     Decimal::write(numbers.map(|it| Ok(it.map(Decimal::abs))), PlainNumeric)
                 }))
             }
+            (name @ ("gcd" | "lcm"), values @ [_, _])
+                if values.iter().any(|it| self.type_of(it).is_some_and(ColumnType::is_decimal)) =>
+            {
+                Some(self.common_factor(name, values)?)
+            }
             // The query server gives a parameter its type in this way.
             ("arrow_cast", [value @ (Expr::Placeholder(_) | Expr::Column(_)), name]) => {
                 let is_typed = text(name) == Some(&value.get_type(self.schema)?.to_string());
@@ -151,6 +156,16 @@ impl Typer<'_> {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Plans `gcd` or `lcm` of two decimals.
+    fn common_factor(&self, name: &str, values: &[Expr]) -> Result<Expr> {
+        let compute = if name == "gcd" { Decimal::gcd } else { Decimal::lcm };
+        let operands = values.iter().map(|it| self.exact_number(name, it.clone()));
+        Ok(self.call((name, PlainNumeric), operands.collect::<Result<_>>()?, move |values| {
+            let others = Decimal::read(&values[1]);
+            Decimal::zip(&values[0], others, PlainNumeric, |a, b| Ok(compute(a, b)))
+        }))
     }
 
     fn byte_length(&self, bytes: Expr) -> Expr {

@@ -199,7 +199,7 @@ impl Typer<'_> {
 
     /// Plans `div`, which is the quotient of two numerics without its fraction.
     pub(super) fn quotient(&self, left: Expr, right: Expr) -> Result<Expr> {
-        let operands = vec![self.exact_number(left)?, self.exact_number(right)?];
+        let operands = vec![self.exact_number("div", left)?, self.exact_number("div", right)?];
         let result = ColumnType::numeric(WIDE_NUMERIC_DIGITS.into(), 0);
         Ok(self.call(("div", result), operands, move |operands| {
             Decimal::zip(&operands[0], Decimal::read(&operands[1]), result, |a, b| {
@@ -208,10 +208,10 @@ impl Typer<'_> {
         }))
     }
 
-    fn exact_number(&self, value: Expr) -> Result<Expr> {
+    pub(super) fn exact_number(&self, function: &str, value: Expr) -> Result<Expr> {
         match self.type_of(&value) {
             Some(other) if other.digits().is_none() => {
-                Err(fail("42883", format!("div does not take a value of type {other}")))
+                Err(fail("42883", format!("{function} does not take a value of type {other}")))
             }
             _ => self.resolve(value, PlainNumeric),
         }

@@ -9,6 +9,7 @@ use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::sql::parser::Statement;
 use tokio::io::AsyncBufReadExt as _;
 
+use super::blanks::TextParameters;
 use super::fields::Fields;
 use super::parameters::{Decoder, as_number};
 use super::statement::{
@@ -368,6 +369,8 @@ impl Connection {
         types: &[u32],
         values: Vec<ScalarValue>,
     ) -> Query {
+        let declared_types = &prepared.declared_types;
+        visit(&mut statement, &mut TextParameters { declared_types, values: &values });
         translate(&mut statement, types);
         let parameters = prepare_typed(&mut statement, values);
         let (sql, session, cancel_key) =
@@ -432,7 +435,9 @@ impl Connection {
         for &index in prepared.floats.get().into_iter().flatten() {
             values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
         }
+        let texts = TextParameters { declared_types: &prepared.declared_types, values: &values };
         if matches!(output(Forms::default()), Output::Rows(_))
+            && !texts.have_blanks()
             && let Some(result) = self.run_point((prepared, &types), &values, &codes).await?
         {
             return Ok((result, None));

@@ -266,7 +266,7 @@ fn cast_uuid_operands(expr: &mut Expr) {
 }
 
 /// Returns the type of a cast, or of a parameter with one of these `types`.
-fn stated_type(expr: &Expr, types: &[u32]) -> Option<u32> {
+pub(super) fn stated_type(expr: &Expr, types: &[u32]) -> Option<u32> {
     match expr {
         Expr::Nested(inner) => stated_type(inner, types),
         Expr::Cast { data_type, .. } => type_named(&data_type.to_string()),
