@@ -121,7 +121,7 @@ pub enum Form {
     Value,
     /// The values as they are shown.
     Text,
-    /// Numbers as decimals and texts with their blanks, for a file or a table that has Arrow's types.
+    /// Numbers as decimals and texts with their blanks, for a file that has Arrow's types.
     Arrow,
 }
 

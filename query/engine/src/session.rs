@@ -49,7 +49,7 @@ use crate::statement::{analyzed, exclude_value_column};
 use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
-pub use crate::views::Views;
+pub use crate::views::{Definition, Definitions, Views};
 pub use embedding::{SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};

@@ -1,5 +1,7 @@
 //! Session-local views, whose queries are substituted for their names.
 
+mod dependencies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -13,6 +15,7 @@ use crate::failure::Failure;
 use crate::rules::free_names;
 use crate::session::parse;
 use crate::statement::{dotted, visit};
+pub use dependencies::{Definition, Definitions};
 
 /// The views of a session, keyed by lowercase name.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,8 @@ struct View {
     written: Statement,
     /// The keys of the views that the statement names.
     uses: BTreeSet<String>,
+    /// The tables of a database that the query reads, as they were when it first did.
+    tables: Definitions,
 }
 
 impl Views {
@@ -101,6 +106,7 @@ impl Views {
             query: query.clone(),
             written: written.clone(),
             uses: BTreeSet::new(),
+            tables: Definitions::new(),
         };
         self.resolve(&mut made, |_| true);
         self.0.insert(key.clone(), made);

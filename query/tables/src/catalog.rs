@@ -46,6 +46,9 @@ pub enum Model {
 pub struct Table {
     /// The name.
     pub name: String,
+    /// A number that no other table of the database has had. Unlike the name and the ids of the indexes, it never changes.
+    #[serde(default)]
+    pub(crate) number: u32,
     /// The data model.
     pub model: Model,
     /// The columns. A column's position is its *slot*, which is also the position of its cell in a row. It never changes.

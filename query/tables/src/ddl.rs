@@ -150,6 +150,7 @@ impl<'a> Ddl<'a> {
         }
         let mut table = Table {
             name: self.unused(name)?,
+            number: self.new_id()?.0,
             model,
             indexes: vec![Index::internal(Vec::new(), true)],
             ..Table::default()

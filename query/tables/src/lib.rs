@@ -47,6 +47,7 @@ mod shared_read;
 mod space;
 mod statement;
 mod storage;
+mod temporary;
 mod typing;
 mod whole_row;
 mod writer;

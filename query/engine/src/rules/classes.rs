@@ -22,7 +22,6 @@ use datafusion::optimizer::AnalyzerRule;
 
 use super::rewrite_expressions;
 use crate::mixed::{Classes, KeyConversion, TextClass};
-use crate::padded::Form;
 
 /// The functions that return their arguments or elements of them, apart from those whose names start with `array_`.
 const PASS_THROUGH: &str = "coalesce nvl nvl2 nullif greatest least min max any_value first_value last_value \
@@ -240,9 +239,6 @@ pub(crate) fn result_classes(plan: &LogicalPlan) -> Vec<Classes> {
 
 /// Makes the field metadata of a query's result reliable, if the query creates a table or a file.
 pub(crate) fn mark_table_columns(mut plan: LogicalPlan) -> Result<LogicalPlan> {
-    if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan {
-        Form::Value.plan(&mut table.input)?;
-    }
     if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(CreateMemoryTable { input, .. }))
     | LogicalPlan::Copy(CopyTo { input, .. }) = &mut plan
     {

@@ -292,6 +292,33 @@ fn json_rpc_has_transactions() {
 }
 
 #[test]
+fn a_view_never_reads_other_columns_than_it_was_created_on() {
+    let shop = Shop::new("");
+    for (query, change, expected) in [
+        ("a FROM t", "TRUNCATE t; INSERT INTO t VALUES (3, 4)", Some("a\n3\n")),
+        ("a FROM t", "ALTER TABLE t ADD c INT; ALTER TABLE t DROP b", Some("a\n1\n")),
+        ("* FROM t", "CREATE INDEX ON t ((a + b))", Some("a,b\n1,2\n")),
+        ("* FROM t", "ALTER TABLE t ADD c INT", None),
+        ("a FROM t", "ALTER TABLE t RENAME TO old; CREATE TABLE t (a INT, b INT)", None),
+        ("a FROM t", "ALTER TABLE t RENAME a TO c; ALTER TABLE t RENAME b TO a", None),
+        ("b FROM t", "ALTER TABLE t DROP b; ALTER TABLE t ADD b INT", None),
+    ] {
+        let script = format!(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (a INT, b INT); INSERT INTO t VALUES (1, 2);
+             CREATE VIEW v AS SELECT {query}; CREATE VIEW w AS SELECT * FROM v; {change}; SELECT * FROM w"
+        );
+        match (shop.run(&script), expected) {
+            (Ok(output), Some(rows)) => assert!(output.ends_with(rows), "{change}: {output}"),
+            (Err(error), None) => assert!(error.contains("`t` has changed"), "{change}: {error}"),
+            (result, _) => panic!("{change}: {result:?}"),
+        }
+    }
+    let script = "CREATE VIEW v AS SELECT * FROM t; CREATE VIEW w AS SELECT * FROM v; ALTER TABLE t ADD c INT;
+                  CREATE OR REPLACE VIEW v AS SELECT a, c FROM t; CREATE OR REPLACE VIEW w AS SELECT * FROM v; SELECT * FROM w";
+    shop.check(script, "a,c\n1,\n");
+}
+
+#[test]
 fn a_null_makes_a_comparison_of_rows_null_unless_another_element_decides_it() {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, a INT, s TEXT);

@@ -72,7 +72,13 @@ fn plain_numerics_work_with_indexes_columnar_files_and_temporary_tables() {
     );
     shop.check(
         "CREATE TEMP TABLE few AS SELECT p FROM t WHERE id < 4; SELECT max(p) AS p FROM few",
-        "p\n1.5\n",
+        "p\n1.50\n",
+    );
+    shop.check(
+        "CREATE TEMP TABLE few AS SELECT id, p, nullif(chr(96 + id), 'b')::char(2) AS c FROM t WHERE id < 3;
+         INSERT INTO few (id, p) VALUES (3, 7), (4, 0.125); UPDATE few SET p = 2.000 WHERE id = 2;
+         SELECT p * 2 AS p, c = 'a ' AS e FROM few ORDER BY id",
+        "count\n2\ncount\n1\np,e\n1.00,true\n4.000,\n14,\n0.250,\n",
     );
 }
 

@@ -11,7 +11,9 @@ use datafusion::sql::sqlparser::ast::{Query, Statement as Sql, Visit as _, Visit
 use pyralog_client::Rights;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment::{self, Moment};
-use pyralog_engine::session::{Description, Session, Sink, StatementRewrite};
+use pyralog_engine::session::{
+    Definition, Definitions, Description, Session, Sink, StatementRewrite,
+};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, lists_tables, visit};
 
 use super::{Connection, View};
@@ -25,12 +27,14 @@ use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
 use crate::typing::{has_no_tables, series};
-use crate::{clock, json, names, select};
+use crate::{clock, json, names, select, temporary};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
 pub(super) struct Attached {
     context: datafusion::prelude::SessionContext,
     names: Vec<TableReference>,
+    /// The definitions of those that are tables of the database.
+    definitions: Definitions,
     /// Whether a table has a column of the type `json` or `jsonb`.
     has_json: bool,
     /// The session's state before functions were added.
@@ -44,6 +48,7 @@ impl Attached {
         Self {
             context: session.context().clone(),
             names: Vec::new(),
+            definitions: Definitions::new(),
             has_json: false,
             restored: None,
             statement: statement.clone(),
@@ -130,10 +135,15 @@ impl Attached {
         references: Vec<TableReference>,
         (catalog, is_for_table): (&Catalog, bool),
     ) -> Result<Self> {
+        session.views_mut().check(&self.statement, &self.definitions)?;
         if has_no_tables(&references) {
             visit(&mut self.statement, &mut ArrayLiterals);
             series::name_used_columns(&mut self.statement);
         }
+        let others: Vec<_> =
+            references.iter().filter(|it| !self.names.contains(it)).cloned().collect();
+        let padded = temporary::padded_tables(session, &others).await;
+        temporary::convert_assigned(&mut self.statement, &padded)?;
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
             let (name, moment) = moment::split(reference.table());
             if session.has_table(&reference) {
@@ -147,7 +157,7 @@ impl Attached {
             }
             self.add(session, reference, SpaceScan::new(space, session.time_zone().into()))?;
         }
-        self.adapt(session, catalog, is_for_table).map(|()| self)
+        self.adapt(session, catalog, is_for_table || !padded.is_empty()).map(|()| self)
     }
 }
 
@@ -228,7 +238,10 @@ impl Connection {
         sink: &mut impl Sink,
     ) -> Result<()> {
         let attached = self.attach_for_read(session, statement).await?;
-        let Err(failure) = session.run(&attached.statement, sink).await else { return Ok(()) };
+        let Err(failure) = session.run(&attached.statement, sink).await else {
+            session.views_mut().tie(&attached.definitions);
+            return Ok(());
+        };
         let has_database = self
             .state
             .lock()
@@ -302,6 +315,7 @@ impl Connection {
         names::resolve(&mut attached.statement, &view.transaction.catalog);
         let named = session.referenced(&attached.statement)?;
         attached.add_clock(session, view)?;
+        attached.definitions = named.iter().filter_map(|it| view.definition(it)).collect();
         let mut references = named.clone();
         if lists_tables(statement, &named) {
             references.extend(view.visible(&rights).tables.into_keys().map(TableReference::bare));
@@ -361,6 +375,14 @@ impl Connection {
 }
 
 impl View {
+    /// Returns the name and the definition of a table, if the database has it.
+    fn definition(&self, reference: &TableReference) -> Option<(String, Definition)> {
+        let table = self.transaction.catalog.find(reference.table())?;
+        let identity = format!("{}.{}", self.database.name, table.number);
+        let columns = table.columns.iter().map(|it| it.name.clone()).collect();
+        Some((reference.table().to_owned(), Definition { identity, columns }))
+    }
+
     /// Returns a table and the state of its rows at an earlier moment, or `None` if the name has not been that of a table.
     async fn earlier(
         &self,

@@ -1,0 +1,65 @@
+//! Lets the engine's temporary tables have `numeric` and `char(n)` columns, which only the types of `PostgreSQL` can handle.
+
+use datafusion::common::TableReference;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    AssignmentTarget, CaseWhen, Expr, Insert, SetExpr, Statement as Sql, TableObject, Value,
+    helpers::attached_token::AttachedToken,
+};
+use pyralog_engine::padded::Form;
+use pyralog_engine::session::Session;
+
+use crate::dialect::{last_name, parse_query, quoted, take};
+use crate::error::Result;
+
+/// Returns the names of the temporary tables among `references` that have such columns.
+pub(crate) async fn padded_tables(session: &Session, references: &[TableReference]) -> Vec<String> {
+    let mut names = Vec::new();
+    for reference in references.iter().filter(|it| session.has_table(it)) {
+        if let Ok(table) = session.context().table_provider(reference.clone()).await
+            && table.schema().fields().iter().any(|it| Form::Arrow.changes(it))
+        {
+            names.push(reference.table().to_owned());
+        }
+    }
+    names
+}
+
+/// Converts the values that a statement assigns to one of these tables. The engine has no cast for them, so each value is
+/// combined with its column in a `UNION` or a `CASE`.
+pub(crate) fn convert_assigned(statement: &mut Statement, tables: &[String]) -> Result<()> {
+    let Statement::Statement(sql) = statement else { return Ok(()) };
+    match &mut **sql {
+        Sql::Insert(Insert {
+            table: TableObject::TableName(table),
+            columns,
+            source: Some(source),
+            ..
+        }) if tables.contains(&last_name(table)) => {
+            let columns: Vec<_> = columns.iter().map(ToString::to_string).collect();
+            let columns = if columns.is_empty() { "*".to_owned() } else { columns.join(", ") };
+            let mut union = parse_query(&format!(
+                "SELECT {columns} FROM {table} WHERE false UNION ALL SELECT 1"
+            ))?;
+            if let SetExpr::SetOperation { right, .. } = &mut *union.body {
+                **right = SetExpr::Query(source.clone());
+            }
+            *source = union;
+        }
+        Sql::Update(update) if !tables.is_empty() => {
+            for assignment in &mut update.assignments {
+                let AssignmentTarget::ColumnName(column) = &assignment.target else { continue };
+                let condition = Expr::value(Value::Boolean(true));
+                assignment.value = Expr::Case {
+                    case_token: AttachedToken::empty(),
+                    end_token: AttachedToken::empty(),
+                    operand: None,
+                    conditions: vec![CaseWhen { condition, result: take(&mut assignment.value) }],
+                    else_result: Some(Box::new(Expr::Identifier(quoted(&last_name(column))))),
+                };
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
