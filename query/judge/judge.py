@@ -87,12 +87,16 @@ class Pyralog:
 
     def ask(self, sql: str) -> list[Row]:
         """Run a query and return its sorted rows."""
+        return rows(self.fetch(sql))
+
+    def fetch(self, sql: str) -> list[Any]:
+        """Run a query and return its rows as they are."""
         self.connection.request("POST", "/sql", sql.encode(), {"Content-Type": "application/sql"})
         answer = json.loads(self.connection.getresponse().read())
         if "error" in answer:
             message = answer["error"]["message"]
             raise ValueError(message)
-        return rows(answer["rows"])
+        return list(answer["rows"])
 
 
 def load(program: str, server: str, lines: list[str]) -> None:

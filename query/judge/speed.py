@@ -16,7 +16,7 @@ from random import Random
 
 import duckdb
 from judge import Pyralog, started
-from timing import compare, log_server, report, total
+from timing import compare, log_server, reference, report, total
 
 ROUNDS = 3
 KINDS = ["like", "like", "like", "follow", "follow", "post", "post", "share", "block"]
@@ -59,18 +59,13 @@ def measure(name: str, command: list[str], duck: duckdb.DuckDBPyConnection, tabl
     ours = questions("events", "date_part('hour', to_timestamp_micros(time_us))")
     theirs = questions(table, "hour(make_timestamp(time_us))")
     with started([*command, "--serve", "--listen", "127.0.0.1:0"], "console") as url:
-        ask, reference = Pyralog(url).ask, partial(fetch, duck)
-        compare(f"{name} first", partial(ask, ours[0]), partial(reference, theirs[0]), 1)
+        ask, ask_duck = Pyralog(url).ask, partial(reference, duck)
+        compare(f"{name} first", partial(ask, ours[0]), partial(ask_duck, theirs[0]), 1)
         times = [
-            compare(f"{name} {index + 1}", partial(ask, ours[index]), partial(reference, theirs[index]), ROUNDS)
+            compare(f"{name} {index + 1}", partial(ask, ours[index]), partial(ask_duck, theirs[index]), ROUNDS)
             for index in range(len(ours))
         ]
         report(f"{name} total", *(total(list(side)) for side in zip(*times, strict=True)))
-
-
-def fetch(duck: duckdb.DuckDBPyConnection, sql: str) -> object:
-    """Run a statement in DuckDB."""
-    return duck.execute(sql).fetchall()
 
 
 def main(program: str, count: int = 1_000_000) -> None:
@@ -89,7 +84,8 @@ def main(program: str, count: int = 1_000_000) -> None:
             measure("raw", sql, duck, f"read_json('{file}')")
             os.environ["XDG_CACHE_HOME"] = folder
             analyze = partial(subprocess.run, [*sql, "ANALYZE events"], check=True)
-            compare("to columns", analyze, partial(fetch, duck, f"CREATE TABLE events AS FROM read_json('{file}')"), 1)
+            create = partial(reference, duck, f"CREATE TABLE events AS FROM read_json('{file}')")
+            compare("to columns", analyze, create, 1)
             measure("columns", sql, duck, "events")
 
 

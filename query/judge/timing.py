@@ -5,8 +5,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from time import perf_counter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+import duckdb
 from judge import started
 
 
@@ -52,6 +53,11 @@ def compare(name: str, ours: Callable[[], object], theirs: Callable[[], object],
     best = min(it[0] for it in times), min(it[1] for it in times)
     report(name, *best)
     return best
+
+
+def reference(duck: duckdb.DuckDBPyConnection, sql: str) -> list[Any]:
+    """Run a statement in DuckDB."""
+    return duck.execute(sql).fetchall()
 
 
 @contextmanager

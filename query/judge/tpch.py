@@ -1,8 +1,8 @@
 """Run the 22 TPC-H queries on Pyralog and DuckDB, and compare their times and results.
 
 Usage: tpch.py PROGRAM parquet|logs [SCALE] [ROUNDS]. With `parquet`, both systems read the same files. With `logs`,
-Pyralog reads the columnar copies of logs with JSON records, and DuckDB reads its own tables. PROGRAM is as in speed.py.
-The data comes from tpchgen-cli. The query texts come from Trino's TPC-H library, which Maven downloads.
+a query server reads the columnar copies of logs with JSON records, and DuckDB reads its own tables. PROGRAM is as in
+speed.py. The data comes from tpchgen-cli. The query texts come from Trino's TPC-H library, which Maven downloads.
 """
 
 import json
@@ -12,15 +12,17 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
 import duckdb
-from timing import Timing, compare, log_server, report, total
+from judge import Pyralog, started
+from timing import Timing, compare, log_server, reference, report, total
 
 TABLES = ["region", "nation", "supplier", "customer", "part", "partsupp", "orders", "lineitem"]
 TOOLS = Path(sys.prefix)
@@ -46,15 +48,16 @@ def are_equal(ours: object, theirs: object) -> bool:
     return str(ours) == str(theirs)
 
 
-def run(name: str, sql: str, command: list[str], duck: duckdb.DuckDBPyConnection, rounds: int) -> list[Timing]:
-    """Time a query on both systems, and raise an error if the results differ. `command` runs it on Pyralog."""
+def run_command(command: list[str], definitions: str, sql: str) -> list[Any]:
+    """Run a query in a new process. A query server does not read files."""
+    output = subprocess.run([*command, "--format", "json", definitions + sql], check=True, stdout=subprocess.PIPE)
+    return [json.loads(line).values() for line in output.stdout.splitlines()]
+
+
+def run(name: str, ours: Callable[[], list[Any]], theirs: Callable[[], list[Any]], rounds: int) -> list[Timing]:
+    """Time a query on both systems, and raise an error if the results differ."""
     results: dict[str, list[Any]] = {}
-
-    def ours() -> None:
-        output = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
-        results["ours"] = [json.loads(line).values() for line in output.splitlines()]
-
-    times = compare(name, ours, lambda: results.update(theirs=duck.execute(sql).fetchall()), rounds)
+    times = compare(name, lambda: results.update(ours=ours()), lambda: results.update(theirs=theirs()), rounds)
     for rows in zip(results["ours"], results["theirs"], strict=True):
         if not all(are_equal(*values) for values in zip(*rows, strict=True)):
             raise ValueError(f"the results differ: {rows}")
@@ -78,19 +81,21 @@ def main(program: str, storage: str, scale: str = "1", rounds: str = "3") -> int
         os.environ["XDG_CACHE_HOME"] = folder
         subprocess.run([TOOLS / "bin/tpchgen-cli", "parquet", "--quiet", "-s", scale, "-o", folder], check=True)
         duck = duckdb.connect(f"{folder}/duck", config={"threads": 2})
-        command, tables = [program, "sql", "--format", "json", "--max-memory", "4GiB"], ""
+        command, tables = [program, "sql", "--max-memory", "4GiB"], ""
         if storage == "logs":
             server = stack.enter_context(log_server(program, folder))
             load(program, server, folder, duck)
-            command += ["--server", server]
+            command += ["--serve", "--listen", "127.0.0.1:0", "--server", server]
+            fetch: Callable[[str], list[Any]] = Pyralog(stack.enter_context(started(command, "console"))).fetch
         else:
             for table in TABLES:
                 duck.execute(f"CREATE VIEW {table} AS FROM '{folder}/{table}.parquet'")
                 tables += f"CREATE EXTERNAL TABLE {table} STORED AS PARQUET LOCATION '{folder}/{table}.parquet';"
+            fetch = partial(run_command, command, tables)
         times, failures = [], 0
         for number, sql in enumerate(queries(), 1):
             try:
-                times.append(run(f"query {number}", sql, [*command, tables + sql], duck, int(rounds)))
+                times.append(run(f"query {number}", partial(fetch, sql), partial(reference, duck, sql), int(rounds)))
             except (ValueError, subprocess.CalledProcessError) as error:
                 failures += 1
                 print(f"query {number} failed: {str(error)[-200:]}", flush=True)
