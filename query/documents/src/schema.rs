@@ -1,5 +1,7 @@
 //! JSON Schema validation that resolves references only within the schema.
 
+mod multiples;
+
 use boon::{Compiler, SchemaIndex, Schemas, SchemeUrlLoader};
 use serde_json::Value;
 
@@ -14,20 +16,18 @@ pub(crate) struct CompiledSchema {
     index: SchemaIndex,
     /// An upper bound on the subschemas that are nested while one value is validated.
     recursion: usize,
+    /// The schema, if it may need [`multiples::corrected`].
+    with_fraction: Option<Value>,
 }
 
 impl CompiledSchema {
     pub(crate) fn new(text: &str) -> Result<Self> {
-        let (schema, mut schemas, mut compiler) =
-            (Json::parse(text)?, Schemas::new(), Compiler::new());
-        // The default loader reads files. This one has no scheme registered.
-        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+        let schema = Json::parse(text)?;
         let value = schema.to_value();
         let ((nodes, depth), references) = (schema.measure(), count_references(&value));
-        let failure = |error| invalid("JSON Schema", error);
-        compiler.add_resource(LOCATION, value).map_err(failure)?;
-        let index = compiler.compile(LOCATION, &mut schemas).map_err(failure)?;
-        Ok(Self { schemas, index, recursion: nodes.min((references + 1) * depth) })
+        let with_fraction = multiples::has_fraction(&value).then(|| value.clone());
+        let ((schemas, index), recursion) = (compile(value)?, nodes.min((references + 1) * depth));
+        Ok(Self { schemas, index, recursion, with_fraction })
     }
 
     /// Returns the description of the violations, or `None` if the document is valid.
@@ -40,11 +40,25 @@ impl CompiledSchema {
         let recursion = self.recursion * (document.measure().1 + 1);
         check_limit("the schema's possible recursion depth", recursion, SCHEMA_RECURSION_MAX)?;
         let value = document.to_value();
-        Ok(self.schemas.validate(&value, self.index).err().map(|error| {
+        let corrected = self.with_fraction.as_ref().map(|it| multiples::corrected(it, &value));
+        let corrected = corrected.transpose()?.flatten().map(compile).transpose()?;
+        let (schemas, index) =
+            corrected.as_ref().map_or((&self.schemas, self.index), |it| (&it.0, it.1));
+        Ok(schemas.validate(&value, index).err().map(|error| {
             let text = format!("{error:#}");
             text.split_once('\n').map_or(text.as_str(), |(_heading, causes)| causes).to_owned()
         }))
     }
+}
+
+fn compile(schema: Value) -> Result<(Schemas, SchemaIndex)> {
+    let (mut schemas, mut compiler) = (Schemas::new(), Compiler::new());
+    // The default loader reads files. This one has no scheme registered.
+    compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+    let failure = |error| invalid("JSON Schema", error);
+    compiler.add_resource(LOCATION, schema).map_err(failure)?;
+    let index = compiler.compile(LOCATION, &mut schemas).map_err(failure)?;
+    Ok((schemas, index))
 }
 
 fn count_references(schema: &Value) -> usize {

@@ -134,6 +134,26 @@ fn entities_and_schema_references_do_not_read_files() {
 }
 
 #[test]
+fn multiples_of_a_fraction_are_exact() {
+    let matches =
+        |schema, document: &str| call("json_matches_schema", &[schema, document]).unwrap();
+    let amounts: Vec<_> = (0..2000).map(|it| format!("{}.{:02}", it / 100, it % 100)).collect();
+    assert_eq!(
+        matches(r#"{"items":{"multipleOf":0.01}}"#, &format!("[{}]", amounts.join(","))),
+        "true"
+    );
+    for (schema, document, expected) in [
+        (r#"{"items":{"multipleOf":0.01}}"#, "[19.99,19.995]", "false"),
+        (r#"{"multipleOf":0.01,"allOf":[{"maximum":19}]}"#, "19.99", "false"),
+        (r#"{"not":{"multipleOf":0.01}}"#, "-19.99", "false"),
+        (r#"{"properties":{"const":{"multipleOf":0.05}}}"#, r#"{"const":0.35}"#, "true"),
+        (r#"{"multipleOf":0.3}"#, "1e20", "false"),
+    ] {
+        assert_eq!(matches(schema, document), expected, "{schema} {document}");
+    }
+}
+
+#[test]
 fn schemas_validate_recursively() {
     let schema = r##"{"type":"array","items":{"$ref":"#"}}"##;
     assert_eq!(
