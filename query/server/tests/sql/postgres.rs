@@ -258,6 +258,7 @@ fn a_changed_result_type_fails_unless_the_client_describes_the_portal() {
     assert_eq!(client.exchange(&[parse, ("D", b"S\0"), sync]), "1tTZ");
     served.fill("access", 1, [r#"{"a":"x"}"#]);
     assert_eq!(client.exchange(&[bind, describe, execute, sync]), "2E0A000Z");
+    assert_eq!(client.exchange(&[bind, execute, sync]), "E0A000Z");
 
     // A suspended portal whose query has finished holds no slot.
     client.exchange(&[("Q", b"BEGIN\0")]);

@@ -111,7 +111,22 @@ impl Connection {
                 parameters[index] = number;
             }
         }
-        Ok(self.add_portal(name, Portal::new(statement, parameters, fields.shorts()?))?)
+        let mut portal = Portal::new(statement, parameters, fields.shorts()?);
+        // postgres.js prepares an outdated statement again only if `Bind` fails, as it does in `PostgreSQL`.
+        if matches!(portal.statement.command, Command::Query)
+            && portal.statement.is_described.get().is_some()
+            && self.executes_next(&name).await?
+            && self.check_transaction(&portal.statement).await.is_ok()
+        {
+            self.start(&mut portal, false).await?;
+        }
+        Ok(self.add_portal(name, portal)?)
+    }
+
+    /// Returns whether the next message executes a portal.
+    async fn executes_next(&mut self, name: &str) -> Result<bool, Stop> {
+        Ok(matches!(self.stream.fill_buf().await?, [b'E', _, _, _, _, body @ ..]
+            if matches!(body.strip_prefix(name.as_bytes()), Some([0, ..]))))
     }
 
     /// Handles `Describe` for a prepared statement.
@@ -158,9 +173,7 @@ impl Connection {
         if !statement.is_write() || !statement.has_returning() || portal.result.is_some() {
             return Ok(None);
         }
-        if let [b'E', _, _, _, _, body @ ..] = self.stream.fill_buf().await?
-            && matches!(body.strip_prefix(name.as_bytes()), Some([0, ..]))
-        {
+        if self.executes_next(name).await? {
             return Ok(None);
         }
         self.check_transaction(&portal.statement).await?;
