@@ -54,6 +54,23 @@ pub(crate) fn conversion(
     scalar_function(name, signature, Some(to), move |arguments| body(&arguments[0]))
 }
 
+/// Calls a function on arrays of one length, outside a plan.
+pub(crate) fn invoke(
+    function: &ScalarUDF,
+    arguments: &[ArrayRef],
+    result: DataType,
+) -> Result<ArrayRef> {
+    let number_rows = arguments[0].len();
+    let call = ScalarFunctionArgs {
+        args: arguments.iter().cloned().map(Into::into).collect(),
+        arg_fields: Vec::new(),
+        number_rows,
+        return_field: Arc::new(Field::new(function.name(), result, true)),
+        config_options: Arc::default(),
+    };
+    function.inner().invoke_with_args(call)?.into_array(number_rows)
+}
+
 /// Gives a string that stands for a column the metadata of that column, which `CASE` drops. It holds types such as `json`.
 pub(crate) fn with_metadata(value: Expr, column: &Field) -> Expr {
     if column.metadata().is_empty() || !column.data_type().is_string() {

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use chrono::{DateTime, Offset as _, TimeDelta, TimeZone as _, Utc};
+use chrono::{DateTime, Utc};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewBuilder, StructArray};
 use datafusion::arrow::compute::cast;
@@ -30,7 +30,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
-use crate::time_text::{starts_with_date, to_rfc_3339};
+use crate::time_text::{instant, starts_with_date, to_rfc_3339};
 
 /// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
 const EXPONENT_BIAS: i64 = 1 << 34;
@@ -88,11 +88,6 @@ impl Classes {
     /// Returns whether any part of the value is ordered by its key.
     pub(crate) fn has_keys(&self) -> bool {
         self.0.values().any(|class| *class >= TextClass::Times)
-    }
-
-    /// Returns whether any part of the value is mixed.
-    pub(crate) fn has_numbers(&self) -> bool {
-        self.0.values().any(|class| *class == TextClass::Mixed)
     }
 
     /// Returns the classes of a field of this struct.
@@ -318,9 +313,7 @@ fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     }
     string_to_datetime(&zone, text).map(|time| time.to_utc()).ok().or_else(|| {
         // Arrow rejects a local time that a change of the offset skips or repeats.
-        let local = string_to_datetime(&Utc, text).ok()?;
-        let offset = zone.offset_from_utc_datetime(&local.naive_utc()).fix().local_minus_utc();
-        local.checked_sub_signed(TimeDelta::seconds(offset.into()))
+        instant(string_to_datetime(&Utc, text).ok()?.naive_utc(), zone)
     })
 }
 

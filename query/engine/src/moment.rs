@@ -131,9 +131,10 @@ impl Moment {
         offsets.ok().map(Self::Offsets)
     }
 
-    /// Converts the result of evaluating the expression `text`, which must be a single value, to a time.
-    pub(crate) fn time(text: &str, result: &[RecordBatch]) -> Result<Self, Failure> {
-        let kind = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    /// Converts the result of evaluating the expression `text`, which must be a single value, to a time. A time without an
+    /// offset is in `zone`.
+    pub(crate) fn time(text: &str, result: &[RecordBatch], zone: &str) -> Result<Self, Failure> {
+        let kind = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
         let value = result.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
         let time = value.and_then(|value| cast(value, &kind).ok()).filter(|time| time.is_valid(0));
         let time = time.ok_or_else(|| {

@@ -12,6 +12,7 @@ mod equivalence;
 mod floats;
 mod instants;
 mod lists;
+mod local_times;
 mod numbers;
 mod order;
 mod overflow;
@@ -107,12 +108,14 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
+        Arc::new(local_times::ReadInSessionZone),
         Arc::new(Rule("order_equal_values", equal_values::before_coercion)),
         Arc::new(TypeCoercion::new()),
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(Rule("round_quotients", quotients::rewrite)),
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
         Arc::new(Rule("normalize_text", casts::rewrite)),
+        Arc::new(Rule("resolve_local_times", local_times::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),

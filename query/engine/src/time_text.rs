@@ -1,6 +1,25 @@
-//! Reads the forms of dates and timestamps that Arrow's parser rejects, such as `2026-03-01 9:30` and `2026/3/1`.
+//! Reads the forms of dates and timestamps that Arrow's parser rejects, such as `2026-03-01 9:30` and `2026/3/1`, and the local
+//! times that it rejects.
 
-use chrono::{NaiveDate, NaiveTime, TimeDelta};
+use chrono::{
+    DateTime, NaiveDate, NaiveDateTime, NaiveTime, Offset as _, TimeDelta, TimeZone as _, Utc,
+};
+use datafusion::arrow::array::timezone::Tz;
+
+/// Returns whether the offset of the zone with this name may change.
+pub(crate) fn has_transitions(zone: &str) -> bool {
+    zone != "UTC" && !zone.starts_with(['+', '-'])
+}
+
+/// Returns the instant of a local time. As in `PostgreSQL`, a skipped time has the offset before the transition, and a repeated one
+/// that after it.
+pub(crate) fn instant(local: NaiveDateTime, zone: Tz) -> Option<DateTime<Utc>> {
+    if let Some(time) = zone.from_local_datetime(&local).latest() {
+        return Some(time.to_utc());
+    }
+    let before = zone.offset_from_utc_datetime(&local.checked_sub_signed(TimeDelta::days(1))?);
+    Some(local.checked_sub_offset(before.fix())?.and_utc())
+}
 
 /// Returns whether a string begins with `YYYY-MM-DD`.
 pub(crate) fn starts_with_date(text: &[u8]) -> bool {

@@ -4,7 +4,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
+use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::utils::merge_schema;
@@ -12,12 +14,12 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryC
 
 use super::rewrite_expressions;
 use crate::function::conversion;
-use crate::mixed::without_exponent;
+use crate::mixed::{parse_timestamp, without_exponent};
 use crate::padded::NUMBER;
-use crate::time_text::{starts_with_date, to_rfc_3339};
+use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
-type Normalizer = fn(&str) -> Option<String>;
+type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -40,17 +42,23 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             **value = cast(std::mem::take(&mut **value), text);
             return Ok(expr);
         }
-        let (name, normalize): (_, Normalizer) = match field.data_type() {
-            DataType::Timestamp(..) | DataType::Date32 => ("normalize_time", time),
-            DataType::Decimal128(..) | DataType::Decimal256(..) => ("normalize_number", number),
+        let (name, normalize): (String, Normalizer) = match field.data_type() {
+            DataType::Timestamp(_, Some(name)) if has_transitions(name) => {
+                let zone = name.parse()?;
+                (format!("normalize_time_in_{name}"), Box::new(move |it| local_time(it, zone)))
+            }
+            DataType::Timestamp(..) | DataType::Date32 => ("normalize_time".into(), Box::new(time)),
+            DataType::Decimal128(..) | DataType::Decimal256(..) => {
+                ("normalize_number".into(), Box::new(number))
+            }
             _ => return Ok(expr),
         };
         if value.get_type(&schema).is_ok_and(|it| it.is_string())
             && value
                 .as_literal()
-                .is_none_or(|it| it.try_as_str().flatten().and_then(normalize).is_some())
+                .is_none_or(|it| it.try_as_str().flatten().and_then(&normalize).is_some())
         {
-            **value = normalized(name, normalize, std::mem::take(&mut **value));
+            **value = normalized(&name, normalize, std::mem::take(&mut **value));
         }
         Ok(expr)
     })
@@ -79,6 +87,14 @@ fn time(text: &str) -> Option<String> {
     let is_complete = starts_with_date(text.as_bytes())
         && (text.len() == 10 || has_seconds(&text.as_bytes()[10..]));
     if is_complete { None } else { to_rfc_3339(text) }
+}
+
+/// Also adds an offset to a local time that the zone skips or repeats.
+fn local_time(text: &str, zone: Tz) -> Option<String> {
+    if string_to_datetime(&zone, text).is_ok() {
+        return time(text);
+    }
+    parse_timestamp(text, zone).map(|it| it.to_rfc3339())
 }
 
 fn number(text: &str) -> Option<String> {

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::Result;
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarFunctionArgs, ScalarUDF, TryCast, cast, lit,
+    Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, TryCast, cast, lit,
 };
 
 use super::rewrite_expressions;
-use crate::function::scalar_function;
+use crate::function::{invoke, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -65,17 +65,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 /// Wraps a function such as `to_timestamp`, whose result for a column of text lacks the time zone of its type.
 fn with_zone(function: Arc<ScalarUDF>, result: DataType) -> ScalarUDF {
     let (name, signature) = (format!("zoned_{}", function.name()), function.signature().clone());
-    let (field, options) = (Arc::new(Field::new(&name, result.clone(), true)), Arc::default());
-    scalar_function(&name, signature, Some(result), move |arguments| {
-        let number_rows = arguments[0].len();
-        let call = ScalarFunctionArgs {
-            args: arguments.iter().cloned().map(Into::into).collect(),
-            arg_fields: Vec::new(),
-            number_rows,
-            return_field: Arc::clone(&field),
-            config_options: Arc::clone(&options),
-        };
-        let times = function.inner().invoke_with_args(call)?.into_array(number_rows)?;
-        Ok(compute::cast(&compute::cast(&times, &DataType::Int64)?, field.data_type())?)
+    scalar_function(&name, signature, Some(result.clone()), move |arguments| {
+        let times = invoke(&function, arguments, result.clone())?;
+        Ok(compute::cast(&compute::cast(&times, &DataType::Int64)?, &result)?)
     })
 }

@@ -150,6 +150,6 @@ impl Session {
             Ok(result) => result.collect().await,
             Err(error) => Err(error),
         };
-        Moment::time(text, &result.map_err(|error| explain(&error))?)
+        Moment::time(text, &result.map_err(|error| explain(&error))?, &self.time_zone())
     }
 }

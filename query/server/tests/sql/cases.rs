@@ -99,6 +99,11 @@ fn mixed_values_and_timestamps_are_compared_by_value() {
 }
 
 #[test]
+fn strings_and_intervals_follow_the_time_zone() {
+    golden("zones.slt");
+}
+
+#[test]
 fn json_functions_read_text_and_structs() {
     golden("json.slt");
 }

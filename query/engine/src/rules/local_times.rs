@@ -1,0 +1,195 @@
+//! Reads strings in the session's time zone, and handles the local times that a change of the offset skips or repeats.
+//!
+//! `DataFusion` converts a string to UTC for a time function, and Arrow fails on such a local time.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, Months, NaiveDateTime, TimeDelta, Utc};
+use datafusion::arrow::array::timezone::Tz;
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Int64Array};
+use datafusion::arrow::compute;
+use datafusion::arrow::datatypes::{
+    DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
+};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, exec_datafusion_err};
+use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::functions::datetime::to_local_time;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
+    Volatility, cast, try_cast,
+};
+use datafusion::optimizer::AnalyzerRule;
+
+use super::rewrite_expressions;
+use crate::function::{conversion, scalar_function};
+use crate::time_text::{has_transitions, instant};
+
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// The rule for strings. It runs before types are coerced, while all casts are explicit.
+#[derive(Debug)]
+pub(super) struct ReadInSessionZone;
+
+impl AnalyzerRule for ReadInSessionZone {
+    fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let zone = options.execution.time_zone.as_deref();
+        let Some(zone) = zone.filter(|it| !matches!(*it, "UTC" | "+00:00")) else {
+            return Ok(plan);
+        };
+        let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
+        let rewritten = plan.transform_up_with_subqueries(|node| {
+            let schema = merge_schema(&node.inputs());
+            rewrite_expressions(node, |it| read_in_zone(it, &zoned, &schema)).map(Transformed::yes)
+        });
+        Ok(rewritten?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "read_in_session_zone"
+    }
+}
+
+/// Casts the strings that an expression reads as times to the type `zoned`, and keeps the type of the expression.
+fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Result<Expr> {
+    let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
+    let read = |text: &mut Expr| *text = cast(std::mem::take(text), zoned.clone());
+    match &mut expr {
+        Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })
+            if *field.data_type() == DataType::Date32 && is_text(text) =>
+        {
+            // Some dates, such as `20260301`, are not timestamps.
+            let date = cast(try_cast((**text).clone(), zoned.clone()), DataType::Date32);
+            return Ok(coalesce(vec![date, expr]));
+        }
+        Expr::ScalarFunction(call) => {
+            let function = Arc::clone(&call.func);
+            match (function.name(), &mut call.args[..]) {
+                ("date_part", [_, time]) | ("to_char", [time, _]) if is_text(time) => read(time),
+                ("date_trunc" | "date_bin", [_, time, ..]) if is_text(time) => {
+                    let result = Expr::ScalarFunction(call.clone()).get_type(schema)?;
+                    call.args[1..].iter_mut().filter(|it| is_text(it)).for_each(read);
+                    return Ok(match result {
+                        DataType::Timestamp(_, None) => {
+                            cast(to_local_time().call(vec![expr]), result)
+                        }
+                        _ => cast(expr, result),
+                    });
+                }
+                ("date_bin", [_, time, origin])
+                    if is_text(origin)
+                        && matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_)))) =>
+                {
+                    read(origin);
+                }
+                _ => {}
+            }
+        }
+        _ => {}
+    }
+    Ok(expr)
+}
+
+/// Replaces the conversions of local times to instants in a zone whose offset changes. It needs coerced types.
+pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    rewrite_expressions(node, |expr| {
+        let replaced = match &expr {
+            Expr::Cast(Cast { expr: value, field }) => {
+                convert_local(value, field.data_type(), &schema)
+            }
+            Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
+                add_interval(it, &schema)
+            }
+            _ => None,
+        };
+        Ok(replaced.unwrap_or(expr))
+    })
+}
+
+/// Returns the unit and the zone of a timestamp type whose offset changes.
+fn changing_zone(data_type: &DataType) -> Option<(TimeUnit, Tz)> {
+    let DataType::Timestamp(unit, Some(name)) = data_type else { return None };
+    Some((*unit, name.parse().ok().filter(|_| has_transitions(name))?))
+}
+
+fn convert_local(value: &Expr, to: &DataType, schema: &DFSchema) -> Option<Expr> {
+    let (unit, zone) = changing_zone(to)?;
+    let (local, result) = (DataType::Timestamp(unit, None), to.clone());
+    matches!(value.get_type(schema).ok()?, DataType::Timestamp(_, None) | DataType::Date32).then(
+        || {
+            let convert = move |times: &ArrayRef| {
+                map_times(times, &result, |_, time| instant(time.naive_utc(), zone))
+            };
+            conversion("local_time", [local.clone(), to.clone()], convert)
+                .call(vec![cast(value.clone(), local)])
+        },
+    )
+}
+
+fn add_interval(BinaryExpr { left, op, right }: &BinaryExpr, schema: &DFSchema) -> Option<Expr> {
+    // The type of a long sum takes long to compute, so the last operand is examined first.
+    let (time, interval) = match right.get_type(schema).ok()? {
+        INTERVAL => (left, right),
+        DataType::Timestamp(..) if left.get_type(schema).ok()? == INTERVAL => (right, left),
+        _ => return None,
+    };
+    let result = time.get_type(schema).ok()?;
+    let ((_, zone), is_sum) = (changing_zone(&result)?, *op == Operator::Plus);
+    let name = if is_sum { "add_interval" } else { "subtract_interval" };
+    let signature = Signature::exact(vec![result.clone(), INTERVAL], Volatility::Immutable);
+    let function = scalar_function(name, signature, Some(result), move |operands| {
+        let intervals = operands[1].as_primitive::<IntervalMonthDayNanoType>();
+        let times = compute::nullif(&operands[0], &compute::is_null(intervals)?)?;
+        map_times(&times, times.data_type(), |row, time| {
+            let interval = intervals.value(row);
+            add(time, if is_sum { interval } else { interval.checked_neg()? }, zone)
+        })
+    });
+    Some(function.call(vec![(**time).clone(), (**interval).clone()]))
+}
+
+/// Adds months and days on the wall clock, and then the time.
+fn add(mut time: DateTime<Utc>, interval: IntervalMonthDayNano, zone: Tz) -> Option<DateTime<Utc>> {
+    let IntervalMonthDayNano { months, days, nanoseconds } = interval;
+    if (months, days) != (0, 0) {
+        let local = time.with_timezone(&zone).naive_local();
+        let add = if months < 0 {
+            NaiveDateTime::checked_sub_months
+        } else {
+            NaiveDateTime::checked_add_months
+        };
+        let local = add(local, Months::new(months.unsigned_abs()))?;
+        time = instant(local.checked_add_signed(TimeDelta::days(days.into()))?, zone)?;
+    }
+    time.checked_add_signed(TimeDelta::nanoseconds(nanoseconds))
+}
+
+/// Applies `convert` to each row's number and time. The result has the type `to`, with the unit of `times`.
+fn map_times(
+    times: &ArrayRef,
+    to: &DataType,
+    convert: impl Fn(usize, DateTime<Utc>) -> Option<DateTime<Utc>>,
+) -> Result<ArrayRef> {
+    let tick_ns: i64 = match to {
+        DataType::Timestamp(TimeUnit::Second, _) => 1_000_000_000,
+        DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000_000,
+        DataType::Timestamp(TimeUnit::Microsecond, _) => 1000,
+        _ => 1,
+    };
+    let per_second = 1_000_000_000 / tick_ns;
+    let converted = |row, ticks: i64| {
+        let fraction = u32::try_from(ticks.rem_euclid(per_second) * tick_ns).ok()?;
+        let time = convert(row, DateTime::from_timestamp(ticks.div_euclid(per_second), fraction)?)?;
+        let fraction = i64::from(time.timestamp_subsec_nanos()) / tick_ns;
+        time.timestamp().checked_mul(per_second)?.checked_add(fraction)
+    };
+    let ticks = compute::cast(times, &DataType::Int64)?;
+    let results = ticks.as_primitive::<Int64Type>().iter().enumerate().map(|(row, ticks)| {
+        let out_of_range = || exec_datafusion_err!("the timestamp is out of range");
+        ticks.map(|it| converted(row, it).ok_or_else(out_of_range)).transpose()
+    });
+    Ok(compute::cast(&results.collect::<Result<Int64Array>>()?, to)?)
+}
