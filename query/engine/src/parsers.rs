@@ -52,17 +52,17 @@ struct ParseFunction {
     signature: Signature,
 }
 
-/// Rewrites `f(x).name` to `f(x)['name']`, because `DataFusion` cannot plan a dot after a function call.
+/// Rewrites `f(x).name` to `f(x)['name']`, because `DataFusion` cannot plan a dot after a function call or a subscript.
 pub(crate) struct QuoteFieldsOfCalls;
 
 impl VisitorMut for QuoteFieldsOfCalls {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::CompoundFieldAccess { root, access_chain } = expr
-            && matches!(**root, Expr::Function(_) | Expr::Nested(_))
-        {
-            for access in access_chain {
+        if let Expr::CompoundFieldAccess { root, access_chain } = expr {
+            let is_call = matches!(**root, Expr::Function(_) | Expr::Nested(_));
+            let is_name = |it: &&mut AccessExpr| !is_call && matches!(it, AccessExpr::Dot(_));
+            for access in access_chain.iter_mut().skip_while(is_name) {
                 if let AccessExpr::Dot(Expr::Identifier(field)) = access {
                     let index = Expr::value(Value::SingleQuotedString(field.value.clone()));
                     *access = AccessExpr::Subscript(Subscript::Index { index });

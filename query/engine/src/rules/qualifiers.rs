@@ -8,7 +8,8 @@ use std::ops::ControlFlow::{self, Continue};
 use datafusion::common::{Column, TableReference};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Expr, Ident, Query, Select, TableFactor, TableWithJoins, VisitorMut,
+    AccessExpr, Expr, Ident, Query, Select, Subscript, TableFactor, TableWithJoins, Value,
+    VisitorMut,
 };
 
 use super::clauses::is_same;
@@ -91,6 +92,11 @@ impl Qualifiers<'_> {
     }
 }
 
+fn subscript(field: Ident) -> AccessExpr {
+    let index = Expr::value(Value::SingleQuotedString(field.value));
+    AccessExpr::Subscript(Subscript::Index { index })
+}
+
 impl VisitorMut for Qualifiers<'_> {
     type Break = ();
 
@@ -138,6 +144,14 @@ impl VisitorMut for Qualifiers<'_> {
                     && let Some(schema) = self.schema(table, column)
                 {
                     names.insert(0, schema);
+                    // The planner finds the nested fields of an outer column only by subscripts.
+                    let access_chain: Vec<_> = names.drain(3..).map(subscript).collect();
+                    if !access_chain.is_empty() {
+                        *expr = Expr::CompoundFieldAccess {
+                            root: Box::new(expr.clone()),
+                            access_chain,
+                        };
+                    }
                 }
             }
             Expr::CompoundFieldAccess { root, access_chain } => {

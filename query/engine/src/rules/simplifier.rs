@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::expr::{Case, InList};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr::{Case, InList, ScalarFunction};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
@@ -14,7 +15,7 @@ use datafusion::logical_expr::{
 
 use super::floats::normalize_zero;
 use super::rewrite_expressions;
-use crate::function::scalar_function;
+use crate::function::{invoke, scalar_function};
 
 /// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
 pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -37,10 +38,29 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             Expr::Between(between) => protect_cast(&mut between.expr, &schema),
             Expr::Case(case) => protect_guards(case, &schema),
             Expr::InList(list) => return Ok(protect_list(list, &schema).unwrap_or(expr)),
+            Expr::ScalarFunction(call) if call.name() == "array_has" => protect_search(call),
             _ => {}
         }
         Ok(expr)
     })
+}
+
+/// Keeps `array_has` from becoming an `IN` list, which is null instead of false if an element is null.
+fn protect_search(call: &mut ScalarFunction) {
+    let may_be_null = |it: &Expr| {
+        Ok(match it {
+            Expr::Literal(ScalarValue::List(list), _) => list.values().logical_null_count() > 0,
+            Expr::Literal(value, _) => value.is_null(),
+            Expr::ScalarFunction(it) => it.name() != "make_array",
+            _ => !matches!(it, Expr::Cast(_)),
+        })
+    };
+    if call.args[0].try_as_col().is_none() && call.args[0].exists(may_be_null).unwrap_or(true) {
+        let (function, signature) = (Arc::clone(&call.func), call.func.signature().clone());
+        let search = move |arguments: &[ArrayRef]| invoke(&function, arguments, DataType::Boolean);
+        call.func =
+            scalar_function("has_element", signature, Some(DataType::Boolean), search).into();
+    }
 }
 
 fn protect_operands(BinaryExpr { left, op, right }: &mut BinaryExpr, schema: &DFSchema) {

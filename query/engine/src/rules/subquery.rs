@@ -13,7 +13,9 @@ use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, JoinType, Result, ScalarValue, exec_err};
+use datafusion::common::{
+    Column, DFSchema, ExprSchema as _, JoinType, Result, ScalarValue, exec_err,
+};
 use datafusion::functions_aggregate::expr_fn::{count, first_value};
 use datafusion::logical_expr::expr::SetQuantifier;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
@@ -111,7 +113,15 @@ fn join_filter(
         Expr::Exists(it) => !is_correlated(&it.subquery.subquery),
         Expr::InSubquery(it) => {
             let is_own_value = it.expr.any_column_refs() && !it.expr.contains_outer();
-            is_own_value && !has_subquery(&it.expr) && !is_correlated(&it.subquery.subquery)
+            // `DataFusion` expects a null only from a nullable column, but `nullif(_offset, 0)` has none.
+            let is_nullable = |it: &&Column| input.schema().nullable(it).unwrap_or(false);
+            let hides_null = it.negated
+                && it.expr.try_as_col().is_none()
+                && !it.expr.column_refs().iter().any(is_nullable);
+            is_own_value
+                && !hides_null
+                && !has_subquery(&it.expr)
+                && !is_correlated(&it.subquery.subquery)
         }
         other => !has_subquery(other),
     });
