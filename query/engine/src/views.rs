@@ -33,6 +33,8 @@ struct View {
     uses: BTreeSet<String>,
     /// The tables of a database that the query reads, as they were when it first did.
     tables: Definitions,
+    /// The time zone in which the view was tied to its first table.
+    time_zone: Option<String>,
 }
 
 impl Views {
@@ -107,6 +109,7 @@ impl Views {
             written: written.clone(),
             uses: BTreeSet::new(),
             tables: Definitions::new(),
+            time_zone: None,
         };
         self.resolve(&mut made, |_| true);
         self.0.insert(key.clone(), made);

@@ -471,3 +471,7 @@ DELETE FROM job WHERE c = ANY ($1::text[]) -- with {"a ",NULL};
 SELECT id FROM job WHERE c = ANY ($1) AND v = ANY ($2::text[]) -- with {"a ",b} and {"a ",b};
 SELECT id FROM job WHERE c = ANY (ARRAY[$1, 'a  ']) OR c = $2::text -- with a  and a ;
 SELECT gcd(d, 1.5) AS a, lcm(d, -0.750) AS b, gcd(p, id) AS c, lcm(p, 0) AS d, gcd(0.0, 0.00) AS e, gcd(id, 6) AS f FROM job;
+SELECT c::bytea AS a, v::bytea AS b FROM job;
+CREATE TABLE due (id int, at timestamp DEFAULT '2026-01-01 00:00+05', day date DEFAULT '2026-01-01 12:00');
+ALTER TABLE due ALTER at TYPE timestamptz, ALTER day TYPE timestamp;
+INSERT INTO due (id) VALUES (1) RETURNING *;

@@ -3,15 +3,36 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, ObjectName, ObjectNamePart, Statement as Sql, VisitorMut, visit_relations,
+};
+use pyralog_engine::session::Views;
 use pyralog_engine::statement::visit;
 
 use crate::catalog::Catalog;
-use crate::dialect::name;
+use crate::dialect::{last_name, name};
+use crate::error::{Result, fail};
 
 /// Converts an unquoted name to lower case if the database has both spellings.
 pub(crate) fn resolve(statement: &mut Statement, catalog: &Catalog) {
     visit(statement, &mut Names(catalog));
+}
+
+/// Rejects a name that stands for both a view and a table. A query would read the view, but a change would affect the table.
+pub(crate) fn check_views(sql: &Sql, views: &Views, catalog: &Catalog) -> Result<()> {
+    let created = if let Sql::CreateView(view) = sql { Some(&view.name) } else { None };
+    let check = |name: &ObjectName| {
+        let text = last_name(name);
+        let is_view =
+            created == Some(name) || views.names().any(|it| it.eq_ignore_ascii_case(&text));
+        if is_view && catalog.find(&text).is_some() {
+            let message = format!("a view cannot have the name of the table `{text}`");
+            return ControlFlow::Break(fail("42P07", message).hint("drop one of them"));
+        }
+        ControlFlow::Continue(())
+    };
+    let found = created.and_then(|it| check(it).break_value());
+    found.or_else(|| visit_relations(sql, check).break_value()).map_or(Ok(()), Err)
 }
 
 struct Names<'a>(&'a Catalog);

@@ -1,6 +1,7 @@
 //! Ties views to the tables that they were created on.
 //!
-//! A view finds its tables and columns by name. After a change of definitions, these names could stand for other data.
+//! A view finds its tables and columns by name. After a change of definitions, these names could stand for other data. Likewise, its
+//! strings could stand for other instants in another time zone.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -8,11 +9,12 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, Query, Select, SelectItem, TableFactor, TableWithJoins, Visit as _, Visitor,
-    visit_relations,
+    visit_expressions, visit_relations,
 };
 
 use super::Views;
 use crate::failure::Failure;
+use crate::time_text::to_rfc_3339;
 
 /// The definitions of tables, by the names that a statement uses for them.
 pub type Definitions = BTreeMap<String, Definition>;
@@ -81,7 +83,7 @@ impl Visitor for FindColumns<'_> {
 
 impl Views {
     /// Ties the views that read these tables to their definitions, unless they are tied already.
-    pub fn tie(&mut self, tables: &Definitions) {
+    pub fn tie(&mut self, tables: &Definitions, time_zone: &str) {
         for view in self.0.values_mut() {
             let earlier = std::mem::take(&mut view.tables);
             let _flow: ControlFlow<()> = visit_relations(&view.query, |name| {
@@ -92,31 +94,60 @@ impl Views {
                 view.tables.extend(known.map(|(name, it)| (name.clone(), it.clone())));
                 Continue(())
             });
+            if !view.tables.is_empty() {
+                view.time_zone.get_or_insert_with(|| time_zone.to_owned());
+            }
         }
     }
 
     /// Checks the views that a statement uses against the current definitions of its tables.
     ///
     /// # Errors
-    /// Fails if a view would read other tables or columns than when it was created.
-    pub fn check(&self, statement: &Statement, tables: &Definitions) -> Result<(), Failure> {
+    /// Fails if a view would read other tables, columns or instants than when it was created.
+    pub fn check(
+        &self,
+        statement: &Statement,
+        tables: &Definitions,
+        time_zone: &str,
+    ) -> Result<(), Failure> {
         if self.0.is_empty() {
             return Ok(());
         }
         for key in self.substitute(&mut statement.clone(), |_| true) {
             let view = &self.0[&key];
-            for (name, earlier) in &view.tables {
-                if !tables.get(name).is_some_and(|it| it.can_replace(earlier, &view.query)) {
-                    let view = &view.name;
-                    let text = format!(
-                        "the table `{name}` has changed since the view `{view}` was created"
-                    );
-                    return Err(Failure::usage(text)
-                        .hint(format!("define it again with CREATE OR REPLACE VIEW {view}"))
-                        .with_sqlstate("55000"));
+            let is_changed = |(name, earlier): &(&String, &Definition)| {
+                !tables.get(*name).is_some_and(|it| it.can_replace(earlier, &view.query))
+            };
+            let changed = match view.tables.iter().find(is_changed) {
+                Some((name, _)) => format!("the table `{name}`"),
+                None if view.time_zone.as_ref().is_some_and(|it| it != time_zone)
+                    && has_time(&view.query) =>
+                {
+                    "the time zone".to_owned()
                 }
-            }
+                None => continue,
+            };
+            let view = &view.name;
+            return Err(Failure::usage(format!(
+                "{changed} has changed since the view `{view}` was created"
+            ))
+            .hint(format!("define it again with CREATE OR REPLACE VIEW {view}"))
+            .with_sqlstate("55000"));
         }
         Ok(())
     }
+}
+
+/// Returns whether a query has a string that may be a time without an offset.
+fn has_time(query: &Query) -> bool {
+    let found = visit_expressions(query, |expr| {
+        let text = match expr {
+            Expr::Value(it) => it.value.clone().into_string(),
+            Expr::TypedString(it) => it.value.value.clone().into_string(),
+            _ => None,
+        };
+        let time = text.as_deref().and_then(to_rfc_3339);
+        stop_if(time.is_some_and(|it| !it[10..].contains(['Z', '+', '-'])))
+    });
+    found.is_break()
 }

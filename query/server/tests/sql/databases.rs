@@ -132,6 +132,18 @@ fn earlier_states_and_the_change_feed_show_an_update() {
 }
 
 #[test]
+fn the_primary_key_of_a_feed_cannot_change() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY, v TEXT); CREATE CHANGEFEED FOR t");
+    for change in
+        ["DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)", "DROP CONSTRAINT t_pkey", "RENAME id TO k"]
+    {
+        let error = shop.run(&format!("ALTER TABLE t {change}")).unwrap_err();
+        assert!(error.contains("keys of the change feed"), "{change}: {error}");
+    }
+    shop.run("ALTER TABLE t RENAME v TO w; ALTER TABLE t ALTER id TYPE BIGINT").unwrap();
+}
+
+#[test]
 fn a_feed_deletes_a_changed_key_and_keeps_special_floats() {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, f FLOAT8, p NUMERIC); CREATE CHANGEFEED FOR t INTO feed;
@@ -301,6 +313,8 @@ fn a_view_never_reads_other_columns_than_it_was_created_on() {
         ("* FROM t", "ALTER TABLE t ADD c INT", None),
         ("a FROM t", "ALTER TABLE t RENAME TO old; CREATE TABLE t (a INT, b INT)", None),
         ("a FROM t", "ALTER TABLE t RENAME a TO c; ALTER TABLE t RENAME b TO a", None),
+        ("a FROM t", "SET TIME ZONE 'Asia/Tokyo'", Some("a\n1\n")),
+        ("a FROM t WHERE now() > '2026-01-01 12:00'", "SET TIME ZONE 'Asia/Tokyo'", None),
         ("b FROM t", "ALTER TABLE t DROP b; ALTER TABLE t ADD b INT", None),
     ] {
         let script = format!(
@@ -309,13 +323,26 @@ fn a_view_never_reads_other_columns_than_it_was_created_on() {
         );
         match (shop.run(&script), expected) {
             (Ok(output), Some(rows)) => assert!(output.ends_with(rows), "{change}: {output}"),
-            (Err(error), None) => assert!(error.contains("`t` has changed"), "{change}: {error}"),
+            (Err(error), None) => assert!(error.contains("has changed since"), "{change}: {error}"),
             (result, _) => panic!("{change}: {result:?}"),
         }
     }
     let script = "CREATE VIEW v AS SELECT * FROM t; CREATE VIEW w AS SELECT * FROM v; ALTER TABLE t ADD c INT;
                   CREATE OR REPLACE VIEW v AS SELECT a, c FROM t; CREATE OR REPLACE VIEW w AS SELECT * FROM v; SELECT * FROM w";
     shop.check(script, "a,c\n1,\n");
+}
+
+#[test]
+fn a_view_cannot_hide_a_table() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2)");
+    for script in [
+        "CREATE VIEW t AS SELECT * FROM t WHERE id = 1",
+        "CREATE VIEW t AS SELECT 1 AS id; DELETE FROM t",
+        "CREATE VIEW u AS SELECT * FROM t WHERE id = 1; ALTER TABLE t RENAME TO u; DELETE FROM u",
+    ] {
+        assert!(shop.run(script).unwrap_err().contains("a view cannot have the name"), "{script}");
+    }
+    shop.check("SELECT count(*) AS n FROM u", "n\n2\n");
 }
 
 #[test]

@@ -135,7 +135,8 @@ impl Attached {
         references: Vec<TableReference>,
         (catalog, is_for_table): (&Catalog, bool),
     ) -> Result<Self> {
-        session.views_mut().check(&self.statement, &self.definitions)?;
+        let time_zone = session.time_zone();
+        session.views_mut().check(&self.statement, &self.definitions, &time_zone)?;
         if has_no_tables(&references) {
             visit(&mut self.statement, &mut ArrayLiterals);
             series::name_used_columns(&mut self.statement);
@@ -239,7 +240,8 @@ impl Connection {
     ) -> Result<()> {
         let attached = self.attach_for_read(session, statement).await?;
         let Err(failure) = session.run(&attached.statement, sink).await else {
-            session.views_mut().tie(&attached.definitions);
+            let time_zone = session.time_zone();
+            session.views_mut().tie(&attached.definitions, &time_zone);
             return Ok(());
         };
         let has_database = self
@@ -312,6 +314,9 @@ impl Connection {
         let (rights, planner) =
             (session.rights().await?, self.databases.planner(&session.time_zone().into())?);
         let mut attached = Attached::new(session, statement);
+        if let EngineStatement::Statement(sql) = statement {
+            names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
+        }
         names::resolve(&mut attached.statement, &view.transaction.catalog);
         let named = session.referenced(&attached.statement)?;
         attached.add_clock(session, view)?;

@@ -227,6 +227,7 @@ impl Connection {
         (planner, rights): (&Arc<Planner>, &Rights),
     ) -> Result<Outcome> {
         let database = Arc::clone(&view.database);
+        crate::names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
         match sql {
             Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Query(_) => {
                 Box::pin(self.run_parts(session, sql, view, planner)).await

@@ -94,7 +94,15 @@ impl Ddl<'_> {
                 None => scope.column(slot),
             };
             column_type.accept(conversion.field.data_type())?;
-            table.columns[slot].column_type = column_type;
+            let column = &mut table.columns[slot];
+            // The new type could read the string of a default as another time.
+            if let Fill::Default(default) = &mut column.fill
+                && default.starts_with('\'')
+                && column.column_type.is_moment()
+            {
+                *default = format!("CAST({default} AS {})", column.column_type);
+            }
+            column.column_type = column_type;
             converted.push((slot, conversion));
         }
         self.redefine(Some(old), table, &converted)

@@ -194,7 +194,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Rejects a type that would change the keys of a table's feed. Its consumers would keep the rows under the old keys.
+/// Rejects a definition that would change the keys of a table's feed. Its consumers would keep the rows under the old keys.
 fn check_feed_keys(old: &Table, new: &Table) -> Result<()> {
     let is_changed = |slot: &usize| {
         let types = [old, new].map(|it| it.columns[*slot].column_type);
@@ -202,10 +202,14 @@ fn check_feed_keys(old: &Table, new: &Table) -> Result<()> {
             && !types.iter().all(|it| it.is_integer())
             && !types.iter().all(|it| matches!(it, ColumnType::Text | ColumnType::Varchar(_)))
     };
-    if old.feed.is_some() && old.primary().slots.iter().any(is_changed) {
+    let [before, after] = [old, new].map(|table| {
+        let slots = table.primary().slots.iter();
+        slots.map(|slot| (*slot, &table.columns[*slot].name)).collect::<Vec<_>>()
+    });
+    if old.feed.is_some() && (before != after || old.primary().slots.iter().any(is_changed)) {
         return Err(fail(
             "2BP01",
-            "this change of the primary key's type would change the keys of the change feed",
+            "this change of the primary key would change the keys of the change feed",
         )
         .hint("drop the change feed, and create another one afterwards"));
     }

@@ -186,7 +186,10 @@ impl Typer<'_> {
         Ok(exact.unwrap_or(PlainNumeric))
     }
 
-    pub(super) fn cast(&self, expr: Expr, to: ColumnType) -> Result<Expr> {
+    pub(super) fn cast(&self, mut expr: Expr, to: ColumnType) -> Result<Expr> {
+        if to == Bytea {
+            self.pad(&mut expr)?;
+        }
         let Ok(source) = expr.get_type(self.schema) else { return Ok(expr) };
         let (operand, target) = (self.operand(&expr), to.arrow(&self.time_zone));
         match (operand, ColumnType::of_values(&source)) {
