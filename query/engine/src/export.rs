@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTableUrl;
-use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::dml::CopyTo;
 use datafusion::sql::parser::Statement;
@@ -103,11 +103,11 @@ impl ExportFormat {
     pub(crate) fn stage(
         self,
         plan: &mut LogicalPlan,
-        runtime: &RuntimeEnv,
+        state: &SessionState,
     ) -> Result<Option<Export>> {
         match plan {
-            LogicalPlan::Copy(copy) => Export::new(self, copy, runtime).map(Some),
-            LogicalPlan::Analyze(analyze) => self.stage(Arc::make_mut(&mut analyze.input), runtime),
+            LogicalPlan::Copy(copy) => Export::new(self, copy, state).map(Some),
+            LogicalPlan::Analyze(analyze) => self.stage(Arc::make_mut(&mut analyze.input), state),
             _ => Ok(None),
         }
     }
@@ -137,7 +137,7 @@ impl Compression {
 }
 
 impl Export {
-    fn new(format: ExportFormat, copy: &mut CopyTo, runtime: &RuntimeEnv) -> Result<Self> {
+    fn new(format: ExportFormat, copy: &mut CopyTo, state: &SessionState) -> Result<Self> {
         let target = ListingTableUrl::parse(&copy.output_url)?;
         if target.get_glob().is_some() {
             return plan_err!("the target of COPY cannot contain *, ? or [");
@@ -160,12 +160,16 @@ impl Export {
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
         copy.output_url = url.into();
+        columns::partition_by_keys(
+            copy,
+            state.config_options().execution.keep_partition_by_columns,
+        )?;
         match &*copy.file_type.get_ext() {
             "csv" => columns::nested_as_json(copy)?,
             "json" => columns::rows_as_json(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,
         }
-        let store = runtime.object_store(&target)?;
+        let store = state.runtime_env().object_store(&target)?;
         Ok(Self { format, store, is_directory, encoded, finished, local })
     }
 
@@ -201,6 +205,8 @@ impl Export {
         }
         let path = relative(&file.location, &self.encoded);
         let (partitions, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let partitions: Vec<_> = partitions.split('/').map(columns::partition_directory).collect();
+        let partitions = partitions.join("/");
         let id = name.split('.').next().unwrap_or(name);
         let compression = match self.format.compression {
             Some(Compression::Gzip) => ".gz",

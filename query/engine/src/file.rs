@@ -104,6 +104,15 @@ impl Files {
         if !is_pattern(name) && locations.iter().any(is_table) {
             locations.retain(is_table);
         }
+        let first = locations.first().map(ToString::to_string).unwrap_or_default();
+        let directory =
+            first.rsplit('/').nth(1).filter(|it| !name.contains(it) && !is_pattern(name));
+        if let Some((column, _)) = directory.and_then(|it| it.split_once('=')) {
+            let warning = format!(
+                "{name}: directory names such as `{column}=…` are not columns; CREATE EXTERNAL TABLE reads them"
+            );
+            warnings.change(|all| all.extend([warning]));
+        }
         Ok(Self {
             name: name.to_owned(),
             locations,

@@ -23,5 +23,5 @@ pub(crate) use kind::{Kind, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use observed::{ObservedFields, is_readable};
 pub(crate) use reader::Reader;
-pub use writer::PaddedEncoders;
+pub use writer::JsonEncoders;
 pub(crate) use writer::encode;

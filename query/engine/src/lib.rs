@@ -64,6 +64,6 @@ pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
 pub use function::{Function, scalar_function};
 pub use interval::{canonical_interval, interval_length, interval_of_length};
-pub use json::PaddedEncoders;
+pub use json::JsonEncoders;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};

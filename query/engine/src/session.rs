@@ -421,7 +421,7 @@ impl Session {
             return Ok(0);
         }
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
-        let export = format.map(|format| format.stage(&mut plan, &self.context.runtime_env()));
+        let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();
         let read = self.execute(plan, has_views, sink).await;
         if let Some(export) = export {

@@ -15,7 +15,7 @@ use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
 use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_engine::padded::Form;
-use pyralog_engine::{PaddedEncoders, parquet_properties};
+use pyralog_engine::{JsonEncoders, parquet_properties};
 
 use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
@@ -143,7 +143,7 @@ impl<W: Write> Sink for Printer<W> {
             }
             Format::Document => Encoder::Document(document::Document::new(schema)),
             Format::Json => {
-                let writer = WriterBuilder::new().with_encoder_factory(Arc::new(PaddedEncoders));
+                let writer = WriterBuilder::new().with_encoder_factory(Arc::new(JsonEncoders));
                 Encoder::Json(writer.with_explicit_nulls(true).build(buffer))
             }
             Format::Parquet => {

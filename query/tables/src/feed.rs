@@ -7,12 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::json::writer::make_encoder;
 use pyralog_client::{
     ClientError, ConditionalConfig, ConditionalOutcome, LogChanges, Offset, Record, StateLog,
 };
-use pyralog_engine::PaddedEncoders;
+use pyralog_engine::JsonEncoders;
 use pyralog_state::replay;
 use pyralog_wire::message::{FetchFrom, ReadLevel};
 
@@ -64,7 +63,7 @@ pub(crate) fn event(log: &str, table: &Table, rows: [Option<&Bytes>; 2]) -> Resu
 /// Returns some columns of a row as a JSON object.
 fn object(table: &Table, slots: &[usize], row: Option<&Bytes>) -> Result<String> {
     let Some(row) = row else { return Ok("null".to_owned()) };
-    let (zone, options) = (Arc::from("UTC"), PaddedEncoders::options());
+    let (zone, options) = (Arc::from("UTC"), JsonEncoders::options());
     let members = slots.iter().map(|slot| {
         let (column, cell, mut json) = (&table.columns[*slot], cell::cell(row, *slot), Vec::new());
         let field = Arc::new(column.column_type.field("", &zone));
@@ -73,14 +72,6 @@ fn object(table: &Table, slots: &[usize], row: Option<&Bytes>) -> Result<String>
             _ if cell == cell::NULL => json.extend(b"null"),
             ColumnType::Json | ColumnType::Jsonb => {
                 json.extend(&*cell::bytes(cell).unwrap_or_default());
-            }
-            // JSON has no NaN or infinity, so these are strings.
-            ColumnType::Real | ColumnType::Double
-                if let text = ColumnType::Text.convert(&values()?, &zone)?
-                    && let text = text.as_string::<i32>().value(0)
-                    && text.ends_with(['N', 'y']) =>
-            {
-                json.extend(["\"", text, "\""].concat().bytes());
             }
             _ => make_encoder(&field, &values()?, &options).map_err(arrow)?.encode(0, &mut json),
         }

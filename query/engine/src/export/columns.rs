@@ -1,4 +1,4 @@
-//! Converts columns to JSON text, where the encoders of `DataFusion` would reject them or lose their types.
+//! Converts columns to text, where the writers of `DataFusion` would reject them or change their values.
 
 use std::sync::Arc;
 
@@ -6,15 +6,57 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
-use datafusion::functions::core::expr_fn::named_struct;
+use datafusion::functions::core::expr_fn::{coalesce, named_struct};
+use datafusion::functions::regex::expr_fn::regexp_replace;
 use datafusion::logical_expr::dml::CopyTo;
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, lit};
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, cast, lit};
 
 use crate::function::scalar_function;
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
 use crate::rules::result_classes;
+
+/// The option that also writes the partition columns into the files.
+const KEEP: &str = "execution.keep_partition_by_columns";
+
+/// The end of the name of a column that stands for a partition column.
+const KEY_SUFFIX: &str = "__pyralog";
+
+/// The key of a null. `DataFusion` would use 0 or an empty string, and refuses to write the name that readers expect.
+const NULL_KEY: &str = "__pyralog_null";
+
+/// Makes a `COPY` partition by texts that are never null. [`partition_directory`] gives the directories their names.
+pub(super) fn partition_by_keys(copy: &mut CopyTo, keeps_by_default: bool) -> Result<()> {
+    if copy.partition_by.is_empty() {
+        return Ok(());
+    }
+    let option = copy.options.insert(KEEP.to_owned(), "false".to_owned());
+    let keeps = option.map_or(keeps_by_default, |it| it == "true");
+    let (schema, names) = (Arc::clone(copy.input.schema()), std::mem::take(&mut copy.partition_by));
+    let kept = schema.iter().filter(|it| keeps || !names.contains(it.1.name()));
+    let mut columns: Vec<_> = kept.map(Expr::from).collect();
+    for name in &names {
+        let column = schema.qualified_field_with_unqualified_name(name)?;
+        let mut text = cast(Form::Text.expr(column.into(), column.1)?, DataType::Utf8);
+        if column.1.data_type().is_floating() {
+            text = regexp_replace(text, lit(r"\.0$"), lit(""), None);
+        }
+        let key = format!("{name}{KEY_SUFFIX}");
+        columns.push(coalesce(vec![text, lit(NULL_KEY)]).alias(&key));
+        copy.partition_by.push(key);
+    }
+    project(copy, columns)
+}
+
+/// Returns the final name of a directory that has been written for [`partition_by_keys`].
+pub(super) fn partition_directory(name: &str) -> String {
+    match name.split_once(&format!("{KEY_SUFFIX}=")) {
+        Some((column, NULL_KEY)) => format!("{column}=__HIVE_DEFAULT_PARTITION__"),
+        Some((column, value)) => format!("{column}={value}"),
+        None => name.to_owned(),
+    }
+}
 
 /// Converts structs, lists and maps to JSON text, because the cells of a CSV file cannot be nested.
 pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
@@ -30,17 +72,15 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     Form::Text.plan(&mut copy.input)
 }
 
-/// Encodes the rows of a JSON file that has mixed or padded columns, whose numbers `DataFusion` would not write as numbers. The lines
-/// are then written as the only column of a CSV file without quotes.
+/// Encodes the rows of a JSON file, because `DataFusion` would write mixed and padded numbers as other values, and NaN as null. The
+/// lines are then written as the only column of a CSV file without quotes.
 pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
-    const KEEP: &str = "execution.keep_partition_by_columns";
-    let keeps_partitions = copy.options.get(KEEP).is_some_and(|it| it == "true");
     let (mut columns, mut fields, mut all) = (Vec::new(), Vec::new(), Vec::new());
     for (column, classes) in copy.input.schema().iter().zip(result_classes(&copy.input)) {
         let name = column.1.name();
-        let is_partition = copy.partition_by.contains(name);
-        columns.extend(is_partition.then(|| Expr::from(column)));
-        if keeps_partitions || !is_partition {
+        if copy.partition_by.contains(name) {
+            columns.push(Expr::from(column));
+        } else {
             // A struct would drop the metadata of a `char(n)`.
             let value = match padded::char_length(column.1) {
                 Some(_) => Form::Text.expr(column.into(), column.1)?,
@@ -50,19 +90,14 @@ pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
             all.push(classes.within(name));
         }
     }
-    let classes: Classes = all.into_iter().collect();
-    if !classes.has_numbers()
-        && !copy.input.schema().fields().iter().any(|it| Form::Text.changes(it))
-    {
+    if fields.is_empty() {
         return Ok(());
     }
-    columns.push(to_json(named_struct(fields), classes).alias("__line"));
+    columns.push(to_json(named_struct(fields), all.into_iter().collect()).alias("__line"));
     copy.file_type = format_as_file_type(Arc::new(CsvFormatFactory::new()));
-    let options =
-        [("format.has_header", "false"), ("format.quote_style", "never"), (KEEP, "false")];
+    let options = [("format.has_header", "false"), ("format.quote_style", "never")];
     copy.options.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    project(copy, columns)?;
-    Form::Text.plan(&mut copy.input)
+    project(copy, columns)
 }
 
 fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {

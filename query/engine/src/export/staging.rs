@@ -46,6 +46,7 @@ impl LocalStaging {
         let lock = open(&directory)?;
         // Some network file systems cannot lock directories. No other process can then take the lock either.
         lock.try_lock().ok();
+        fs::create_dir(directory.join("encoded"))?;
         remove_abandoned(parent, &directory);
         Ok(Self { target: target.to_owned(), directory, lock })
     }

@@ -1,12 +1,13 @@
 //! The options with which a statement reads text files, and the warnings that it gets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::DECIMAL_DEFAULT_SCALE;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
+    DataType, ExactNumberInfo, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
 };
 
 use crate::bridge::SharedCell;
@@ -33,6 +34,8 @@ pub(super) struct ReadOptions {
     pub(super) needs: Needs,
     /// The lower-case names of the columns that the statement uses as text. Their notation is not converted.
     pub(super) text_columns: Arc<BTreeSet<String>>,
+    /// The lower-case names of the columns that the statement casts to a decimal or to text, with the places that it needs.
+    pub(super) exact_columns: Arc<BTreeMap<String, u64>>,
     pub(super) warnings: Warnings,
 }
 
@@ -49,19 +52,55 @@ pub(super) enum Needs {
 
 impl ReadOptions {
     pub(super) fn new(statement: &Statement, warnings: Warnings) -> Self {
-        let mut columns = TextColumns(BTreeSet::new());
+        let mut columns = TextColumns::default();
         visit(&mut statement.clone(), &mut columns);
-        Self { needs: Needs::Everything, text_columns: Arc::new(columns.0), warnings }
+        let (text_columns, exact_columns) = (Arc::new(columns.texts), Arc::new(columns.exact));
+        Self { needs: Needs::Everything, text_columns, exact_columns, warnings }
     }
 }
 
-struct TextColumns(BTreeSet<String>);
+#[derive(Default)]
+struct TextColumns {
+    texts: BTreeSet<String>,
+    exact: BTreeMap<String, u64>,
+}
+
+/// Returns the decimal places of a number that a cast to this type keeps, if the type is exact.
+fn places(data_type: &DataType) -> Option<u64> {
+    match data_type {
+        DataType::Decimal(digits) | DataType::Numeric(digits) => Some(match digits {
+            ExactNumberInfo::PrecisionAndScale(_, scale) => u64::try_from(*scale).unwrap_or(0),
+            ExactNumberInfo::Precision(_) => 0,
+            ExactNumberInfo::None => DECIMAL_DEFAULT_SCALE.unsigned_abs().into(),
+        }),
+        DataType::Text | DataType::Varchar(_) => Some(u64::MAX),
+        _ => None,
+    }
+}
+
+fn column_name(mut operand: &Expr) -> Option<String> {
+    while let Expr::Trim { expr, .. } | Expr::Nested(expr) = operand {
+        operand = expr;
+    }
+    let name = match operand {
+        Expr::Identifier(name) => Some(name),
+        Expr::CompoundIdentifier(names) => names.last(),
+        _ => None,
+    };
+    name.map(|name| name.value.to_lowercase())
+}
 
 impl VisitorMut for TextColumns {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        let mut operand = match &*expr {
+        if let Expr::Cast { expr, data_type, .. } = expr
+            && let Some((name, places)) = column_name(expr).zip(places(data_type))
+        {
+            let known = self.exact.entry(name).or_default();
+            *known = places.max(*known);
+        }
+        let operand = match &*expr {
             Expr::Cast { expr, data_type: DataType::Text | DataType::Varchar(_), .. } => {
                 Some(&**expr)
             }
@@ -79,15 +118,7 @@ impl VisitorMut for TextColumns {
             }
             _ => None,
         };
-        while let Some(Expr::Trim { expr, .. } | Expr::Nested(expr)) = operand {
-            operand = Some(expr);
-        }
-        let name = match operand {
-            Some(Expr::Identifier(name)) => Some(name),
-            Some(Expr::CompoundIdentifier(names)) => names.last(),
-            _ => None,
-        };
-        self.0.extend(name.map(|name| name.value.to_lowercase()));
+        self.texts.extend(operand.and_then(column_name));
         ControlFlow::Continue(())
     }
 }

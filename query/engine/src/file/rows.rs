@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_error};
+use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, loses_digits, quote_error};
 use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
@@ -49,6 +49,8 @@ struct Column {
     format: ColumnFormat,
     /// Whether the statement parses the column itself, and its points may group thousands.
     is_text: bool,
+    /// The decimal places that a cast of the statement needs.
+    exact_places: Option<u64>,
     is_needed: bool,
     /// The types of the cells so far, for [`Needs::Types`].
     kinds: Vec<Kind>,
@@ -146,8 +148,17 @@ impl RowParser {
                 | format.warning.take().is_some();
         let is_needed =
             !matches!(&self.options.needs, Needs::Columns(names) if !names.contains(&name));
+        let exact_places = self.options.exact_columns.get(&name.to_lowercase()).copied();
         self.taken_names.insert(name.clone());
-        self.columns.push(Column { name, key, format, is_text, is_needed, kinds: Vec::new() });
+        self.columns.push(Column {
+            name,
+            key,
+            format,
+            is_text,
+            exact_places,
+            is_needed,
+            kinds: Vec::new(),
+        });
     }
 
     fn write(&mut self, row: &Row<'_>, records: &mut Lines) {
@@ -199,14 +210,18 @@ impl Column {
             is_plain && (notation != Some(Notation::DecimalComma) || !cell.contains('.'));
         let converted =
             notation.filter(|_| !is_final).and_then(|it| it.token(cell)).map(Cow::Owned);
-        converted.or_else(|| {
+        let token = converted.or_else(|| {
             if is_plain { Some(cell.into()) } else { is_numeric.then(|| lenient_number(cell))? }
-        })
+        })?;
+        // As a string, the number makes its column mixed, and keeps its digits.
+        let is_inexact = self.exact_places.is_some_and(|places| loses_digits(&token, places));
+        Some(if is_inexact { format!("\"{token}\"").into() } else { token })
     }
 
     /// Records the type of a cell. Returns whether no earlier cell has had it.
     fn observe(&mut self, cell: &str) -> bool {
         let kind = match self.token(cell) {
+            Some(token) if token.starts_with('"') => Kind::Mixed,
             Some(token) => Kind::of_token(token.as_bytes()),
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return false,

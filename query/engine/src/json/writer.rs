@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, StringArray, StringBuilder};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
@@ -45,18 +45,18 @@ impl EncoderFactory for MixedEncoders {
         options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         if !array.data_type().is_string() || Classes::of(field).own() != TextClass::Mixed {
-            return PaddedEncoders.make_default_encoder(field, array, options);
+            return JsonEncoders.make_default_encoder(field, array, options);
         }
         let encoder = MixedEncoder(cast(array, &DataType::Utf8View)?);
         Ok(Some(NullableEncoder::new(Box::new(encoder), array.nulls().cloned())))
     }
 }
 
-/// Encodes [padded values](crate::padded) as numbers and strings, with their padding.
+/// Encodes [padded values](crate::padded) with their padding, and the floats that JSON lacks as strings.
 #[derive(Debug)]
-pub struct PaddedEncoders;
+pub struct JsonEncoders;
 
-impl PaddedEncoders {
+impl JsonEncoders {
     /// Returns the default options with these encoders.
     #[must_use]
     pub fn options() -> EncoderOptions {
@@ -64,29 +64,45 @@ impl PaddedEncoders {
     }
 }
 
-impl EncoderFactory for PaddedEncoders {
+impl EncoderFactory for JsonEncoders {
     fn make_default_encoder<'a>(
         &self,
         field: &'a FieldRef,
         array: &'a dyn Array,
         _: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-        let is_number = padded::value_type(array.data_type()).is_decimal();
-        Ok(padded::texts(field, array).map(|texts| {
-            let nulls = texts.nulls().cloned();
-            NullableEncoder::new(Box::new(PaddedEncoder { texts, is_number }), nulls)
+        let value_type = padded::value_type(array.data_type());
+        let texts = match padded::texts(field, array) {
+            None if value_type.is_floating() => special_floats(array)?,
+            texts => texts,
+        };
+        Ok(texts.map(|texts| {
+            let (nulls, is_number) = (texts.nulls().cloned(), value_type.is_numeric());
+            NullableEncoder::new(Box::new(TextEncoder { texts, is_number }), nulls)
         }))
     }
 }
 
-struct PaddedEncoder {
+/// Returns the texts of floats, if one of them is not finite.
+fn special_floats(floats: &dyn Array) -> Result<Option<StringArray>, ArrowError> {
+    let doubles = cast(floats, &DataType::Float64)?;
+    if doubles.as_primitive::<Float64Type>().iter().flatten().all(f64::is_finite) {
+        return Ok(None);
+    }
+    let texts = cast(floats, &DataType::Utf8)?;
+    Ok(Some(
+        texts.as_string::<i32>().iter().map(|it| Some(it?.replace("inf", "Infinity"))).collect(),
+    ))
+}
+
+struct TextEncoder {
     texts: StringArray,
     is_number: bool,
 }
 
-impl Encoder for PaddedEncoder {
+impl Encoder for TextEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        push(self.texts.value(row), |_| self.is_number, out);
+        push(self.texts.value(row), |it| self.is_number && is_json_number(it), out);
     }
 }
 

@@ -5,7 +5,7 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::arrow::error::ArrowError;
 
 use super::text::{Texts, is_text};
-use pyralog_engine::PaddedEncoders;
+use pyralog_engine::JsonEncoders;
 
 /// An encoder for a result in CSV format.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Csv {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), PaddedEncoders::options());
+        let (schema, options) = (rows.schema(), JsonEncoders::options());
         let fields = schema.fields().iter();
         let mut columns = Vec::with_capacity(fields.len());
         for (field, column) in fields.zip(rows.columns()) {

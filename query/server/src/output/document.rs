@@ -9,7 +9,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::make_encoder;
-use pyralog_engine::{PaddedEncoders, padded};
+use pyralog_engine::{JsonEncoders, padded};
 use serde_json::json;
 
 /// Returns the name of a type, independent of its physical representation in the plan.
@@ -51,7 +51,7 @@ impl Document {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), PaddedEncoders::options());
+        let (schema, options) = (rows.schema(), JsonEncoders::options());
         let fields = schema.fields().iter().zip(rows.columns());
         let mut columns = fields
             .map(|(field, column)| make_encoder(field, column, &options))

@@ -15,7 +15,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::util::display::FormatOptions;
-use pyralog_engine::{PaddedEncoders, padded};
+use pyralog_engine::{JsonEncoders, padded};
 use pyralog_tables::format_float;
 
 use super::text::Texts;
@@ -116,7 +116,7 @@ impl Messages {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), PaddedEncoders::options());
+        let (schema, options) = (rows.schema(), JsonEncoders::options());
         let oid = |index| self.forms.column_type(&schema, index).0;
         let arrays = rows.columns().iter().enumerate().map(|(index, array)| {
             let target = normalized(array.data_type(), oid(index), &self.forms.time_zone);

@@ -8,7 +8,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use super::plain;
 use super::text::Texts;
-use pyralog_engine::{PaddedEncoders, padded};
+use pyralog_engine::{JsonEncoders, padded};
 
 /// The number of rows that determine the column widths. Later rows use the same widths, so that a long result need not
 /// be buffered.
@@ -57,7 +57,7 @@ impl Table {
     }
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let (schema, options) = (rows.schema(), PaddedEncoders::options());
+        let (schema, options) = (rows.schema(), JsonEncoders::options());
         let mut columns = Vec::with_capacity(rows.num_columns());
         for (field, column) in schema.fields().iter().zip(rows.columns()) {
             columns.push((column, Texts::new(field, column, &options)?));

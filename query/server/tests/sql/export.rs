@@ -49,6 +49,35 @@ fn every_format_holds_headers_and_nested_columns() {
 }
 
 #[test]
+fn a_null_key_has_its_own_partition() {
+    let mut local = Local::new();
+    let rows = "(SELECT * FROM (VALUES (1, 0, ''), (2, NULL, NULL), (3, 0, NULL)) v (id, k, s))";
+    for format in ["PARQUET", "CSV", "JSON"] {
+        local
+            .csv(&format!("COPY {rows} TO '@/{format}/' STORED AS {format} PARTITIONED BY (k, s)"));
+        assert_eq!(names(&local.path(format)), ["k=0", "k=__HIVE_DEFAULT_PARTITION__"]);
+        assert_eq!(names(&local.path(format).join("k=0")), ["s=", "s=__HIVE_DEFAULT_PARTITION__"]);
+        assert_eq!(local.csv(&format!("SELECT * FROM '@/{format}/' ORDER BY id")), "id\n1\n2\n3\n");
+    }
+    let keep = "OPTIONS ('execution.keep_partition_by_columns' true)";
+    local.csv(&format!("COPY {rows} TO '@/kept/' STORED AS PARQUET PARTITIONED BY (k) {keep}"));
+    assert_eq!(
+        local.csv("SELECT id, k + 1 AS k FROM '@/kept/' ORDER BY id"),
+        "id,k\n1,1\n2,\n3,1\n"
+    );
+}
+
+#[test]
+fn json_keeps_the_floats_that_are_not_finite() {
+    let mut local = Local::new();
+    let rows = "SELECT x::DOUBLE AS x FROM (VALUES ('NaN'), ('-inf'), ('1.5'), (NULL)) v (x)";
+    local.csv(&format!("COPY ({rows}) TO '@/a.jsonl'"));
+    let lines = "{\"x\":\"NaN\"}\n{\"x\":\"-Infinity\"}\n{\"x\":1.5}\n";
+    assert_eq!(fs::read_to_string(local.path("a.jsonl")).unwrap(), format!("{lines}{{}}\n"));
+    assert_eq!(local.query(rows, Format::Json), format!("{lines}{{\"x\":null}}\n"));
+}
+
+#[test]
 fn the_statistics_of_parquet_hide_no_nan() {
     let mut local = Local::new();
     local.csv(

@@ -298,3 +298,13 @@ fn directories_and_patterns_are_tables() {
         }
     }
 }
+
+#[test]
+fn a_cast_keeps_the_digits_that_a_double_lacks() {
+    let mut local = Local::new();
+    local.write("a.csv", "a,b\n649686000000001631.44,0.10000000000000001\n99999999999999.99,0.5\n");
+    assert_eq!(
+        local.csv("SELECT a::DECIMAL(25, 3) AS d, a::TEXT AS t, b::DECIMAL(5, 2) AS r, b * 2 AS f FROM '@/a.csv'"),
+        "d,t,r,f\n649686000000001631.440,649686000000001631.44,0.10,0.2\n99999999999999.990,99999999999999.99,0.50,1.0\n"
+    );
+}
