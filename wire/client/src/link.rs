@@ -136,6 +136,7 @@ pub(crate) type Outgoing = exchange::Outgoing<ReplyTo>;
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     host: Arc<dyn Host>,
+    address: Arc<str>,
     cluster: ClusterId,
     queue: mpsc::Sender<Outgoing>,
     reset: mpsc::Sender<()>,
@@ -204,13 +205,16 @@ impl Link {
         if let Some(listener) = self.host.asked(question) {
             outgoing.reply_to = ReplyTo::Observed(listener, Box::new(outgoing.reply_to));
         }
-        match self.queue.try_send(outgoing) {
-            Ok(()) => {}
-            Err(
-                mpsc::error::TrySendError::Full(outgoing)
-                | mpsc::error::TrySendError::Closed(outgoing),
-            ) => outgoing.reply_to.send_result(Err(RequestFailure::Unsent(ClientError::Closed))),
-        }
+        let (outgoing, error) = match self.queue.try_send(outgoing) {
+            Ok(()) => return,
+            Err(mpsc::error::TrySendError::Full(outgoing)) => (outgoing, ClientError::Closed),
+            // The connection can end at any time after the caller has chosen it, so this error must be retryable.
+            Err(mpsc::error::TrySendError::Closed(outgoing)) => {
+                let source = Arc::new(io::ErrorKind::NotConnected.into());
+                (outgoing, ClientError::Disconnected { address: self.address.to_string(), source })
+            }
+        };
+        outgoing.reply_to.send_result(Err(RequestFailure::Unsent(error)));
     }
 
     /// Closes the connection immediately. Its in-flight requests fail as lost.
@@ -273,6 +277,7 @@ pub(crate) async fn perform_handshake(
     let third = Duration::from_millis((welcome.limits.idle_ms_max / 3).max(1).into());
     let link = Link {
         host: Arc::clone(host),
+        address: address.into(),
         cluster: ClusterId(welcome.cluster),
         queue,
         reset,
@@ -484,26 +489,41 @@ fn report_rejected_request(refused: Refused<ReplyTo>) {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_link_that_is_being_reset_is_closed_to_everybody_else() {
-        let (queue, _requests) = mpsc::channel(1);
-        let (reset, _resets) = mpsc::channel(1);
-        let host = crate::host::Tokio::host(crate::Security::default());
-        let (cluster, timed_out) = (ClusterId(1), Arc::default());
+    /// Returns a link and the ends of its channels that a connection's task would have.
+    fn link() -> (Link, mpsc::Receiver<Outgoing>, mpsc::Receiver<()>) {
+        let ((queue, requests), (reset, resets)) = (mpsc::channel(1), mpsc::channel(1));
         let link = Link {
-            host,
-            cluster,
+            host: crate::host::Tokio::host(crate::Security::default()),
+            address: "server".into(),
+            cluster: ClusterId(1),
             queue,
             reset,
             shard: 0,
-            timed_out,
+            timed_out: Arc::default(),
             has_rejected: Arc::default(),
             is_clustered: false,
             is_forwarding: false,
         };
+        (link, requests, resets)
+    }
+
+    #[test]
+    fn a_link_that_is_being_reset_is_closed_to_everybody_else() {
+        let (link, _requests, _resets) = link();
         let other = link.clone();
         assert!(!other.is_closed());
         link.reset();
         assert!(other.is_closed());
+    }
+
+    #[test]
+    fn a_request_on_a_connection_that_has_just_ended_can_be_retried() {
+        let ((link, requests, _resets), (reply, mut answer)) = (link(), oneshot::channel());
+        drop(requests);
+        let request = pyralog_wire::message::SnapshotOffsets { names: Vec::new() }.into();
+        link.send(Outgoing { request, payload: None, reply_to: ReplyTo::One(reply) });
+        assert!(
+            matches!(answer.try_recv(), Ok(Err(RequestFailure::Unsent(it))) if it.is_retryable())
+        );
     }
 }
