@@ -19,7 +19,7 @@ pub(super) fn has_fraction(schema: &Value) -> bool {
     }
 }
 
-/// Returns the schema to use for a document, or `None` if the validator judges all of its numbers correctly.
+/// Returns the schema to use for a document, or `None` if the validator is right about all of its numbers.
 pub(super) fn corrected(schema: &Value, document: &Value) -> Result<Option<Value>> {
     let (mut numbers, mut corrected) = (Vec::new(), schema.clone());
     collect_numbers(document, &mut numbers);
@@ -60,8 +60,8 @@ fn add_exceptions(schema: &mut Value, numbers: &[f64], count: &mut usize) -> Res
     }
     let Some(divisor) = divisor(members) else { return Ok(()) };
     let is_accepted = |number: f64| (number / divisor).fract() == 0.0;
-    let misjudged = numbers.iter().filter(|it| is_accepted(**it) != is_multiple(**it, divisor));
-    let (accepted, rejected): (Vec<f64>, Vec<f64>) = misjudged.partition(|it| is_accepted(**it));
+    let wrong = numbers.iter().filter(|it| is_accepted(**it) != is_multiple(**it, divisor));
+    let (accepted, rejected): (Vec<f64>, Vec<f64>) = wrong.partition(|it| is_accepted(**it));
     *count += accepted.len() + rejected.len();
     check_limit("the number of different fractions for multipleOf", *count, SCHEMA_EXCEPTIONS_MAX)?;
     let mut added = Vec::new();
