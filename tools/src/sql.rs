@@ -32,7 +32,7 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
             "the query program {PROGRAM} was not found in the directory of this program or on PATH"
         ))
         .hint(
-            "build it with `cargo build --release -p pyralog-query`, which takes up to 40 minutes \
+            "build it with `cargo build --release -p pyralog-query`, which takes 40 to 80 minutes \
              on two cores",
         ));
     };
