@@ -7,7 +7,7 @@ use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::DataType;
 
-use crate::catalog::Table;
+use crate::catalog::{Table, push_cells};
 use crate::cell::{self, AFTER, Bytes, KeyRange};
 use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, storage};
@@ -143,7 +143,7 @@ impl Access {
     }
 
     /// Returns the access to the rows that have these cells in the first columns of an index.
-    pub(crate) fn by_prefix(table: &Table, index: usize, cells: &[u8]) -> Self {
+    fn by_prefix(table: &Table, index: usize, cells: &[u8]) -> Self {
         Self {
             index,
             ranges: vec![cell::with_prefix(table.indexes[index].prefix(cells))],
@@ -226,4 +226,32 @@ impl Access {
         let view = transaction.clone();
         Box::new(rows.inspect(move |entry| entry.iter().for_each(|(key, _)| view.guard_key(key))))
     }
+}
+
+/// Returns the rows of a table whose first cells in an index refer to the same key of `parent` as `cells` do, and records the read.
+pub(crate) fn referring_rows(
+    transaction: &Transaction,
+    (table, index): (&Arc<Table>, usize),
+    (parent, parent_slots): (&Arc<Table>, &[usize]),
+    cells: &[u8],
+) -> Entries {
+    let key = parent.referenced_key(parent_slots, cells);
+    let mut access = Access::by_prefix(table, index, &key);
+    let mut prefix = table.indexes[index].prefix(&[]);
+    for (slot, cell) in parent_slots.iter().zip(cell::cells(&key)) {
+        prefix.extend_from_slice(cell);
+        access.ranges.extend(parent.is_char(*slot).then(|| cell::with_blank(&prefix)));
+    }
+    let rows = access.read(transaction, table, Isolation::Serializable);
+    if access.ranges.len() == 1 {
+        return rows;
+    }
+    let (slots, parent, parent_slots) =
+        (table.indexes[index].slots.clone(), Arc::clone(parent), parent_slots.to_vec());
+    Box::new(rows.filter(move |entry| {
+        let Ok((_, row)) = entry else { return true };
+        let mut cells = Vec::new();
+        push_cells(&mut cells, row, &slots);
+        parent.referenced_key(&parent_slots, &cells) == key
+    }))
 }

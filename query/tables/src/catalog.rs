@@ -379,6 +379,23 @@ impl Table {
         self.indexes.iter().find(|index| index.is_unique && index.slots == slots)
     }
 
+    /// Returns the key of the row that some cells refer to in these columns. A `char(n)` ignores their trailing blanks.
+    pub(crate) fn referenced_key(&self, slots: &[usize], cells: &[u8]) -> Vec<u8> {
+        let mut key = Vec::with_capacity(cells.len());
+        for (slot, cell) in slots.iter().zip(cell::cells(cells)) {
+            key.extend_from_slice(&if self.is_char(*slot) {
+                cell::trimmed(cell)
+            } else {
+                cell::key(cell)
+            });
+        }
+        key
+    }
+
+    pub(crate) fn is_char(&self, slot: usize) -> bool {
+        matches!(self.columns[slot].column_type, ColumnType::Char(_))
+    }
+
     /// Returns whether a row of a keyspace has expired at this time.
     pub(crate) fn has_expired(&self, row: &[u8], time_us: i64) -> bool {
         self.model == Model::Keyspace

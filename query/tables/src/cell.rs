@@ -185,6 +185,19 @@ pub(crate) fn key(cell: &[u8]) -> Cow<'_, [u8]> {
     key.into()
 }
 
+/// Returns the cell of a text without its trailing blanks.
+pub(crate) fn trimmed(cell: &[u8]) -> Cow<'_, [u8]> {
+    let [text @ .., b' ', 0] = cell else { return cell.into() };
+    let len = text.iter().rposition(|it| *it != b' ').map_or(0, |last| last + 1);
+    [&text[..len], &[0]].concat().into()
+}
+
+/// Returns the range of the keys that continue the last cell of `prefix`, which is text, with a blank.
+pub(crate) fn with_blank(prefix: &[u8]) -> KeyRange {
+    let continued = |byte| [&prefix[..prefix.len() - 1], &[byte]].concat();
+    continued(b' ')..continued(b' ' + 1)
+}
+
 pub(crate) fn push_bytes(out: &mut Vec<u8>, mut bytes: &[u8]) {
     out.push(TEXT);
     while let Some(at) = memchr::memchr2(0, 1, bytes) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
 use pyralog_engine::bridge::run_blocking;
 
-use crate::access::Access;
+use crate::access::referring_rows;
 use crate::catalog::{
     Fill, ForeignKey, Index, Model, Reference, ReferentialAction, Table, push_cells,
 };
@@ -18,7 +18,7 @@ use crate::feed;
 use crate::limits::{LOAD_ROWS_MIN, PENDING_REFERENCES_MAX};
 use crate::rows;
 use crate::sequence::LastValues;
-use crate::storage::{Database, Isolation, Loader, Transaction};
+use crate::storage::{Database, Loader, Transaction};
 
 /// Foreign keys, each as its table and its position there.
 type ChildKeys = Arc<[(Arc<Table>, usize)]>;
@@ -434,7 +434,7 @@ fn has_parent(transaction: &Transaction, foreign: &ForeignKey, cells: &[u8]) -> 
     let key = parent
         .unique_index(&foreign.parent_slots)
         .expect("a referenced index cannot be dropped")
-        .prefix(cells);
+        .prefix(&parent.referenced_key(&foreign.parent_slots, cells));
     transaction.guard_existence(&key);
     Ok(transaction.peek(&key)?.is_some())
 }
@@ -443,13 +443,11 @@ fn referencing_rows(
     transaction: &Transaction,
     Reference { child, key, cells }: &Reference,
 ) -> crate::storage::Entries {
-    let index = child
-        .indexes
-        .iter()
-        .position(|index| index.slots.starts_with(&child.foreign_keys[*key].slots));
-    Access::by_prefix(child, index.expect("every foreign key has an index"), cells).read(
-        transaction,
-        child,
-        Isolation::Serializable,
-    )
+    let ForeignKey { slots, parent, parent_slots, .. } = &child.foreign_keys[*key];
+    let index = child.indexes.iter().position(|index| index.slots.starts_with(slots));
+    let index = index.expect("every foreign key has an index");
+    match transaction.table(parent) {
+        Ok(parent) => referring_rows(transaction, (child, index), (&parent, parent_slots), cells),
+        Err(failure) => Box::new(std::iter::once(Err(failure))),
+    }
 }

@@ -93,6 +93,37 @@ fn equal_numerics_are_one_key_for_a_schema_category() {
 }
 
 #[test]
+fn trailing_blanks_do_not_matter_in_a_reference_to_a_char() {
+    let shop = Shop::new(
+        "CREATE TABLE p (a CHAR(3), b CHAR(3), PRIMARY KEY (a, b));
+         CREATE TABLE c (id INT PRIMARY KEY, a TEXT, b VARCHAR(9), FOREIGN KEY (a, b) REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE);
+         INSERT INTO p VALUES ('x', 'y'), ('x', 'y z'), ('x z', 'y'), ('', '');
+         INSERT INTO c VALUES (1, 'x', 'y'), (2, 'x  ', 'y'), (3, 'x', 'y     '), (4, 'x ', 'y '), (5, 'x ', 'y z '), (6, 'x z', 'y'), (7, ' ', '')",
+    );
+    assert!(
+        shop.run("INSERT INTO c VALUES (8, ' x', 'y')")
+            .unwrap_err()
+            .contains("violates the foreign key")
+    );
+    shop.run("DELETE FROM p WHERE a = 'x' AND b = 'y'; UPDATE p SET b = 'n' WHERE a = ''").unwrap();
+    shop.check(
+        "SELECT id, a || '|' || b || '|' AS k FROM c ORDER BY id",
+        "id,k\n5,x |y z |\n6,x z|y|\n7,|n|\n",
+    );
+}
+
+#[test]
+fn trailing_blanks_do_not_matter_in_an_arrow_to_a_char() {
+    let shop = Shop::new(
+        "CREATE TABLE p (k CHAR(3) PRIMARY KEY, v CHAR(3)); CREATE TABLE c (id INT PRIMARY KEY, k VARCHAR(5), v VARCHAR(5));
+         CREATE SCHEMA CATEGORY s AS (ARROW up: c (k) -> p, ARROW own: c (v) -> VALUE, ARROW theirs: p (v) -> VALUE, EQUATION up.theirs = own);
+         INSERT INTO p VALUES ('x', 'v'); INSERT INTO c VALUES (1, 'x  ', 'v ')",
+    );
+    assert!(shop.run("DELETE FROM p").unwrap_err().contains("violates the arrow"));
+    assert!(shop.run("UPDATE p SET v = 'w'").unwrap_err().contains("violates the equation"));
+}
+
+#[test]
 fn a_column_cannot_have_several_lengths() {
     let failure = Shop::new(TABLE).run(&format!("CREATE TABLE u AS {ROWS}")).unwrap_err();
     assert!(failure.contains("`d`, whose values have several lengths"), "{failure}");

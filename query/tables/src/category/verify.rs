@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use super::{BoundArrow, Category, Rule, path_text};
-use crate::access::Access;
+use crate::access::{Access, referring_rows};
 use crate::catalog::{Catalog, Model, Table};
 use crate::cell::{self, Bytes, NULL};
 use crate::error::{Result, fail, storage};
@@ -165,8 +165,9 @@ impl Verifier<'_> {
     /// Checks the rows from which `path` leads to this key.
     fn check_sources(&self, rule: &Rule<'_>, path: &[BoundArrow<'_>], key: &[u8]) -> Result<()> {
         let Some((last, rest)) = path.split_last().filter(|_| key != NULL) else { return Ok(()) };
-        let access = Access::by_prefix(last.source, last.index, &cell::key(key));
-        access.read(self.transaction, last.source, Isolation::Serializable).try_for_each(|entry| {
+        let (target, slot) = last.target.expect("the path leads to a row");
+        let source = (last.source, last.index);
+        referring_rows(self.transaction, source, (target, &[slot]), key).try_for_each(|entry| {
             let (_, row) = entry?;
             match rest.last().and_then(|previous| previous.target) {
                 Some((_, slot)) => self.check_sources(rule, rest, cell::cell(&row, slot)),
@@ -199,9 +200,7 @@ impl Verifier<'_> {
         let problem = match &ends.collect::<Result<Vec<_>>>()?[..] {
             [PathEnd::Broken(problem)] => problem.clone(),
             [PathEnd::Defined(a, a_slots, a_row), PathEnd::Defined(b, b_slots, b_row)]
-                if !cells(a_row, a_slots)
-                    .map(cell::key)
-                    .eq(cells(b_row, b_slots).map(cell::key)) =>
+                if !are_equal((a, a_slots, a_row), (b, b_slots, b_row)) =>
             {
                 let [left, right] = [0, 1].map(|side| {
                     path_text(
@@ -266,7 +265,7 @@ impl Verifier<'_> {
     /// Returns the key and the row that have a value in a unique column. The commit fails if that row disappears.
     fn find(&self, table: &Table, slot: usize, value: &[u8]) -> Result<Option<(Bytes, Bytes)>> {
         let index = table.unique_index(&[slot]).expect("binding the arrow has found it");
-        let key = index.prefix(&cell::key(value));
+        let key = index.prefix(&table.referenced_key(&[slot], value));
         let entry = self.transaction.peek(&key)?;
         let found = match entry {
             Some(row) if index.id == table.primary().id => {
@@ -285,6 +284,15 @@ impl Verifier<'_> {
         };
         Ok(found.filter(|(_, row)| !table.has_expired(row, self.transaction.time_us)))
     }
+}
+
+/// Returns whether the ends of two paths are equal. Trailing blanks do not count if either is a `char(n)`.
+fn are_equal(a: (&Table, &[usize], &Bytes), b: (&Table, &[usize], &Bytes)) -> bool {
+    let [left, right] =
+        [a, b].map(|(_, slots, row)| cells(row, slots).collect::<Vec<_>>().concat());
+    [a, b].iter().any(|(table, slots, _)| {
+        table.referenced_key(slots, &left) == table.referenced_key(slots, &right)
+    })
 }
 
 fn cells<'a>(row: &'a [u8], slots: &'a [usize]) -> impl Iterator<Item = &'a [u8]> {
