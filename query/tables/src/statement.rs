@@ -251,6 +251,10 @@ pub fn unsupported_statement(sql: &str) -> Option<Failure> {
             .to_uppercase()
             .contains(" TO STDOUT")
             .then(|| unsupported("COPY TO STDOUT").hint("use SELECT, or pyralog sql --format csv")),
+        "PREPARE" | "EXECUTE" => Some(
+            unsupported(format!("the statement {command}"))
+                .hint("prepare statements through the driver"),
+        ),
         "CREATE" | "ALTER" | "DROP" => {
             is_in(UNSUPPORTED_OBJECTS, &object).then(|| unsupported(format!("{command} {object}")))
         }
