@@ -227,6 +227,18 @@ pub(crate) fn fraction_digits(text: &str) -> Option<i64> {
     Some((i64::try_from(digits.len()).ok()? - magnitude).max(0))
 }
 
+/// Returns the decimal places of a number with a fraction or an exponent that a double keeps, or `None` if it keeps all digits.
+#[inline]
+pub(crate) fn places_in_double(token: &[u8]) -> Option<i64> {
+    if token.len() <= f64::DIGITS as usize + 1 {
+        return None;
+    }
+    let text = str::from_utf8(token).ok().filter(|it| it.contains(['.', 'e', 'E']))?;
+    let shortest = Some(text.parse::<f64>().ok()?.to_string()).filter(|it| it != text)?;
+    let written = significant_digits(text)?;
+    (significant_digits(&shortest)? != written).then(|| i64::from(f64::DIGITS) - written.2)
+}
+
 /// Rewrites a number without an exponent. Returns `None` for other text, and for a number that is too large for any decimal.
 pub(crate) fn without_exponent(text: &str) -> Option<String> {
     let (sign, digits, magnitude) = significant_digits(text.trim())?;

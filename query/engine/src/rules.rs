@@ -114,7 +114,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(Rule("round_quotients", quotients::rewrite)),
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
-        Arc::new(Rule("normalize_text", casts::rewrite)),
+        Arc::new(casts::CorrectCasts),
         Arc::new(Rule("resolve_local_times", local_times::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),

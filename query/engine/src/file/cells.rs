@@ -131,15 +131,6 @@ pub(super) fn lenient_number(cell: &str) -> Option<Cow<'_, str>> {
     is_json_number(&completed).then(|| completed.into())
 }
 
-/// Returns whether a double would change a number with a fraction, as far as these decimal places show.
-pub(super) fn loses_digits(number: &str, places: u64) -> bool {
-    let Some((whole, _)) = number.split_once('.') else { return false };
-    let parsed = || number.parse::<f64>().map(|it| it.to_string());
-    places.saturating_add(whole.len() as u64) > f64::DIGITS.into()
-        && !number.contains(['e', 'E'])
-        && parsed().is_ok_and(|it| it != number.trim_end_matches('0').trim_end_matches('.'))
-}
-
 pub(crate) fn is_json_number(cell: &str) -> bool {
     fn after_digits(text: &[u8]) -> Option<&[u8]> {
         let count = text.iter().take_while(|it| it.is_ascii_digit()).count();

@@ -1,13 +1,12 @@
 //! The options with which a statement reads text files, and the warnings that it gets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DECIMAL_DEFAULT_SCALE;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    DataType, ExactNumberInfo, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
+    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
 };
 
 use crate::bridge::SharedCell;
@@ -34,8 +33,6 @@ pub(super) struct ReadOptions {
     pub(super) needs: Needs,
     /// The lower-case names of the columns that the statement uses as text. Their notation is not converted.
     pub(super) text_columns: Arc<BTreeSet<String>>,
-    /// The lower-case names of the columns that the statement casts to a decimal or to text, with the places that it needs.
-    pub(super) exact_columns: Arc<BTreeMap<String, u64>>,
     pub(super) warnings: Warnings,
 }
 
@@ -54,29 +51,12 @@ impl ReadOptions {
     pub(super) fn new(statement: &Statement, warnings: Warnings) -> Self {
         let mut columns = TextColumns::default();
         visit(&mut statement.clone(), &mut columns);
-        let (text_columns, exact_columns) = (Arc::new(columns.texts), Arc::new(columns.exact));
-        Self { needs: Needs::Everything, text_columns, exact_columns, warnings }
+        Self { needs: Needs::Everything, text_columns: Arc::new(columns.0), warnings }
     }
 }
 
 #[derive(Default)]
-struct TextColumns {
-    texts: BTreeSet<String>,
-    exact: BTreeMap<String, u64>,
-}
-
-/// Returns the decimal places of a number that a cast to this type keeps, if the type is exact.
-fn places(data_type: &DataType) -> Option<u64> {
-    match data_type {
-        DataType::Decimal(digits) | DataType::Numeric(digits) => Some(match digits {
-            ExactNumberInfo::PrecisionAndScale(_, scale) => u64::try_from(*scale).unwrap_or(0),
-            ExactNumberInfo::Precision(_) => 0,
-            ExactNumberInfo::None => DECIMAL_DEFAULT_SCALE.unsigned_abs().into(),
-        }),
-        DataType::Text | DataType::Varchar(_) => Some(u64::MAX),
-        _ => None,
-    }
-}
+struct TextColumns(BTreeSet<String>);
 
 fn column_name(mut operand: &Expr) -> Option<String> {
     while let Expr::Trim { expr, .. } | Expr::Nested(expr) = operand {
@@ -94,12 +74,6 @@ impl VisitorMut for TextColumns {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Cast { expr, data_type, .. } = expr
-            && let Some((name, places)) = column_name(expr).zip(places(data_type))
-        {
-            let known = self.exact.entry(name).or_default();
-            *known = places.max(*known);
-        }
         let operand = match &*expr {
             Expr::Cast { expr, data_type: DataType::Text | DataType::Varchar(_), .. } => {
                 Some(&**expr)
@@ -118,7 +92,7 @@ impl VisitorMut for TextColumns {
             }
             _ => None,
         };
-        self.texts.extend(operand.and_then(column_name));
+        self.0.extend(operand.and_then(column_name));
         ControlFlow::Continue(())
     }
 }

@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, loses_digits, quote_error};
+use super::cells::{NO_DELIMITER, Row, is_plain_number, lenient_number, quote_error};
 use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
 use super::text::{SyntaxError, Window, write_string};
 use crate::json::{Kind, free_name};
 use crate::limits::READ_BYTES;
-use crate::mixed::is_timestamp;
+use crate::mixed::{is_timestamp, places_in_double};
 use crate::records::Lines;
 
 /// The labels with which spreadsheets begin a row of totals.
@@ -49,11 +49,11 @@ struct Column {
     format: ColumnFormat,
     /// Whether the statement parses the column itself, and its points may group thousands.
     is_text: bool,
-    /// The decimal places that a cast of the statement needs.
-    exact_places: Option<u64>,
     is_needed: bool,
     /// The types of the cells so far, for [`Needs::Types`].
     kinds: Vec<Kind>,
+    /// The fewest [`places_in_double`] of the cells so far, for [`Needs::Types`].
+    places_in_double: i64,
 }
 
 impl RowParser {
@@ -148,16 +148,15 @@ impl RowParser {
                 | format.warning.take().is_some();
         let is_needed =
             !matches!(&self.options.needs, Needs::Columns(names) if !names.contains(&name));
-        let exact_places = self.options.exact_columns.get(&name.to_lowercase()).copied();
         self.taken_names.insert(name.clone());
         self.columns.push(Column {
             name,
             key,
             format,
             is_text,
-            exact_places,
             is_needed,
             kinds: Vec::new(),
+            places_in_double: i64::MAX,
         });
     }
 
@@ -210,18 +209,22 @@ impl Column {
             is_plain && (notation != Some(Notation::DecimalComma) || !cell.contains('.'));
         let converted =
             notation.filter(|_| !is_final).and_then(|it| it.token(cell)).map(Cow::Owned);
-        let token = converted.or_else(|| {
+        converted.or_else(|| {
             if is_plain { Some(cell.into()) } else { is_numeric.then(|| lenient_number(cell))? }
-        })?;
-        // As a string, the number makes its column mixed, and keeps its digits.
-        let is_inexact = self.exact_places.is_some_and(|places| loses_digits(&token, places));
-        Some(if is_inexact { format!("\"{token}\"").into() } else { token })
+        })
     }
 
-    /// Records the type of a cell. Returns whether no earlier cell has had it.
+    /// Records the type of a cell. Returns whether it adds to the types of the earlier cells.
     fn observe(&mut self, cell: &str) -> bool {
         let kind = match self.token(cell) {
             Some(token) if token.starts_with('"') => Kind::Mixed,
+            Some(token)
+                if let Some(places) = places_in_double(token.as_bytes())
+                    && places < self.places_in_double =>
+            {
+                self.places_in_double = places;
+                return true;
+            }
             Some(token) => Kind::of_token(token.as_bytes()),
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return false,

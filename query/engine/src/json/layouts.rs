@@ -12,7 +12,7 @@ use super::cursor::{string_len, token_len};
 use super::kind::Kind;
 use super::observed::ObservedFields;
 use crate::limits::{LAYOUT_CHOICES_MAX, LAYOUT_STEPS_MAX, LAYOUT_TEXT_BYTES_MAX};
-use crate::mixed::is_timestamp;
+use crate::mixed::{is_timestamp, places_in_double};
 
 /// The layouts of records that a schema already holds.
 #[derive(Debug, Default)]
@@ -52,7 +52,8 @@ impl Step {
             Value::Token(kind) => {
                 let token = &rest[..token_len(rest)];
                 let is_value = token.first().is_some_and(|first| *first != b':');
-                (is_value && Kind::of_token(token) == *kind).then_some(token.len())?
+                let is_exact = *kind != Kind::Float || places_in_double(token).is_none();
+                (is_value && is_exact && Kind::of_token(token) == *kind).then_some(token.len())?
             }
             Value::End => rest.is_empty().then_some(0)?,
         };
@@ -156,7 +157,7 @@ mod tests {
 
     quickcheck! {
         fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
-            let scalars = r#"1|9007199254740993|1.5|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
+            let scalars = r#"1|9007199254740993|1.5|0.10000000000000001|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
             let nested = r#"[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#;
             let values: Vec<&str> = scalars.split('|').chain(nested.split('|')).collect();
             let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::cursor::{Cursor, Malformed};
 use super::kind::{Fields, Kind};
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
-use crate::mixed::is_timestamp;
+use crate::mixed::{is_timestamp, places_in_double};
 
 /// The fields of objects, in the order of their first appearance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,9 @@ pub(crate) struct ObservedFields(Vec<(String, Observed)>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Observed {
     scalar: Kind,
+    /// The fewest [`places_in_double`] of the numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    places_in_double: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     object: Option<ObservedFields>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,6 +58,20 @@ impl ObservedFields {
     /// Adds a field that has had no value yet.
     pub(crate) fn add_null_field(&mut self, name: &str) {
         self.0.push((name.to_owned(), Observed::default()));
+    }
+
+    /// Makes the fields mixed whose numbers would lose a digit as doubles, within the decimal places that their name needs.
+    pub(crate) fn keep_digits(&mut self, places: &dyn Fn(&str) -> Option<i64>) {
+        for (name, observed) in &mut self.0 {
+            let (needed, mut level) = (places(name), Some(observed));
+            while let Some(observed) = level {
+                if observed.places_in_double.is_some_and(|kept| Some(kept) < needed) {
+                    observed.scalar = Kind::Mixed;
+                }
+                observed.object.iter_mut().for_each(|fields| fields.keep_digits(places));
+                level = observed.list.as_deref_mut();
+            }
+        }
     }
 
     /// Returns the column types. A field that has had several of scalars, objects and lists is a struct or a list if
@@ -123,7 +140,7 @@ impl ObservedFields {
 
 impl Observed {
     fn opaque() -> Self {
-        Self { scalar: Kind::Mixed, object: None, list: None, is_opaque: true }
+        Self { scalar: Kind::Mixed, is_opaque: true, ..Self::default() }
     }
 
     fn observe(&mut self, cursor: &mut Cursor<'_>, depth: usize) -> Result<(), Malformed> {
@@ -146,9 +163,17 @@ impl Observed {
                     *self = Self::opaque();
                 }
             }
-            _ => self.scalar.widen(Kind::of_token(cursor.token()?)),
+            _ => {
+                let token = cursor.token()?;
+                self.scalar.widen(Kind::of_token(token));
+                self.limit_places(places_in_double(token));
+            }
         }
         Ok(())
+    }
+
+    fn limit_places(&mut self, places: Option<i64>) {
+        self.places_in_double = self.places_in_double.into_iter().chain(places).min();
     }
 
     /// Adds the object or list at the cursor. Returns `false` if there are too many fields.
@@ -165,6 +190,7 @@ impl Observed {
 
     fn widen(&mut self, other: Self) {
         self.scalar.widen(other.scalar);
+        self.limit_places(other.places_in_double);
         if let Some(items) = other.list {
             self.list.get_or_insert_default().widen(*items);
         }

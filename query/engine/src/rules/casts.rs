@@ -1,17 +1,24 @@
-//! Makes casts from text accept all the forms of times and numbers that comparisons accept, and casts of wide decimals to
+//! Makes casts from text accept all the forms of times and numbers that comparisons accept, and casts between decimals and
 //! floats exact.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{AsArray as _, StringViewArray};
+use datafusion::arrow::array::{AsArray as _, BooleanArray, StringViewArray};
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::compute::kernels::zip::zip;
+use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
+use datafusion::arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
+use datafusion::optimizer::AnalyzerRule;
 
+use super::local_times::session_zone;
 use super::rewrite_expressions;
 use crate::function::conversion;
 use crate::mixed::{parse_timestamp, without_exponent};
@@ -21,9 +28,25 @@ use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 /// Returns the text that Arrow can parse, or `None` to keep the text.
 type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
+/// The rule. It needs coerced types.
+#[derive(Debug)]
+pub(super) struct CorrectCasts;
+
+impl AnalyzerRule for CorrectCasts {
+    fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let rewrite = |node| rewrite(node, session_zone(options)).map(Transformed::yes);
+        Ok(plan.transform_up_with_subqueries(rewrite)?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "correct_casts"
+    }
+}
+
+fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
+        let is_try = matches!(expr, Expr::TryCast(_));
         let (Expr::Cast(Cast { expr: value, field })
         | Expr::TryCast(TryCast { expr: value, field })) = &mut expr
         else {
@@ -42,10 +65,22 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             **value = cast(std::mem::take(&mut **value), text);
             return Ok(expr);
         }
+        if let to @ (DataType::Decimal128(16.., scale) | DataType::Decimal256(16.., scale)) =
+            field.data_type()
+            && matches!(value.get_type(&schema), Ok(DataType::Float64))
+        {
+            let options = CastOptions { safe: is_try, ..CastOptions::default() };
+            **value = shortest_decimal(std::mem::take(&mut **value), (to.clone(), *scale), options);
+            return Ok(expr);
+        }
         let (name, normalize): (String, Normalizer) = match field.data_type() {
             DataType::Timestamp(_, Some(name)) if has_transitions(name) => {
                 let zone = name.parse()?;
                 (format!("normalize_time_in_{name}"), Box::new(move |it| local_time(it, zone)))
+            }
+            DataType::Timestamp(_, None) | DataType::Date32 if let Some(name) = session_zone => {
+                let zone = name.parse()?;
+                (format!("wall_clock_in_{name}"), Box::new(move |it| wall_clock(it, zone)))
             }
             DataType::Timestamp(..) | DataType::Date32 => ("normalize_time".into(), Box::new(time)),
             DataType::Decimal128(..) | DataType::Decimal256(..) => {
@@ -62,6 +97,29 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(expr)
     })
+}
+
+/// Converts a double as its shortest text reads. Arrow multiplies by a power of ten, which invents the digits after the 15th.
+fn shortest_decimal(
+    double: Expr,
+    (to, scale): (DataType, i8),
+    options: CastOptions<'static>,
+) -> Expr {
+    let name = format!("{}shortest_{to}", if options.safe { "try_" } else { "" });
+    let exact_end = 10_f64.powi(f64::DIGITS.cast_signed() - i32::from(scale));
+    conversion(&name, [DataType::Float64, to.clone()], move |all| {
+        let doubles = all.as_primitive::<Float64Type>();
+        let is_long = |it: f64| it.is_finite() && it.abs() >= exact_end;
+        let are_long = BooleanArray::from_unary(doubles, is_long);
+        let short = cast_with_options(&nullif(all, &are_long)?, &to, &options)?;
+        if are_long.true_count() == 0 {
+            return Ok(short);
+        }
+        let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(|it| it.to_string()));
+        let long = cast_with_options(&texts.collect::<StringViewArray>(), &to, &options)?;
+        Ok(zip(&are_long, &long, &short)?)
+    })
+    .call(vec![double])
 }
 
 fn element(data_type: &DataType) -> &DataType {
@@ -95,6 +153,18 @@ fn local_time(text: &str, zone: Tz) -> Option<String> {
         return time(text);
     }
     parse_timestamp(text, zone).map(|it| it.to_rfc3339())
+}
+
+/// Also converts a time that has an offset to the local time of the zone. Arrow would convert it to UTC.
+fn wall_clock(text: &str, zone: Tz) -> Option<String> {
+    let normalized = time(text);
+    let read = |offset: i32| {
+        string_to_datetime(&FixedOffset::east_opt(offset)?, normalized.as_deref().unwrap_or(text))
+            .ok()
+    };
+    // Only a time with an offset is the same instant in all zones.
+    let instant = read(0).filter(|it| Some(*it) == read(3600));
+    instant.map(|it| it.with_timezone(&zone).naive_local().to_string()).or(normalized)
 }
 
 fn number(text: &str) -> Option<String> {

@@ -14,12 +14,10 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_datafusion_err};
-use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions::datetime::to_local_time;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
-    Volatility, cast, try_cast,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, Volatility, cast,
 };
 use datafusion::optimizer::AnalyzerRule;
 
@@ -35,10 +33,7 @@ pub(super) struct ReadInSessionZone;
 
 impl AnalyzerRule for ReadInSessionZone {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let zone = options.execution.time_zone.as_deref();
-        let Some(zone) = zone.filter(|it| !matches!(*it, "UTC" | "+00:00")) else {
-            return Ok(plan);
-        };
+        let Some(zone) = session_zone(options) else { return Ok(plan) };
         let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
         let rewritten = plan.transform_up_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
@@ -52,42 +47,36 @@ impl AnalyzerRule for ReadInSessionZone {
     }
 }
 
+/// Returns the name of the session's time zone, unless that is UTC.
+pub(super) fn session_zone(options: &ConfigOptions) -> Option<&str> {
+    options.execution.time_zone.as_deref().filter(|it| !matches!(*it, "UTC" | "+00:00"))
+}
+
 /// Casts the strings that an expression reads as times to the type `zoned`, and keeps the type of the expression.
 fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Result<Expr> {
     let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
     let read = |text: &mut Expr| *text = cast(std::mem::take(text), zoned.clone());
-    match &mut expr {
-        Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field })
-            if *field.data_type() == DataType::Date32 && is_text(text) =>
-        {
-            // Some dates, such as `20260301`, are not timestamps.
-            let date = cast(try_cast((**text).clone(), zoned.clone()), DataType::Date32);
-            return Ok(coalesce(vec![date, expr]));
-        }
-        Expr::ScalarFunction(call) => {
-            let function = Arc::clone(&call.func);
-            match (function.name(), &mut call.args[..]) {
-                ("date_part", [_, time]) | ("to_char", [time, _]) if is_text(time) => read(time),
-                ("date_trunc" | "date_bin", [_, time, ..]) if is_text(time) => {
-                    let result = Expr::ScalarFunction(call.clone()).get_type(schema)?;
-                    call.args[1..].iter_mut().filter(|it| is_text(it)).for_each(read);
-                    return Ok(match result {
-                        DataType::Timestamp(_, None) => {
-                            cast(to_local_time().call(vec![expr]), result)
-                        }
-                        _ => cast(expr, result),
-                    });
-                }
-                ("date_bin", [_, time, origin])
-                    if is_text(origin)
-                        && matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_)))) =>
-                {
-                    read(origin);
-                }
-                _ => {}
+    if let Expr::ScalarFunction(call) = &mut expr {
+        let function = Arc::clone(&call.func);
+        match (function.name(), &mut call.args[..]) {
+            ("date_part", [_, time]) | ("to_char", [time, _]) if is_text(time) => read(time),
+            ("to_date", [time]) if is_text(time) => *time = cast(time.clone(), DataType::Date32),
+            ("date_trunc" | "date_bin", [_, time, ..]) if is_text(time) => {
+                let result = Expr::ScalarFunction(call.clone()).get_type(schema)?;
+                call.args[1..].iter_mut().filter(|it| is_text(it)).for_each(read);
+                return Ok(match result {
+                    DataType::Timestamp(_, None) => cast(to_local_time().call(vec![expr]), result),
+                    _ => cast(expr, result),
+                });
             }
+            ("date_bin", [_, time, origin])
+                if is_text(origin)
+                    && matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_)))) =>
+            {
+                read(origin);
+            }
+            _ => {}
         }
-        _ => {}
     }
     Ok(expr)
 }

@@ -259,9 +259,14 @@ impl ScalarUDFImpl for Lossless {
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let converted = call.args[0].to_array(call.number_rows)?;
         let original = call.args[1].to_array(call.number_rows)?;
-        let restored =
-            cast_with_options(&converted, original.data_type(), &CastOptions::default())?;
-        let differs = cmp::distinct(&restored, &original)?;
+        let convert =
+            |values: &ArrayRef, to| cast_with_options(values, to, &CastOptions::default());
+        let mut differs = cmp::distinct(&convert(&converted, original.data_type())?, &original)?;
+        // Arrow converts a decimal of more than 15 digits to a double exactly only through text.
+        if differs.true_count() > 0 && original.data_type().is_floating() {
+            let restored = convert(&convert(&converted, &DataType::Utf8)?, original.data_type())?;
+            differs = cmp::distinct(&restored, &original)?;
+        }
         if let Some(row) = differs.values().set_indices().next() {
             let (value, data_type) =
                 (array_value_to_string(&original, row)?, converted.data_type());

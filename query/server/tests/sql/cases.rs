@@ -104,6 +104,11 @@ fn strings_and_intervals_follow_the_time_zone() {
 }
 
 #[test]
+fn casts_keep_the_digits_that_a_double_lacks() {
+    golden("digits.slt");
+}
+
+#[test]
 fn json_functions_read_text_and_structs() {
     golden("json.slt");
 }
