@@ -1,6 +1,6 @@
 //! JSON Schema validation that resolves references only within the schema.
 
-mod multiples;
+mod numbers;
 
 use boon::{Compiler, SchemaIndex, Schemas, SchemeUrlLoader};
 use serde_json::Value;
@@ -16,8 +16,9 @@ pub(crate) struct CompiledSchema {
     index: SchemaIndex,
     /// An upper bound on the subschemas that are nested while one value is validated.
     recursion: usize,
-    /// The schema, if it may need [`multiples::corrected`].
-    with_fraction: Option<Value>,
+    /// The schema, for [`numbers::corrected`].
+    source: Value,
+    has_fraction: bool,
 }
 
 impl CompiledSchema {
@@ -25,9 +26,15 @@ impl CompiledSchema {
         let schema = Json::parse(text)?;
         let value = schema.to_value();
         let ((nodes, depth), references) = (schema.measure(), count_references(&value));
-        let with_fraction = multiples::has_fraction(&value).then(|| value.clone());
-        let ((schemas, index), recursion) = (compile(value)?, nodes.min((references + 1) * depth));
-        Ok(Self { schemas, index, recursion, with_fraction })
+        let ((schemas, index), recursion) =
+            (compile(value.clone())?, nodes.min((references + 1) * depth));
+        Ok(Self {
+            schemas,
+            index,
+            recursion,
+            has_fraction: numbers::has_fraction(&value),
+            source: value,
+        })
     }
 
     /// Returns the description of the violations, or `None` if the document is valid.
@@ -40,7 +47,8 @@ impl CompiledSchema {
         let recursion = self.recursion * (document.measure().1 + 1);
         check_limit("the schema's possible recursion depth", recursion, SCHEMA_RECURSION_MAX)?;
         let value = document.to_value();
-        let corrected = self.with_fraction.as_ref().map(|it| multiples::corrected(it, &value));
+        let corrected = (self.has_fraction || numbers::has_large_number(&value))
+            .then(|| numbers::corrected(&self.source, &value));
         let corrected = corrected.transpose()?.flatten().map(compile).transpose()?;
         let (schemas, index) =
             corrected.as_ref().map_or((&self.schemas, self.index), |it| (&it.0, it.1));

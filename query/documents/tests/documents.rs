@@ -134,7 +134,7 @@ fn entities_and_schema_references_do_not_read_files() {
 }
 
 #[test]
-fn multiples_of_a_fraction_are_exact() {
+fn schemas_are_exact_for_fractions_and_large_integers() {
     let matches =
         |schema, document: &str| call("json_matches_schema", &[schema, document]).unwrap();
     let amounts: Vec<_> = (0..2000).map(|it| format!("{}.{:02}", it / 100, it % 100)).collect();
@@ -148,8 +148,33 @@ fn multiples_of_a_fraction_are_exact() {
         (r#"{"not":{"multipleOf":0.01}}"#, "-19.99", "false"),
         (r#"{"properties":{"const":{"multipleOf":0.05}}}"#, r#"{"const":0.35}"#, "true"),
         (r#"{"multipleOf":0.3}"#, "1e20", "false"),
+        (r#"{"multipleOf":2}"#, "9007199254740993", "false"),
+        (r#"{"multipleOf":3}"#, "9007199254740993", "true"),
+        (r#"{"maximum":9223372036854775807}"#, "9223372036854775808", "false"),
+        (r#"{"exclusiveMinimum":9007199254740992}"#, "9007199254740993", "true"),
     ] {
         assert_eq!(matches(schema, document), expected, "{schema} {document}");
+    }
+}
+
+#[test]
+fn filters_compare_large_integers_exactly() {
+    let document =
+        r#"[9007199254740993,"9007199254740993",9007199254740992,-9007199254740993,1e300,7]"#;
+    for (filter, expected) in [
+        ("@==9007199254740993", "[9007199254740993]"),
+        ("@ == '9007199254740993' || @ > 9007199254740993", r#"["9007199254740993",1e300]"#),
+        (
+            "@ < -9007199254740992 || @ == 9.007199254740992e15",
+            "[9007199254740992,-9007199254740993]",
+        ),
+        ("@ < $[0] && @ > 0", "[9007199254740992,7]"),
+    ] {
+        assert_eq!(
+            call("json_path_query", &[document, &format!("$[?{filter}]")]).unwrap(),
+            expected,
+            "{filter}"
+        );
     }
 }
 
