@@ -200,6 +200,7 @@ impl Eq for Function {}
 
 impl Hash for Function {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
+        // The elimination of common subexpressions compares only the names of functions whose hashes are equal.
+        (&self.name, self.result.as_ref().map(|it| it.data_type())).hash(state);
     }
 }

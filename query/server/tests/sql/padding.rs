@@ -133,6 +133,24 @@ fn a_column_cannot_have_several_lengths() {
 fn a_feed_keeps_the_text_of_its_keys() {
     let shop =
         Shop::new("CREATE TABLE t (c CHAR(3) PRIMARY KEY); CREATE CHANGEFEED FOR t INTO feed");
-    let failure = shop.run("ALTER TABLE t ALTER c TYPE CHAR(5)").unwrap_err();
-    assert!(failure.contains("keys of the change feed"), "{failure}");
+    for change in ["CHAR(5)", "CHAR(3) USING upper(c)"] {
+        let failure = shop.run(&format!("ALTER TABLE t ALTER c TYPE {change}")).unwrap_err();
+        assert!(failure.contains("keys of the change feed"), "{failure}");
+    }
+}
+
+#[test]
+fn a_default_keeps_its_value_in_a_new_type() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT, a BOOL DEFAULT 'yes', b INT DEFAULT '007', c CHAR(3) DEFAULT 'b ', d JSONB DEFAULT '{\"a\":1}');
+         ALTER TABLE t ALTER a TYPE TEXT, ALTER b TYPE TEXT, ALTER c TYPE TEXT, ALTER d TYPE TEXT; INSERT INTO t (id) VALUES (1)",
+    );
+    shop.check("SELECT a, b, c || '|' AS c, length(d) AS d FROM t", "a,b,c,d\ntrue,7,b|,8\n");
+}
+
+#[test]
+fn a_value_can_be_padded_and_trimmed_in_one_query() {
+    let shop =
+        Shop::new("CREATE TABLE t (c CHAR(3), v VARCHAR(5)); INSERT INTO t VALUES ('a', 'a')");
+    shop.check("SELECT c = v AS e, greatest(c, v) AS g FROM t", "e,g\ntrue,\"a  \"\n");
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::AlterColumnOperation::SetDataType;
 use datafusion::sql::sqlparser::ast::{
-    AlterColumnOperation, AlterTable, AlterTableOperation as Operation, DropBehavior, GeneratedAs,
-    RenameTableNameKind,
+    AlterColumnOperation, AlterTable, AlterTableOperation as Operation, DropBehavior, Expr,
+    GeneratedAs, Ident, RenameTableNameKind,
 };
 
 use super::define::{column_slots, stored_text};
+use super::redefine::changed_feed_keys;
 use super::{Ddl, depends};
 use crate::catalog::{Column, Fill, Index, Model, Table};
 use crate::column_type::ColumnType;
@@ -89,16 +90,24 @@ impl Ddl<'_> {
                 return Err(unsupported("changing an indexed column to or from jsonb")
                     .hint("drop the index first"));
             }
+            if using
+                .as_ref()
+                .is_some_and(|it| !(column_type.is_integer() && is_column(it, column_name)))
+                && old.feed.is_some()
+                && old.primary().slots.contains(&slot)
+            {
+                return Err(changed_feed_keys());
+            }
             let conversion = match using {
                 Some(using) => check_not_generated(old, slot).and_then(|()| scope.plan(using))?,
                 None => scope.column(slot),
             };
             column_type.accept(conversion.field.data_type())?;
             let column = &mut table.columns[slot];
-            // The new type could read the string of a default as another time.
+            // The new type could read the string of a default as another value.
             if let Fill::Default(default) = &mut column.fill
                 && default.starts_with('\'')
-                && column.column_type.is_moment()
+                && !matches!(column.column_type, ColumnType::Text | ColumnType::Varchar(_))
             {
                 *default = format!("CAST({default} AS {})", column.column_type);
             }
@@ -309,4 +318,15 @@ fn rename_column(table: &mut Table, slot: usize, new: &str) -> Result<()> {
     }
     table.columns[slot].name = Some(new.to_owned());
     Ok(())
+}
+
+/// Returns whether an expression is a column, or a cast of it to an integer.
+fn is_column(expr: &Expr, column: &Ident) -> bool {
+    match expr {
+        Expr::Cast { expr, data_type, .. } => {
+            ColumnType::from_sql(data_type).is_ok_and(ColumnType::is_integer)
+                && is_column(expr, column)
+        }
+        _ => matches!(expr, Expr::Identifier(it) if name(it) == name(column)),
+    }
 }

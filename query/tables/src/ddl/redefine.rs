@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use pyralog_engine::failure::Failure;
+
 use super::Ddl;
 use super::backfill::Rewrite;
 use crate::access::Access;
@@ -207,11 +209,12 @@ fn check_feed_keys(old: &Table, new: &Table) -> Result<()> {
         slots.map(|slot| (*slot, &table.columns[*slot].name)).collect::<Vec<_>>()
     });
     if old.feed.is_some() && (before != after || old.primary().slots.iter().any(is_changed)) {
-        return Err(fail(
-            "2BP01",
-            "this change of the primary key would change the keys of the change feed",
-        )
-        .hint("drop the change feed, and create another one afterwards"));
+        return Err(changed_feed_keys());
     }
     Ok(())
+}
+
+pub(super) fn changed_feed_keys() -> Failure {
+    fail("2BP01", "this change of the primary key would change the keys of the change feed")
+        .hint("drop the change feed, and create another one afterwards")
 }
