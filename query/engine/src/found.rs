@@ -12,7 +12,6 @@ use crate::log::Log;
 use crate::materialized::View;
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
-use crate::usage::{Ambiguous, Usage};
 
 /// A table that a statement refers to and that was not created in the session.
 pub(crate) enum ResolvedTable {
@@ -37,19 +36,13 @@ impl ResolvedTable {
     /// A log also gets the `declared` fields that none of its records has.
     pub(crate) fn provider(
         &self,
-        (usage, ambiguous): (&Usage, Ambiguous),
+        is_structured: &dyn Fn(&str) -> bool,
         declared: &[String],
         time_zone: &str,
     ) -> Option<Arc<dyn TableProvider>> {
-        let is_structured = &|name: &str| usage.is_structured(name, ambiguous);
-        let exact = |schema: &RecordSchema| {
-            let mut schema = schema.clone();
-            schema.fields.keep_digits(&|name| usage.exact_places(name));
-            schema
-        };
         Some(match self {
             Self::Log(log, schema) => {
-                let mut schema = exact(schema);
+                let mut schema = schema.clone();
                 for field in declared {
                     if !schema.fields.names().any(|name| name.eq_ignore_ascii_case(field)) {
                         schema.fields.add_null_field(field);
@@ -60,7 +53,7 @@ impl ResolvedTable {
             }
             Self::Files(files, schema) => Arc::new(RecordTable::new(
                 Arc::new(files.clone()),
-                exact(schema).file_columns(is_structured),
+                schema.file_columns(is_structured),
             )),
             Self::Binary(table) => Arc::clone(table),
             Self::View(_) => return None,

@@ -215,28 +215,25 @@ impl KeyConversion {
 
 /// Parses a number as a decimal with [`SUMMAND_FRACTION_DIGITS`]. Returns `None` unless the result is exact.
 pub(crate) fn parse_summand(text: &str) -> Option<i256> {
+    i256::from_string(&scaled_digits(
+        text,
+        SUMMAND_FRACTION_DIGITS.cast_unsigned(),
+        SUMMAND_PRECISION,
+    )?)
+}
+
+/// Returns the text of the integer that represents a number in a decimal type. Returns `None` unless that is exact.
+pub(crate) fn scaled_digits(text: &str, places: u8, precision: u8) -> Option<String> {
     let (sign, digits, magnitude) = significant_digits(text)?;
-    let len = u8::try_from(magnitude + i64::from(SUMMAND_FRACTION_DIGITS)).ok();
-    let len = usize::from(len.filter(|len| *len <= SUMMAND_PRECISION)?);
-    (digits.len() <= len).then(|| i256::from_string(&format!("{sign}0{digits:0<len$}")))?
+    let len = u8::try_from(magnitude + i64::from(places)).ok();
+    let len = usize::from(len.filter(|len| *len <= precision)?);
+    (digits.len() <= len).then(|| format!("{sign}0{digits:0<len$}"))
 }
 
 /// Returns the position of a number's last significant digit after the point, or `None` if `text` is not a number.
 pub(crate) fn fraction_digits(text: &str) -> Option<i64> {
     let (_, digits, magnitude) = significant_digits(text.trim())?;
     Some((i64::try_from(digits.len()).ok()? - magnitude).max(0))
-}
-
-/// Returns the decimal places of a number with a fraction or an exponent that a double keeps, or `None` if it keeps all digits.
-#[inline]
-pub(crate) fn places_in_double(token: &[u8]) -> Option<i64> {
-    if token.len() <= f64::DIGITS as usize + 1 {
-        return None;
-    }
-    let text = str::from_utf8(token).ok().filter(|it| it.contains(['.', 'e', 'E']))?;
-    let shortest = Some(text.parse::<f64>().ok()?.to_string()).filter(|it| it != text)?;
-    let written = significant_digits(text)?;
-    (significant_digits(&shortest)? != written).then(|| i64::from(f64::DIGITS) - written.2)
 }
 
 /// Rewrites a number without an exponent. Returns `None` for other text, and for a number that is too large for any decimal.
@@ -251,7 +248,7 @@ pub(crate) fn without_exponent(text: &str) -> Option<String> {
 }
 
 /// Returns the sign of a number, its digits without zeros at either end, and the position of the point among them.
-fn significant_digits(text: &str) -> Option<(&str, String, i64)> {
+pub(crate) fn significant_digits(text: &str) -> Option<(&str, String, i64)> {
     let (sign, unsigned) = text.split_at(usize::from(text.starts_with('-')));
     let mut key = String::new();
     write_number(text, &mut key)?;

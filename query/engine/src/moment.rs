@@ -8,12 +8,14 @@ use std::ops::{ControlFlow, Range};
 use datafusion::arrow::array::{Array as _, AsArray as _, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
+use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Ident, ObjectNamePart, TableAlias, TableFactor, VisitorMut};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Word};
 
 use crate::failure::{Failure, Status};
+use crate::mixed::parse_timestamp;
 use crate::statement::{dotted, visit};
 
 const AS_OF: &str = " AS OF ";
@@ -137,12 +139,15 @@ impl Moment {
         let kind = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
         let value = result.iter().find(|rows| rows.num_rows() == 1).map(|rows| rows.column(0));
         let time = value.and_then(|value| cast(value, &kind).ok()).filter(|time| time.is_valid(0));
-        let time = time.ok_or_else(|| {
+        let time = time.map(|time| time.as_primitive::<TimestampMicrosecondType>().value(0));
+        // Arrow rejects a local time that the zone skips or repeats.
+        let local = || parse_timestamp(&array_value_to_string(value?, 0).ok()?, zone.parse().ok()?);
+        let time = time.or_else(|| Some(local()?.timestamp_micros())).ok_or_else(|| {
             Failure::usage(format!("AS OF {text} is not a valid time or offset")).hint(
                 "use a time (AS OF '2026-01-01T12:00:00Z'), an offset (AS OF 100), or one offset per partition (AS OF (100, 80))",
             )
         })?;
-        Ok(Self::Time(time.as_primitive::<TimestampMicrosecondType>().value(0)))
+        Ok(Self::Time(time))
     }
 }
 

@@ -62,6 +62,7 @@ pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use calls::separate_items;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
+pub(crate) use local_times::ZonedStrings;
 pub use numbers::scale_interval;
 pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
@@ -105,6 +106,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
+        Arc::new(Rule("compare_as_floats", casts::compare_as_floats)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),

@@ -497,7 +497,9 @@ impl Session {
         let (usage, time_zone) = (Usage::of(statement), self.time_zone());
         for (reference, found) in tables {
             self.ensure_schema(reference);
-            if let Some(table) = found.provider((&usage, ambiguous), declared, &time_zone) {
+            if let Some(table) =
+                found.provider(&|name| usage.is_structured(name, ambiguous), declared, &time_zone)
+            {
                 self.context.deregister_table(reference.clone())?;
                 self.context.register_table(reference.clone(), table)?;
             }

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use datafusion::arrow::datatypes::DECIMAL_DEFAULT_SCALE;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, BinaryOperator, DataType, ExactNumberInfo, Expr, Function, FunctionArg,
-    FunctionArgExpr, FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName, Query, Select,
-    SelectItem, SetExpr, Subscript, TableFactor, Value, VisitorMut,
+    AccessExpr, BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    GroupByExpr, LimitClause, ObjectName, Query, Select, SelectItem, SetExpr, Subscript,
+    TableFactor, Value, VisitorMut,
 };
 
 use crate::schema::SYSTEM;
@@ -43,10 +42,6 @@ pub(crate) struct Usage {
     structured: BTreeSet<String>,
     /// The names, in lower case, that the statement casts to a scalar type or reads as JSON text.
     textual: BTreeSet<String>,
-    /// The names, in lower case, that the statement casts to a decimal or to text, with the decimal places that it needs.
-    exact: BTreeMap<String, i64>,
-    /// The pairs of an alias and the name whose values it has, in lower case.
-    aliases: Vec<(String, String)>,
     /// Whether the statement may read a column whose type is inferred.
     reads_inferred_column: bool,
     /// The number of references to each table.
@@ -69,28 +64,11 @@ impl Usage {
             || default == Ambiguous::Structured && !self.textual.contains(&name)
     }
 
-    /// Returns the most decimal places that a cast needs of a field, under its name or an alias.
-    pub(crate) fn exact_places(&self, name: &str) -> Option<i64> {
-        let mut names = vec![name.to_lowercase()];
-        while let Some((alias, _)) = self
-            .aliases
-            .iter()
-            .find(|(alias, origin)| names.contains(origin) && !names.contains(alias))
-        {
-            names.push(alias.clone());
-        }
-        names.iter().filter_map(|name| self.exact.get(name).copied()).max()
-    }
-
     pub(crate) fn extent(&self, table: &str) -> Extent {
         match self.extents.get(table).filter(|_| self.references.get(table) == Some(&1)) {
             Some(_) if !self.reads_inferred_column => Extent::Nothing,
             extent => extent.cloned().unwrap_or(Extent::All),
         }
-    }
-
-    fn add_alias(&mut self, alias: &Ident, expr: &Expr) {
-        self.aliases.extend(origin(expr).map(|name| (alias.value.to_lowercase(), name)));
     }
 
     fn mark_textual(&mut self, expr: &Expr) {
@@ -123,41 +101,6 @@ fn path(expr: &Expr) -> Vec<&str> {
             path(root).into_iter().chain(steps).collect()
         }
         _ => Vec::new(),
-    }
-}
-
-/// Returns the name, in lower case, of the field whose values an expression selects or adds up.
-fn origin(expr: &Expr) -> Option<String> {
-    const FUNCTIONS: [&str; 8] =
-        ["sum", "min", "max", "first_value", "last_value", "lag", "lead", "unnest"];
-    match expr {
-        Expr::Nested(inner) | Expr::Trim { expr: inner, .. } => origin(inner),
-        Expr::Function(call) => origin(
-            first_argument(call)
-                .filter(|_| FUNCTIONS.contains(&&*dotted(&call.name).to_lowercase()))?,
-        ),
-        _ => path(expr).iter().rfind(|name| !name.is_empty()).map(|name| name.to_lowercase()),
-    }
-}
-
-fn first_argument(call: &Function) -> Option<&Expr> {
-    let FunctionArguments::List(list) = &call.args else { return None };
-    let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..] else {
-        return None;
-    };
-    Some(first)
-}
-
-/// Returns the decimal places of a number that a cast to this type keeps, if the type is exact.
-fn places(data_type: &DataType) -> Option<i64> {
-    match data_type {
-        DataType::Decimal(digits) | DataType::Numeric(digits) => Some(match digits {
-            ExactNumberInfo::PrecisionAndScale(_, scale) => *scale,
-            ExactNumberInfo::Precision(_) => 0,
-            ExactNumberInfo::None => DECIMAL_DEFAULT_SCALE.into(),
-        }),
-        DataType::Text | DataType::Varchar(_) => Some(i64::MAX),
-        _ => None,
     }
 }
 
@@ -218,11 +161,6 @@ impl VisitorMut for Usage {
         };
         self.reads_inferred_column |=
             select.projection.is_empty() || select.projection.iter().any(is_wildcard);
-        for item in &select.projection {
-            if let SelectItem::ExprWithAlias { expr, alias } = item {
-                self.add_alias(alias, expr);
-            }
-        }
         ControlFlow::Continue(())
     }
 
@@ -232,10 +170,7 @@ impl VisitorMut for Usage {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::UNNEST { array_exprs, alias, .. } = table {
-            for (column, list) in alias.iter().flat_map(|it| &it.columns).zip(&*array_exprs) {
-                self.add_alias(&column.name, list);
-            }
+        if let TableFactor::UNNEST { array_exprs, .. } = table {
             for list in array_exprs {
                 self.mark_structured(list);
             }
@@ -244,14 +179,6 @@ impl VisitorMut for Usage {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Cast { expr, data_type, .. } = expr
-            && let Some((name, places)) = origin(expr).zip(places(data_type))
-        {
-            self.exact
-                .entry(name)
-                .and_modify(|known| *known = places.max(*known))
-                .or_insert(places);
-        }
         match &*expr {
             Expr::Identifier(name) => {
                 self.reads_inferred_column |= !SYSTEM[..3].contains(&&*name.value);
@@ -277,7 +204,9 @@ impl VisitorMut for Usage {
                 self.mark_textual(text);
             }
             Expr::Function(call) => {
-                if let Some(first) = first_argument(call) {
+                if let FunctionArguments::List(list) = &call.args
+                    && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(first)), ..] = &list.args[..]
+                {
                     match dotted(&call.name).to_lowercase() {
                         name if takes_structure(&name) => self.mark_structured(first),
                         name if name.starts_with("json_") => self.mark_textual(first),

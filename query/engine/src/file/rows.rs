@@ -8,9 +8,9 @@ use super::dialect::{Dialect, has_number};
 use super::notation::{ColumnFormat, Notation};
 use super::options::{Needs, ReadOptions};
 use super::text::{SyntaxError, Window, write_string};
-use crate::json::{Kind, free_name};
+use crate::json::{Digits, Kind, free_name};
 use crate::limits::READ_BYTES;
-use crate::mixed::{is_timestamp, places_in_double};
+use crate::mixed::is_timestamp;
 use crate::records::Lines;
 
 /// The labels with which spreadsheets begin a row of totals.
@@ -52,8 +52,8 @@ struct Column {
     is_needed: bool,
     /// The types of the cells so far, for [`Needs::Types`].
     kinds: Vec<Kind>,
-    /// The fewest [`places_in_double`] of the cells so far, for [`Needs::Types`].
-    places_in_double: i64,
+    /// The digits of the cells so far, for [`Needs::Types`].
+    digits: Digits,
 }
 
 impl RowParser {
@@ -156,7 +156,7 @@ impl RowParser {
             is_text,
             is_needed,
             kinds: Vec::new(),
-            places_in_double: i64::MAX,
+            digits: Digits::default(),
         });
     }
 
@@ -216,16 +216,15 @@ impl Column {
 
     /// Records the type of a cell. Returns whether it adds to the types of the earlier cells.
     fn observe(&mut self, cell: &str) -> bool {
+        let digits = self.digits;
         let kind = match self.token(cell) {
-            Some(token) if token.starts_with('"') => Kind::Mixed,
-            Some(token)
-                if let Some(places) = places_in_double(token.as_bytes())
-                    && places < self.places_in_double =>
-            {
-                self.places_in_double = places;
-                return true;
+            Some(token) => {
+                let kind = Kind::of_token(token.as_bytes());
+                if kind == Kind::Float {
+                    self.digits = self.digits.widened(Digits::of(token.as_bytes()));
+                }
+                kind
             }
-            Some(token) => Kind::of_token(token.as_bytes()),
             // The strings of a column need to include only one timestamp.
             None if self.kinds.contains(&Kind::Time) => return false,
             None if is_timestamp(cell.as_bytes()) => Kind::Time,
@@ -233,6 +232,6 @@ impl Column {
         };
         let is_new = !self.kinds.contains(&kind);
         self.kinds.extend(is_new.then_some(kind));
-        is_new
+        is_new || self.digits != digits
     }
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
-    ArrayRef, BooleanBuilder, Decimal128Array, Decimal128Builder, Float64Builder, Int64Builder,
-    ListArray, NullBufferBuilder, StringViewBuilder, StructArray,
+    ArrayRef, BooleanBuilder, Decimal128Builder, Float64Builder, Int64Builder, ListArray,
+    NullBufferBuilder, StringViewBuilder, StructArray,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::datatypes::{FieldRef, Fields as ArrowFields};
 
 use super::cursor::{Cursor, Malformed, text_of};
 use super::kind::{Kind, integer, parse};
+use crate::mixed::scaled_digits;
 
 /// The reason why a value could not be added to its column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,8 @@ pub(crate) enum Column {
     Nothing(StringViewBuilder),
     Bool(BooleanBuilder),
     Int(Int64Builder),
-    Whole(Decimal128Builder),
+    /// Decimals with this many places.
+    Decimal(Decimal128Builder, u8),
     Float(Float64Builder),
     /// Strings only.
     Text(StringViewBuilder),
@@ -71,7 +73,10 @@ impl Column {
             Kind::Null => Self::Nothing(StringViewBuilder::new()),
             Kind::Bool => Self::Bool(BooleanBuilder::new()),
             Kind::Small | Kind::Int => Self::Int(Int64Builder::new()),
-            Kind::Whole => Self::Whole(Decimal128Builder::new().with_data_type(kind.data_type())),
+            Kind::Whole => Self::new(&Kind::Decimal(0)),
+            Kind::Decimal(places) => {
+                Self::Decimal(Decimal128Builder::new().with_data_type(kind.data_type()), *places)
+            }
             Kind::Float => Self::Float(Float64Builder::new()),
             Kind::Text | Kind::Time => Self::Text(StringViewBuilder::new()),
             Kind::Mixed => Self::Mixed(StringViewBuilder::new()),
@@ -100,7 +105,7 @@ impl Column {
             Self::Nothing(texts) | Self::Text(texts) | Self::Mixed(texts) => texts.len(),
             Self::Bool(bools) => bools.len(),
             Self::Int(numbers) => numbers.len(),
-            Self::Whole(numbers) => numbers.len(),
+            Self::Decimal(numbers, _) => numbers.len(),
             Self::Float(numbers) => numbers.len(),
             Self::Object(objects) => objects.nulls.len(),
             Self::List(lists) => lists.nulls.len(),
@@ -115,7 +120,7 @@ impl Column {
             }
             Self::Bool(bools) => bools.append_null(),
             Self::Int(numbers) => numbers.append_null(),
-            Self::Whole(numbers) => numbers.append_null(),
+            Self::Decimal(numbers, _) => numbers.append_null(),
             Self::Float(numbers) => numbers.append_null(),
             Self::Object(objects) => {
                 objects.parts.iter_mut().for_each(|(_, part)| part.push_null());
@@ -182,8 +187,15 @@ impl Column {
                 (Self::Float(numbers), Kind::Small | Kind::Float) => {
                     numbers.append_option(parse(token));
                 }
-                (Self::Whole(numbers), Kind::Small | Kind::Int | Kind::Whole) => {
+                (Self::Decimal(numbers, 0), Kind::Small | Kind::Int | Kind::Whole) => {
                     numbers.append_option(parse(token));
+                }
+                (Self::Decimal(numbers, places), Kind::Small | Kind::Float) => {
+                    let digits =
+                        str::from_utf8(token).ok().and_then(|it| scaled_digits(it, *places, 38));
+                    numbers.append_value(
+                        digits.and_then(|it| it.parse().ok()).ok_or(ValueError::TypeMismatch)?,
+                    );
                 }
                 _ => return Err(ValueError::TypeMismatch),
             },
@@ -199,10 +211,7 @@ impl Column {
             }
             Self::Bool(bools) => Arc::new(bools.finish()),
             Self::Int(numbers) => Arc::new(numbers.finish()),
-            Self::Whole(numbers) => {
-                let whole: Decimal128Array = numbers.finish();
-                Arc::new(whole)
-            }
+            Self::Decimal(numbers, _) => Arc::new(numbers.finish()),
             Self::Float(numbers) => Arc::new(numbers.finish()),
             Self::Object(objects) => {
                 let parts = objects.parts.iter_mut().map(|(_, part)| part.finish()).collect();

@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     Whole,
     /// Numbers with a fraction or an exponent, and small integers.
     Float,
+    /// Numbers of up to 38 digits with this many decimal places, some of which are [not doubles](super::Digits).
+    Decimal(u8),
     Text,
     /// Strings, some or all of which are timestamps.
     Time,
@@ -123,6 +125,7 @@ impl Kind {
             Self::Bool => DataType::Boolean,
             Self::Small | Self::Int => DataType::Int64,
             Self::Whole => DataType::Decimal128(38, 0),
+            Self::Decimal(places) => DataType::Decimal128(38, places.cast_signed()),
             Self::Float => DataType::Float64,
             Self::Null | Self::Text | Self::Time | Self::Mixed => DataType::Utf8View,
             Self::Object(fields) => {

@@ -9,10 +9,11 @@
 //! ```
 
 use super::cursor::{string_len, token_len};
+use super::digits::Digits;
 use super::kind::Kind;
 use super::observed::ObservedFields;
 use crate::limits::{LAYOUT_CHOICES_MAX, LAYOUT_STEPS_MAX, LAYOUT_TEXT_BYTES_MAX};
-use crate::mixed::{is_timestamp, places_in_double};
+use crate::mixed::is_timestamp;
 
 /// The layouts of records that a schema already holds.
 #[derive(Debug, Default)]
@@ -27,6 +28,8 @@ pub(crate) struct Layouts {
 struct Step {
     text: Box<[u8]>,
     value: Value,
+    /// The bounds of a [`Kind::Float`].
+    digits: Digits,
     next: Vec<Step>,
 }
 
@@ -52,8 +55,9 @@ impl Step {
             Value::Token(kind) => {
                 let token = &rest[..token_len(rest)];
                 let is_value = token.first().is_some_and(|first| *first != b':');
-                let is_exact = *kind != Kind::Float || places_in_double(token).is_none();
-                (is_value && is_exact && Kind::of_token(token) == *kind).then_some(token.len())?
+                let fits = || self.digits.widened(Digits::of(token)) == self.digits;
+                let is_known = is_value && Kind::of_token(token) == *kind;
+                (is_known && (*kind != Kind::Float || fits())).then_some(token.len())?
             }
             Value::End => rest.is_empty().then_some(0)?,
         };
@@ -106,8 +110,17 @@ impl Layouts {
                 return;
             }
             if known.is_none() {
-                choices.push(Step { text: text.into(), value, next: Vec::new() });
+                choices.push(Step {
+                    text: text.into(),
+                    value,
+                    digits: Digits::default(),
+                    next: Vec::new(),
+                });
                 self.effort += 1;
+            }
+            if let Step { value: Value::Token(Kind::Float), digits, .. } = &mut choices[index] {
+                *digits =
+                    digits.widened(Digits::of(&record[start..][..token_len(&record[start..])]));
             }
             let Some(rest) = choices[index].skip(record) else { return };
             (record, choices) = (rest, &mut choices[index].next);
@@ -157,7 +170,7 @@ mod tests {
 
     quickcheck! {
         fn layouts_do_not_change_the_schema(records: Vec<(u8, u8, u8)>) -> bool {
-            let scalars = r#"1|9007199254740993|1.5|0.10000000000000001|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
+            let scalars = r#"1|9007199254740993|1.5|22.25|0.12345678901234567891|null|None|:x||"a"|"\""|"\"|"2026-01-01""#;
             let nested = r#"[]|[1"a"]|[1,"a"]|{"b":1}|{"b" : "c"}|{"b" 1}"#;
             let values: Vec<&str> = scalars.split('|').chain(nested.split('|')).collect();
             let (mut layouts, mut fast) = (Layouts::default(), ObservedFields::default());

@@ -6,9 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Malformed};
+use super::digits::Digits;
 use super::kind::{Fields, Kind};
 use crate::limits::{COLUMNS_MAX, DEPTH_MAX, FIELDS_MAX, SCHEMA_FIELDS_MAX};
-use crate::mixed::{is_timestamp, places_in_double};
+use crate::mixed::is_timestamp;
 
 /// The fields of objects, in the order of their first appearance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,9 +19,8 @@ pub(crate) struct ObservedFields(Vec<(String, Observed)>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Observed {
     scalar: Kind,
-    /// The fewest [`places_in_double`] of the numbers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    places_in_double: Option<i64>,
+    #[serde(default)]
+    digits: Digits,
     #[serde(skip_serializing_if = "Option::is_none")]
     object: Option<ObservedFields>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,20 +58,6 @@ impl ObservedFields {
     /// Adds a field that has had no value yet.
     pub(crate) fn add_null_field(&mut self, name: &str) {
         self.0.push((name.to_owned(), Observed::default()));
-    }
-
-    /// Makes the fields mixed whose numbers would lose a digit as doubles, within the decimal places that their name needs.
-    pub(crate) fn keep_digits(&mut self, places: &dyn Fn(&str) -> Option<i64>) {
-        for (name, observed) in &mut self.0 {
-            let (needed, mut level) = (places(name), Some(observed));
-            while let Some(observed) = level {
-                if observed.places_in_double.is_some_and(|kept| Some(kept) < needed) {
-                    observed.scalar = Kind::Mixed;
-                }
-                observed.object.iter_mut().for_each(|fields| fields.keep_digits(places));
-                level = observed.list.as_deref_mut();
-            }
-        }
     }
 
     /// Returns the column types. A field that has had several of scalars, objects and lists is a struct or a list if
@@ -165,15 +151,14 @@ impl Observed {
             }
             _ => {
                 let token = cursor.token()?;
-                self.scalar.widen(Kind::of_token(token));
-                self.limit_places(places_in_double(token));
+                let kind = Kind::of_token(token);
+                if kind == Kind::Float && !self.is_opaque {
+                    self.digits = self.digits.widened(Digits::of(token));
+                }
+                self.scalar.widen(kind);
             }
         }
         Ok(())
-    }
-
-    fn limit_places(&mut self, places: Option<i64>) {
-        self.places_in_double = self.places_in_double.into_iter().chain(places).min();
     }
 
     /// Adds the object or list at the cursor. Returns `false` if there are too many fields.
@@ -190,7 +175,7 @@ impl Observed {
 
     fn widen(&mut self, other: Self) {
         self.scalar.widen(other.scalar);
-        self.limit_places(other.places_in_double);
+        self.digits = self.digits.widened(other.digits);
         if let Some(items) = other.list {
             self.list.get_or_insert_default().widen(*items);
         }
@@ -211,6 +196,8 @@ impl Observed {
         if forms.into_iter().filter(|it| *it).count() > 1 && !is_structured(name) {
             return Kind::Mixed;
         }
+        let scalar =
+            if self.scalar == Kind::Float { self.digits.kind() } else { self.scalar.clone() };
         match (&self.list, &self.object) {
             (Some(items), _) => {
                 let mut items = (**items).clone();
@@ -220,10 +207,10 @@ impl Observed {
             // Arrow and Parquet have no use for a struct without fields.
             (None, Some(fields)) if fields.0.is_empty() => Kind::Mixed,
             (None, Some(fields)) => {
-                let other = Box::new(self.scalar.clone());
+                let other = Box::new(scalar);
                 Kind::Object(Fields { other, ..fields.types(is_structured) })
             }
-            (None, None) => self.scalar.clone(),
+            (None, None) => scalar,
         }
     }
 }

@@ -26,6 +26,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, wide_decimal};
 use super::rounding::check_fits_double;
+use crate::json::{Digits, Length};
 use crate::limits::FACTOR_FRACTION_DIGITS;
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -58,6 +59,7 @@ impl VisitorMut for MarkExactCasts {
         {
             mark(value, TRUNCATED);
         }
+        compared(expr).into_iter().for_each(keep_long_literal);
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
             return ControlFlow::Continue(());
         };
@@ -77,7 +79,37 @@ impl VisitorMut for MarkExactCasts {
     }
 }
 
-fn mark(expr: &mut ast::Expr, marker: &str) {
+/// Returns the operands of a comparison, `BETWEEN` or an `IN` list.
+fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    match expr {
+        ast::Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right }
+        | ast::Expr::IsDistinctFrom(left, right)
+        | ast::Expr::IsNotDistinctFrom(left, right) => vec![left, right],
+        ast::Expr::Between { expr, low, high, .. } => vec![expr, low, high],
+        ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Makes a decimal of a literal that has more digits than every double preserves.
+fn keep_long_literal(literal: &mut ast::Expr) {
+    let Some(text) = fraction_literal(literal) else { return };
+    let Digits { whole, places, length } = Digits::of(text.as_bytes());
+    let precision = whole.saturating_add(places);
+    if length > Length::Short && precision <= DECIMAL128_MAX_PRECISION {
+        let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
+        *literal = ast::Expr::Cast {
+            kind: ast::CastKind::Cast,
+            expr: Box::new(ast::Expr::value(Value::SingleQuotedString(text))),
+            data_type: ast::DataType::Decimal(size),
+            array: false,
+            format: None,
+        };
+    }
+}
+
+pub(super) fn mark(expr: &mut ast::Expr, marker: &str) {
     let null = || Box::new(ast::Expr::value(Value::Null));
     let left = Box::new(std::mem::replace(expr, *null()));
     *expr =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{AsArray as _, BooleanArray, StringViewArray};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, ListArray, StringViewArray};
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
@@ -19,7 +19,7 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryC
 use datafusion::optimizer::AnalyzerRule;
 
 use super::local_times::session_zone;
-use super::rewrite_expressions;
+use super::{compared_operands, rewrite_expressions};
 use crate::function::conversion;
 use crate::mixed::{parse_timestamp, without_exponent};
 use crate::padded::NUMBER;
@@ -41,6 +41,26 @@ impl AnalyzerRule for CorrectCasts {
     fn name(&self) -> &'static str {
         "correct_casts"
     }
+}
+
+/// Converts a constant decimal that is compared with a float to a double. Coercion would convert the float, which can fail.
+pub(super) fn compare_as_floats(node: LogicalPlan) -> Result<LogicalPlan> {
+    let schema = merge_schema(&node.inputs());
+    let is_constant_decimal = |it: &Expr| matches!(it, Expr::Cast(it) if it.field.data_type().is_decimal() && it.expr.as_literal().is_some());
+    let is_float = |it: &Expr| {
+        it.as_literal().is_none() && it.get_type(&schema).is_ok_and(|it| it.is_floating())
+    };
+    rewrite_expressions(node, |mut expr| {
+        let operands = compared_operands(&mut expr);
+        if operands.iter().any(|it| is_constant_decimal(it))
+            && operands.iter().any(|it| is_float(it))
+        {
+            for decimal in operands.into_iter().filter(|it| is_constant_decimal(it)) {
+                *decimal = cast(cast(std::mem::take(decimal), DataType::Utf8), DataType::Float64);
+            }
+        }
+        Ok(expr)
+    })
 }
 
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
@@ -65,12 +85,19 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             **value = cast(std::mem::take(&mut **value), text);
             return Ok(expr);
         }
-        if let to @ (DataType::Decimal128(16.., scale) | DataType::Decimal256(16.., scale)) =
-            field.data_type()
-            && matches!(value.get_type(&schema), Ok(DataType::Float64))
+        if let DataType::Decimal128(16.., scale) | DataType::Decimal256(16.., scale) =
+            *element(field.data_type())
+            && let Ok(from) = value.get_type(&schema)
+            && *element(&from) == DataType::Float64
+            && from.is_nested() == field.data_type().is_nested()
         {
-            let options = CastOptions { safe: is_try, ..CastOptions::default() };
-            **value = shortest_decimal(std::mem::take(&mut **value), (to.clone(), *scale), options);
+            let (to, options) =
+                (field.data_type().clone(), CastOptions { safe: is_try, ..CastOptions::default() });
+            let name = format!("{}shortest_{to}", if is_try { "try_" } else { "" });
+            let convert = conversion(&name, [from, to.clone()], move |it| {
+                shortest_decimals(it, (&to, scale), &options)
+            });
+            **value = convert.call(vec![std::mem::take(&mut **value)]);
             return Ok(expr);
         }
         let (name, normalize): (String, Normalizer) = match field.data_type() {
@@ -99,27 +126,28 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
     })
 }
 
-/// Converts a double as its shortest text reads. Arrow multiplies by a power of ten, which invents the digits after the 15th.
-fn shortest_decimal(
-    double: Expr,
-    (to, scale): (DataType, i8),
-    options: CastOptions<'static>,
-) -> Expr {
-    let name = format!("{}shortest_{to}", if options.safe { "try_" } else { "" });
+/// Converts doubles as their shortest texts read. Arrow multiplies by a power of ten, which invents the digits after the 15th.
+fn shortest_decimals(
+    all: &ArrayRef,
+    (to, scale): (&DataType, i8),
+    options: &CastOptions<'_>,
+) -> Result<ArrayRef> {
+    if let DataType::List(item) = to {
+        let (_, offsets, values, nulls) = all.as_list::<i32>().clone().into_parts();
+        let values = shortest_decimals(&values, (item.data_type(), scale), options)?;
+        return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, nulls)?));
+    }
+    let doubles = all.as_primitive::<Float64Type>();
     let exact_end = 10_f64.powi(f64::DIGITS.cast_signed() - i32::from(scale));
-    conversion(&name, [DataType::Float64, to.clone()], move |all| {
-        let doubles = all.as_primitive::<Float64Type>();
-        let is_long = |it: f64| it.is_finite() && it.abs() >= exact_end;
-        let are_long = BooleanArray::from_unary(doubles, is_long);
-        let short = cast_with_options(&nullif(all, &are_long)?, &to, &options)?;
-        if are_long.true_count() == 0 {
-            return Ok(short);
-        }
-        let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(|it| it.to_string()));
-        let long = cast_with_options(&texts.collect::<StringViewArray>(), &to, &options)?;
-        Ok(zip(&are_long, &long, &short)?)
-    })
-    .call(vec![double])
+    let is_long = |it: f64| it.is_finite() && it.abs() >= exact_end;
+    let are_long = BooleanArray::from_unary(doubles, is_long);
+    let short = cast_with_options(&nullif(all, &are_long)?, to, options)?;
+    if are_long.true_count() == 0 {
+        return Ok(short);
+    }
+    let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(|it| it.to_string()));
+    let long = cast_with_options(&texts.collect::<StringViewArray>(), to, options)?;
+    Ok(zip(&are_long, &long, &short)?)
 }
 
 fn element(data_type: &DataType) -> &DataType {

@@ -2,6 +2,7 @@
 //!
 //! `DataFusion` converts a string to UTC for a time function, and Arrow fails on such a local time.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use chrono::{DateTime, Months, NaiveDateTime, TimeDelta, Utc};
@@ -14,18 +15,71 @@ use datafusion::arrow::datatypes::{
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_datafusion_err};
-use datafusion::functions::datetime::to_local_time;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, Volatility, cast,
 };
 use datafusion::optimizer::AnalyzerRule;
+use datafusion::sql::sqlparser::ast::{
+    self, BinaryOperator, FunctionArg, FunctionArgExpr, FunctionArguments, VisitorMut,
+};
 
+use super::arithmetic::mark;
 use super::rewrite_expressions;
 use crate::function::{conversion, scalar_function};
 use crate::time_text::{has_transitions, instant};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
+/// The operator that marks the time in a call of `date_trunc` or `date_bin`. Its right operand is unused.
+const ZONED: &str = "$zoned";
+
+/// Makes `date_trunc` and `date_bin` of a string return an instant of this type. An analyzer rule could not change their type.
+#[derive(Debug)]
+pub(crate) struct ZonedStrings(DataType);
+
+impl ZonedStrings {
+    /// Returns `None` for a session in UTC, where a local time identifies an instant.
+    pub(crate) fn new(options: &ConfigOptions) -> Option<Self> {
+        session_zone(options)
+            .map(|zone| Self(DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()))))
+    }
+}
+
+impl VisitorMut for ZonedStrings {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        if let ast::Expr::Function(call) = expr
+            && ["date_trunc", "datetrunc", "date_bin"]
+                .contains(&&*call.name.to_string().to_lowercase())
+            && let FunctionArguments::List(list) = &mut call.args
+            && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(time))) = list.args.get_mut(1)
+        {
+            mark(time, ZONED);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl ExprPlanner for ZonedStrings {
+    fn plan_binary_op(
+        &self,
+        expr: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        if !matches!(&expr.op, BinaryOperator::Custom(name) if name == ZONED) {
+            return Ok(PlannerResult::Original(expr));
+        }
+        let is_text = expr.left.get_type(schema).is_ok_and(|it| it.is_string());
+        Ok(PlannerResult::Planned(if is_text {
+            cast(expr.left, self.0.clone())
+        } else {
+            expr.left
+        }))
+    }
+}
 
 /// The rule for strings. It runs before types are coerced, while all casts are explicit.
 #[derive(Debug)]
@@ -33,11 +87,11 @@ pub(super) struct ReadInSessionZone;
 
 impl AnalyzerRule for ReadInSessionZone {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let Some(zone) = session_zone(options) else { return Ok(plan) };
-        let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()));
+        let Some(ZonedStrings(zoned)) = ZonedStrings::new(options) else { return Ok(plan) };
         let rewritten = plan.transform_up_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
-            rewrite_expressions(node, |it| read_in_zone(it, &zoned, &schema)).map(Transformed::yes)
+            rewrite_expressions(node, |it| Ok(read_in_zone(it, &zoned, &schema)))
+                .map(Transformed::yes)
         });
         Ok(rewritten?.data)
     }
@@ -53,7 +107,7 @@ pub(super) fn session_zone(options: &ConfigOptions) -> Option<&str> {
 }
 
 /// Casts the strings that an expression reads as times to the type `zoned`, and keeps the type of the expression.
-fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Result<Expr> {
+fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Expr {
     let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
     let read = |text: &mut Expr| *text = cast(std::mem::take(text), zoned.clone());
     if let Expr::ScalarFunction(call) = &mut expr {
@@ -61,14 +115,6 @@ fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Result<E
         match (function.name(), &mut call.args[..]) {
             ("date_part", [_, time]) | ("to_char", [time, _]) if is_text(time) => read(time),
             ("to_date", [time]) if is_text(time) => *time = cast(time.clone(), DataType::Date32),
-            ("date_trunc" | "date_bin", [_, time, ..]) if is_text(time) => {
-                let result = Expr::ScalarFunction(call.clone()).get_type(schema)?;
-                call.args[1..].iter_mut().filter(|it| is_text(it)).for_each(read);
-                return Ok(match result {
-                    DataType::Timestamp(_, None) => cast(to_local_time().call(vec![expr]), result),
-                    _ => cast(expr, result),
-                });
-            }
             ("date_bin", [_, time, origin])
                 if is_text(origin)
                     && matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_)))) =>
@@ -78,7 +124,7 @@ fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Result<E
             _ => {}
         }
     }
-    Ok(expr)
+    expr
 }
 
 /// Replaces the conversions of local times to instants in a zone whose offset changes. It needs coerced types.

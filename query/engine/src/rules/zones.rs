@@ -49,6 +49,12 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 .is_some_and(|it| it.get_type(&schema).is_ok_and(|it| it.is_string()))
             && let Ok(result @ DataType::Timestamp(_, Some(_))) = expr.get_type(&schema)
         {
+            // Unlike the function, a cast accepts a local time that the zone skips or repeats.
+            if let [text] = &call.args[..]
+                && zone(&expr).is_some()
+            {
+                return Ok(cast(text.clone(), result));
+            }
             return Ok(with_zone(Arc::clone(&call.func), result).call(call.args.clone()));
         }
         if let Expr::Cast(Cast { expr: value, field })

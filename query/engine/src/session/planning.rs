@@ -87,6 +87,10 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         rules::separate_items(&mut statement);
+        if let Some(mut zoned) = rules::ZonedStrings::new(state.config_options()) {
+            visit(&mut statement, &mut zoned);
+            state.register_expr_planner(Arc::new(zoned))?;
+        }
         if let Some(StatementRewrite(Some(rewrite))) = rewrite {
             rewrite(self, &mut statement);
         } else {

@@ -104,7 +104,7 @@ fn strings_and_intervals_follow_the_time_zone() {
 }
 
 #[test]
-fn casts_keep_the_digits_that_a_double_lacks() {
+fn numbers_keep_the_digits_that_a_double_lacks() {
     golden("digits.slt");
 }
 

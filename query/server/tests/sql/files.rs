@@ -300,7 +300,7 @@ fn directories_and_patterns_are_tables() {
 }
 
 #[test]
-fn a_cast_keeps_the_digits_that_a_double_lacks() {
+fn a_number_keeps_the_digits_that_a_double_lacks() {
     let mut local = Local::new();
     local.write(
         "a.csv",
@@ -313,7 +313,7 @@ fn a_cast_keeps_the_digits_that_a_double_lacks() {
     for file in ["a.csv", "a.jsonl"] {
         assert_eq!(
             local.csv(&format!("SELECT a::DECIMAL(25, 3) AS d, a::TEXT AS t, b::DECIMAL(5, 2) AS r, b * 2 AS f FROM '@/{file}'")),
-            "d,t,r,f\n0.500,0.5,0.10,0.2\n649686000000001631.440,6.4968600000000163144e+17,0.50,1.0\n\
+            "d,t,r,f\n0.500,0.50,0.10,0.2\n649686000000001631.440,649686000000001631.44,0.50,1.0\n\
              99999999999999.990,99999999999999.99,1.00,2.0\n"
         );
     }
