@@ -1,0 +1,126 @@
+//! RDF: SPARQL queries and updates over any [`Store`] of quads, and the formats of RDF data.
+//!
+//! ```text
+//! query, update --> syntax --> algebra
+//!               \-> evaluation --> value
+//!                             \--> dataset, entailment --> Store
+//! ```
+//!
+//! Nothing here reads a file, a clock or an address. The manual is `docs/models/rdf.md`, and
+//! `docs/internals/decisions/0032-rdf.md` gives the reasons for the design.
+#![forbid(unsafe_code)]
+
+pub mod limits;
+
+mod algebra;
+mod budget;
+mod dataset;
+mod dump;
+mod entailment;
+mod evaluation;
+mod format;
+mod load;
+mod query;
+mod results;
+mod syntax;
+mod term;
+mod update;
+mod value;
+
+use std::fmt;
+
+pub use budget::Environment;
+pub use dump::{dump, negotiate_dump};
+pub use format::Format;
+pub use load::{LoadOptions, load};
+pub use query::{columns, select, write_result};
+pub use syntax::Request;
+pub use term::{GRAPH, OBJECT, Pattern, Quad};
+pub use update::{GraphChange, change_graph, update};
+
+/// The result of an operation.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The reason why an operation has failed.
+#[derive(Debug)]
+pub enum Error {
+    /// A request is not valid.
+    Syntax(String),
+    /// The data is not valid in its format, or does not allow the operation.
+    Data(String),
+    /// The graph with this name has no triples.
+    MissingGraph(String),
+    /// The client accepts none of these media types.
+    NotAcceptable(Vec<&'static str>),
+    /// A request needs a feature that does not exist.
+    Unsupported(String),
+    /// An input exceeds a limit.
+    Limit(String),
+    /// The request needs more memory than its [`Environment`] has.
+    Memory,
+    /// The request was cancelled, or the receiver of its result needs no more.
+    Cancelled,
+    /// The store or the receiver of a result has failed.
+    External(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// A set of quads that can be read.
+pub trait Store {
+    /// Visits each quad that matches a pattern once, in any order. It may also visit other quads.
+    ///
+    /// # Errors
+    /// Fails if the store does. Returns an error of `visit` unchanged.
+    fn scan(
+        &self,
+        pattern: Pattern<'_>,
+        visit: &mut dyn FnMut(Quad<'_>) -> Result<()>,
+    ) -> Result<()>;
+
+    /// Returns the number of quads that a scan would visit, or `limit` if that is less. No result depends on this number.
+    fn count(&self, pattern: Pattern<'_>, limit: usize) -> usize;
+
+    /// Returns whether patterns also match the triples that follow from the rules of RDFS.
+    fn has_rdfs_entailment(&self) -> bool;
+}
+
+/// A set of quads that can be changed.
+pub trait MutableStore {
+    /// Returns the current state, which later changes do not affect.
+    fn snapshot(&self) -> Box<dyn Store>;
+
+    /// Adds a quad, and returns whether it is new.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    fn insert(&mut self, quad: Quad<'_>) -> Result<bool>;
+
+    /// Removes a quad, and returns whether the store had it.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    fn remove(&mut self, quad: Quad<'_>) -> Result<bool>;
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Syntax(text) | Self::Data(text) | Self::Limit(text) => out.write_str(text),
+            Self::MissingGraph(name) => write!(out, "the graph <{name}> does not exist"),
+            Self::NotAcceptable(offered) => {
+                write!(out, "the result is available only as {}", offered.join(", "))
+            }
+            Self::Unsupported(feature) => write!(out, "{feature} is not supported"),
+            Self::Memory => out.write_str("the SPARQL request exceeds the memory limit"),
+            Self::Cancelled => out.write_str("the SPARQL request was cancelled"),
+            Self::External(error) => error.fmt(out),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        error.downcast().unwrap_or_else(|other| Self::External(other.into()))
+    }
+}
