@@ -67,7 +67,8 @@ pub(crate) fn extension(name: &str) -> String {
 }
 
 /// Returns the extension that names the format of a file, which precedes `.gz` or `.zst`.
-pub(crate) fn format_extension(name: &str) -> String {
+#[must_use]
+pub fn format_extension(name: &str) -> String {
     match extension(name) {
         last if last == "gz" || last == "zst" => extension(&name[..name.len() - last.len() - 1]),
         last => last,

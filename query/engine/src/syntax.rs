@@ -42,8 +42,8 @@ pub fn parse_with<T>(
     let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
     check_depth(&tokens)?;
     let all = || {
-        let tokens =
-            resolve_model_words(name_external(&name_refresh(moment::join(tokens.clone()))));
+        let tokens = expand_rdf_views(name_refresh(moment::join(tokens.clone())));
+        let tokens = resolve_model_words(name_external(&tokens));
         let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(tokens))?)
             .with_dialect(&SqlDialect)
             .build()?;
@@ -83,7 +83,39 @@ pub fn parse_statement(parser: &mut DFParser<'_>) -> DfResult<Statement> {
     Ok(statement)
 }
 
-/// Removes the word from `JOIN DOCUMENT name alias`, because the catalog knows the model of each name. In
+/// Rewrites `CREATE RDF VIEW name ON store AS 'query'` to an ordinary view over `SPARQL(store, 'query')`, and `DROP RDF VIEW` to
+/// `DROP VIEW`.
+fn expand_rdf_views(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let is_start = |it: &[TokenWithSpan]| {
+        matches!(keyword(&it[0]), Keyword::CREATE | Keyword::REPLACE | Keyword::DROP)
+            && keyword(&it[2]) == Keyword::VIEW
+            && it[1].to_string().eq_ignore_ascii_case("rdf")
+    };
+    while let Some(start) = tokens.windows(3).position(is_start) {
+        tokens.remove(start + 1);
+        let ends_name =
+            |it: &TokenWithSpan| keyword(it) == Keyword::ON || it.token == Token::SemiColon;
+        let on = tokens[start..].iter().position(ends_name).map_or(tokens.len(), |it| start + it);
+        if let [first, store, word, query, ..] = &tokens[on..]
+            && [keyword(first), keyword(word)] == [Keyword::ON, Keyword::AS]
+        {
+            let word = Token::make_keyword;
+            let call = [
+                word("AS"),
+                word("SELECT"),
+                Token::Mul,
+                word("FROM"),
+                word("SPARQL"),
+                Token::LParen,
+            ];
+            let rest = [store.token.clone(), Token::Comma, query.token.clone(), Token::RParen];
+            tokens.splice(on..on + 4, call.into_iter().chain(rest).map(TokenWithSpan::wrap));
+        }
+    }
+    tokens
+}
+
+/// Removes the word from `JOIN DOCUMENT name alias` and `JOIN RDF name alias`, because the catalog knows the model of each name. In
 /// `JOIN KEYSPACE name alias`, the word becomes [`KEYSPACE_SCHEMA`]. Without an alias, the word is the name of a table.
 fn resolve_model_words(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is_name = |token: &TokenWithSpan| match &token.token {
@@ -94,7 +126,7 @@ fn resolve_model_words(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     };
     let is_model = |it: &[TokenWithSpan]| {
         matches!(keyword(&it[0]), Keyword::FROM | Keyword::JOIN)
-            && matches!(&it[1].token, Token::Word(word) if word.quote_style.is_none() && ["document", "keyspace"].iter().any(|it| word.value.eq_ignore_ascii_case(it)))
+            && matches!(&it[1].token, Token::Word(word) if word.quote_style.is_none() && ["document", "keyspace", "rdf"].iter().any(|it| word.value.eq_ignore_ascii_case(it)))
             && is_name(&it[2])
             && (is_name(&it[3]) && !matches!(keyword(&it[3]), Keyword::ASOF | Keyword::OFFSET)
                 || keyword(&it[3]) == Keyword::AS)
