@@ -9,6 +9,9 @@
 #[path = "../../query/documents/src/limits.rs"]
 mod documents;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/rdf/src/limits.rs"]
+mod rdf;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/tables/src/limits.rs"]
 mod tables;
 
@@ -137,7 +140,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 20] = [
+const DATABASES: [(&str, u64, &str); 28] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -158,6 +161,14 @@ const DATABASES: [(&str, u64, &str); 20] = [
     ("Nodes that a JSONPath query visits", documents::PATH_NODES_MAX as u64, ""),
     ("Nodes that an XPath evaluation visits", documents::XPATH_WORK_MAX as u64, ""),
     ("Data that a patch copies or moves", documents::PATCH_BYTES_MAX as u64, "bytes"),
+    ("SPARQL request, or RDF data over HTTP", rdf::REQUEST_BYTES_MAX as u64, "bytes"),
+    ("Nesting of a SPARQL request", rdf::NESTING_MAX as u64, ""),
+    ("Patterns of a SPARQL request, apart from `VALUES` and `DATA`", rdf::PATTERNS_MAX as u64, ""),
+    ("Variables of a SPARQL query", rdf::VARIABLES_MAX as u64, ""),
+    ("Computed string in SPARQL, or tag or text in RDF/XML", rdf::TEXT_BYTES_MAX as u64, "bytes"),
+    ("Digits of a number in a SPARQL computation", rdf::NUMBER_DIGITS_MAX as u64, ""),
+    ("Size of a SPARQL regular expression times that of its text", rdf::REGEX_WORK_MAX as u64, ""),
+    ("Nesting of RDF/XML", rdf::XML_NESTING_MAX as u64, ""),
 ];
 
 /// The name, value, unit and reason of a limit.

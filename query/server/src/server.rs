@@ -24,6 +24,7 @@ mod query;
 mod queue;
 mod rpc;
 mod session;
+mod sparql;
 mod system;
 mod user;
 
@@ -294,8 +295,14 @@ async fn refresh(shared: &Shared) {
 }
 
 fn routes(shared: Arc<Shared>) -> Router {
+    let (sparql, graphs) = (get(sparql::sparql).post(sparql::sparql), sparql::graph_store);
+    let graphs = get(graphs).post(graphs).put(graphs).delete(graphs);
     Router::new()
         .route("/sql", post(http::run_query))
+        .route("/sparql/{store}", sparql.clone())
+        .route("/sparql/{database}/{store}", sparql)
+        .route("/rdf/{store}", graphs.clone())
+        .route("/rdf/{database}/{store}", graphs)
         .route("/rpc", get(rpc::connect))
         .route("/logs", get(overview::logs))
         .route("/logs/{log}", get(overview::log))

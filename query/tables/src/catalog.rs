@@ -39,6 +39,17 @@ pub enum Model {
     Collection,
     /// Keys and values, with the columns `key`, `value`, `version` and `expires_at`.
     Keyspace,
+    /// Quads, with the columns `s`, `p`, `o`, `datatype` and `g`.
+    Rdf {
+        /// Whether SPARQL also matches the triples that follow from the rules of RDFS.
+        has_rdfs_entailment: bool,
+    },
+}
+
+impl Model {
+    pub(crate) fn is_rdf(self) -> bool {
+        matches!(self, Self::Rdf { .. })
+    }
 }
 
 /// The definition of a table.

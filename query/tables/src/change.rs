@@ -307,6 +307,9 @@ impl Change {
         parameters: &[DataType],
     ) -> Result<Self> {
         let clauses = Clauses::of(sql).ok_or_else(|| unsupported("this form of the statement"))?;
+        if table.model.is_rdf() && !matches!(sql, Sql::Delete(_)) {
+            return Err(crate::rdf::not_a_table(table));
+        }
         let overrides = matches!(sql, Sql::Insert(it) if it.columns.iter().any(|it| last_name(it) == INSERT_OVERRIDING));
         let table = &if overrides { overridden(table) } else { Arc::clone(table) };
         let scope = Scope { planner, tables: &[(&clauses.alias, table)], parameters };

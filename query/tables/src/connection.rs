@@ -4,6 +4,7 @@ mod attempts;
 mod compound;
 mod control;
 mod online;
+mod rdf;
 mod read;
 mod run_point;
 mod schema;
@@ -27,6 +28,7 @@ use crate::statement::{Command, Statement};
 use crate::storage::{Isolation, Transaction};
 pub use control::TransactionStatus;
 use control::{Modes, OpenTransaction};
+pub use rdf::{RdfAction, RdfCommand};
 pub use run_point::PointRequest;
 pub(crate) use short::not_short;
 pub use short::{ShortMode, is_not_short};
@@ -147,6 +149,7 @@ impl Connection {
                     .map(|()| Outcome::done("SET CONSTRAINTS"));
             }
             Command::Copy(copy) => return self.copy_file(session, copy, &rights).await,
+            Command::Rdf(command) => return self.change_store(command, &rights).await,
             Command::Schema(command) => {
                 return self.schema_command(session, command, &rights).await;
             }

@@ -1,5 +1,7 @@
 //! Parses the input of `COPY … FROM`, in `PostgreSQL`'s text and CSV formats.
 
+pub(crate) mod syntax;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,6 +19,25 @@ pub struct CopyFrom {
     /// The file to read, or `None` for the client's data.
     pub file: Option<PathBuf>,
     pub(crate) format: CopyFormat,
+    /// The options for an RDF store.
+    pub(crate) rdf: RdfOptions,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RdfOptions {
+    /// The name of the format, or the extension of the file.
+    pub(crate) format: String,
+    pub(crate) graph: Option<String>,
+    pub(crate) base: Option<String>,
+}
+
+impl RdfOptions {
+    /// Returns whether the statement describes RDF data.
+    pub(crate) fn is_given(&self) -> bool {
+        pyralog_rdf::Format::named(&self.format).is_some()
+            || self.graph.is_some()
+            || self.base.is_some()
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -170,6 +170,8 @@ impl<'a> Ddl<'a> {
         if model == Model::Keyspace {
             let slot = table.slot("version")?;
             table.columns[slot].fill = Fill::Version;
+        } else if model.is_rdf() {
+            table.columns[crate::rdf::KEY_SLOT].name = None;
         }
         if let Some(
             WrappedCollection::NoWrapping(columns) | WrappedCollection::Parentheses(columns),

@@ -185,7 +185,8 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
                 let is_keyspace =
                     table.0[0].as_ident().is_some_and(|it| it.value == KEYSPACE_SCHEMA);
                 let found = found.map(Arc::as_ref).or(is_keyspace.then(|| &*space::DEFINITION));
-                let found = found.filter(|it| it.model != Model::Relational);
+                let found =
+                    found.filter(|it| matches!(it.model, Model::Collection | Model::Keyspace));
                 let known = self
                     .aliases
                     .entry(alias.as_ref().map_or(written, |it| name(&it.name)))

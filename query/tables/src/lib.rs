@@ -1,4 +1,4 @@
-//! Databases: tables, document collections and keyspaces, with transactions across all of them.
+//! Databases: tables, document collections, keyspaces and RDF stores, with transactions across all of them.
 //!
 //! ```text
 //! connection --> ddl, change, point --> writer, access --> storage --> the database's log
@@ -33,9 +33,11 @@ mod feed;
 mod json;
 mod lookup;
 mod maintenance;
+mod model_function;
 mod names;
 mod point;
 mod provider;
+mod rdf;
 mod rewrite;
 mod row_subquery;
 mod rows;
@@ -56,7 +58,8 @@ pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TimeType, parse_bytea};
 pub use connection::{
-    Connection, CopyInput, Interface, PointRequest, ShortMode, TransactionStatus, is_not_short,
+    Connection, CopyInput, Interface, PointRequest, RdfAction, RdfCommand, ShortMode,
+    TransactionStatus, is_not_short,
 };
 pub use copy::CopyFrom;
 pub use databases::{DEFAULT_DATABASE, DatabaseOptions, Databases, LOG_PREFIX};
@@ -65,6 +68,7 @@ pub use execution::Outcome;
 pub use json::JSONB;
 pub use point::Shape;
 pub use pyralog_engine::padded::TYPE_KEY;
+pub use rdf::NOT_ACCEPTABLE;
 pub use scalar::format_float;
 pub use scalar::interval::format as format_interval;
 pub use shared_read::{Arrival, SharedRead};

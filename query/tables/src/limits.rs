@@ -187,6 +187,9 @@ pub const SPACE_READS_MAX: usize = 8;
 /// Characters of a `char(n)` column. Every value is padded to this length, so a batch of 8,192 rows takes at most 80 MiB.
 pub const CHAR_LENGTH_MAX: u32 = 10_240;
 
+/// Bytes of an RDF object that an index holds in full. With the other terms of a quad, it must fit in [`KEY_BYTES_MAX`].
+pub const INDEXED_OBJECT_BYTES_MAX: usize = 512;
+
 /// Digits of a `numeric` column. They fit in 128 bits.
 pub const NUMERIC_DIGITS_MAX: u8 = 38;
 

@@ -10,14 +10,16 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::parser::{IsOptional, Parser, ParserError};
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::session::{parse as parse_sql, parse_statement, parse_with};
+use pyralog_rdf::Request;
 
 use crate::catalog::Model;
 use crate::category::syntax::{self, SchemaCommand};
-use crate::copy::{CopyFormat, CopyFrom};
+use crate::connection::{RdfAction, RdfCommand};
+use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
 use crate::error::{Result, unsupported};
@@ -45,7 +47,7 @@ pub enum Command {
     ShowDatabases,
     /// `USE`.
     Use(String),
-    /// `CREATE COLLECTION` or `CREATE KEYSPACE`, as the table that it creates.
+    /// `CREATE COLLECTION`, `CREATE KEYSPACE` or `CREATE RDF STORE`, as the table that it creates.
     CreateModel(Model, Box<CreateTable>),
     /// `CREATE CHANGEFEED FOR table [INTO log]`.
     CreateFeed(ObjectName, Option<String>),
@@ -61,6 +63,8 @@ pub enum Command {
     Vacuum,
     /// A statement for schema categories, migrations or rewrites.
     Schema(SchemaCommand),
+    /// `SPARQL store 'update'`, or an HTTP request for an RDF store.
+    Rdf(RdfCommand),
 }
 
 /// A form of `ALTER` that the engine's grammar lacks.
@@ -103,7 +107,7 @@ const UNSUPPORTED_COMMANDS: &str =
 const UNSUPPORTED_OBJECTS: &str = "AGGREGATE CAST COLLATION DOMAIN EXTENSION FUNCTION OPERATOR POLICY PROCEDURE PUBLICATION \
                                    ROLE RULE SCHEMA SEQUENCE SERVER STATISTICS SUBSCRIPTION TABLESPACE TRIGGER TYPE USER";
 
-type Parsed<T> = std::result::Result<T, ParserError>;
+pub(crate) type Parsed<T> = std::result::Result<T, ParserError>;
 
 /// Parses the statements of a text.
 ///
@@ -145,6 +149,7 @@ impl Statement {
         match (self, self.standard()) {
             (Self::Command(command), _) => match &**command {
                 Command::Schema(command) => command.is_write(),
+                Command::Rdf(command) => command.is_write(),
                 command => !matches!(command, Command::ShowDatabases),
             },
             (_, Some(Sql::Drop { object_type, .. })) => {
@@ -272,7 +277,7 @@ pub(crate) fn words(parser: &mut Parser<'_>, expected: &str) -> bool {
     follows
 }
 
-fn is_at_end(parser: &Parser<'_>) -> bool {
+pub(crate) fn is_at_end(parser: &Parser<'_>) -> bool {
     matches!(parser.peek_token_ref().token, Token::SemiColon | Token::EOF)
 }
 
@@ -309,6 +314,10 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
         create_model(parser, Model::Collection)?
     } else if words(parser, "CREATE KEYSPACE") {
         create_model(parser, Model::Keyspace)?
+    } else if words(parser, "CREATE RDF STORE") {
+        create_model(parser, Model::Rdf { has_rdfs_entailment: false })?
+    } else if words(parser, "SPARQL") {
+        Command::Rdf(sparql_update(parser)?)
     } else if words(parser, "CREATE CHANGEFEED FOR") {
         let table = parser.parse_object_name(false)?;
         Command::CreateFeed(
@@ -332,6 +341,18 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
     } else {
         return Ok(copy_from(parser)?.map(Command::Copy));
     }))
+}
+
+fn sparql_update(parser: &mut Parser<'_>) -> Parsed<RdfCommand> {
+    let (store, token) = (name(&parser.parse_identifier()?), parser.peek_token());
+    match parser.parse_value().ok().and_then(|it| it.value.into_string()) {
+        Some(text) => Ok(RdfCommand {
+            store,
+            moment: None,
+            action: RdfAction::Update(Request::new(text)).into(),
+        }),
+        None => parser.expected("an update in a string", token),
+    }
 }
 
 fn set_constraints(parser: &mut Parser<'_>) -> Parsed<Command> {
@@ -418,13 +439,16 @@ fn database_options(parser: &mut Parser<'_>) -> Parsed<DatabaseOptions> {
     parser.expect_token(&Token::RParen).map(|_| options)
 }
 
-/// Parses the rest of `CREATE COLLECTION name [XML | SCHEMA 'json']` or `CREATE KEYSPACE name`.
-fn create_model(parser: &mut Parser<'_>, model: Model) -> Parsed<Command> {
+/// Parses the rest of `CREATE COLLECTION name [XML | SCHEMA 'json']`, `CREATE KEYSPACE name` or `CREATE RDF STORE name [WITH (…)]`.
+fn create_model(parser: &mut Parser<'_>, mut model: Model) -> Parsed<Command> {
     let (if_not_exists, table) = (words(parser, "IF NOT EXISTS"), parser.parse_object_name(false)?);
     let id = "id TEXT PRIMARY KEY DEFAULT gen_random_uuid()";
     let columns = if model == Model::Keyspace {
         r#""key" TEXT PRIMARY KEY, value TEXT NOT NULL, version BIGINT, expires_at TIMESTAMPTZ"#
             .to_owned()
+    } else if model.is_rdf() {
+        model = Model::Rdf { has_rdfs_entailment: words(parser, "WITH") && entailment(parser)? };
+        crate::rdf::COLUMNS.to_owned()
     } else if words(parser, "XML") {
         format!("{id}, doc XML NOT NULL")
     } else if words(parser, "SCHEMA") {
@@ -449,9 +473,23 @@ fn create_model(parser: &mut Parser<'_>, model: Model) -> Parsed<Command> {
     }
 }
 
-/// Parses `DROP COLLECTION` and `DROP KEYSPACE` as `DROP TABLE`.
+/// Parses `(entailment = 'rdfs')` or `(entailment = 'none')`, and returns whether it is the first.
+fn entailment(parser: &mut Parser<'_>) -> Parsed<bool> {
+    let has_name = parser.consume_token(&Token::LParen)
+        && words(parser, "ENTAILMENT")
+        && parser.consume_token(&Token::Eq);
+    let token = parser.peek_token();
+    match has_name.then(|| parser.parse_literal_string()).transpose()?.as_deref() {
+        Some(value @ ("rdfs" | "none")) => {
+            parser.expect_token(&Token::RParen).map(|_| value == "rdfs")
+        }
+        _ => parser.expected("(entailment = 'rdfs') or (entailment = 'none')", token),
+    }
+}
+
+/// Parses `DROP COLLECTION`, `DROP KEYSPACE` and `DROP RDF STORE` as `DROP TABLE`.
 fn drop_model(parser: &mut Parser<'_>) -> Parsed<Option<Sql>> {
-    if !words(parser, "DROP COLLECTION") && !words(parser, "DROP KEYSPACE") {
+    if !["DROP COLLECTION", "DROP KEYSPACE", "DROP RDF STORE"].iter().any(|it| words(parser, it)) {
         return Ok(None);
     }
     let (if_exists, names) = (
@@ -469,78 +507,4 @@ fn drop_model(parser: &mut Parser<'_>) -> Parsed<Option<Sql>> {
         temporary: false,
         table: None,
     }))
-}
-
-fn copy_from(parser: &mut Parser<'_>) -> Parsed<Option<CopyFrom>> {
-    let start = parser.maybe_parse(|parser| {
-        let is_copy = words(parser, "COPY");
-        let target = (
-            parser.parse_object_name(false)?,
-            parser.parse_parenthesized_column_list(IsOptional::Optional, false)?,
-        );
-        if is_copy && words(parser, "FROM") {
-            Ok(target)
-        } else {
-            Err(ParserError::ParserError(String::new()))
-        }
-    });
-    let Ok(Some((table, columns))) = start else { return Ok(None) };
-    let file = (!words(parser, "STDIN")).then(|| parser.parse_literal_string()).transpose()?;
-    let mut is_csv = file.as_ref().is_some_and(|it| it.to_lowercase().ends_with(".csv"));
-    let (mut delimiter, mut quote, mut escape, mut null, mut has_header) =
-        (None, b'"', None, None, false);
-    while !is_at_end(parser) {
-        if words(parser, "WITH")
-            || [Token::LParen, Token::Comma, Token::RParen]
-                .iter()
-                .any(|it| parser.consume_token(it))
-        {
-            continue;
-        }
-        let option = parser.next_token();
-        words(parser, "AS");
-        let character = |parser: &mut Parser<'_>| match parser.parse_literal_string()?.as_bytes() {
-            [byte] if !b"\r\n".contains(byte) => Ok(*byte),
-            _ => {
-                Err(ParserError::ParserError(format!("{option} must be a single ASCII character")))
-            }
-        };
-        match &*option.to_string().to_lowercase() {
-            "csv" => is_csv = true,
-            "format"
-                if let format = parser.next_token().to_string().to_lowercase()
-                    && let format @ ("csv" | "text") = format.trim_matches(['\'', '"']) =>
-            {
-                is_csv = format == "csv";
-            }
-            "delimiter" => delimiter = Some(character(parser)?),
-            "quote" => quote = character(parser)?,
-            "escape" => escape = Some(character(parser)?),
-            "null" => null = Some(parser.parse_literal_string()?),
-            "header" => has_header = flag(parser),
-            "freeze" => drop(flag(parser)),
-            _ => {
-                return parser.expected(
-                    "FORMAT csv or text, DELIMITER, NULL, HEADER, QUOTE or ESCAPE",
-                    option,
-                );
-            }
-        }
-    }
-    let format = CopyFormat {
-        quoting: is_csv.then_some((quote, escape.unwrap_or(quote))),
-        delimiter: delimiter.unwrap_or(if is_csv { b',' } else { b'\t' }),
-        null: null.unwrap_or_else(|| if is_csv { "" } else { "\\N" }.to_owned()),
-        has_header,
-    };
-    Ok(Some(CopyFrom { table, columns, file: file.map(Into::into), format }))
-}
-
-/// Parses the optional value of a boolean option.
-fn flag(parser: &mut Parser<'_>) -> bool {
-    let value = parser.peek_token().to_string().to_lowercase();
-    let position = ["false", "off", "0", "true", "on", "1"]
-        .iter()
-        .position(|it| *it == value.trim_matches('\''));
-    position.inspect(|_| parser.advance_token()).is_none_or(|position| position >= 3)
 }

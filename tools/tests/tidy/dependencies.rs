@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -43,6 +43,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
         ],
     ),
     ("pyralog-documents", &[]),
+    ("pyralog-rdf", &[]),
     (
         "pyralog-tables",
         &[
@@ -50,6 +51,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "pyralog-documents",
             "pyralog-engine",
             "pyralog-formats",
+            "pyralog-rdf",
             "pyralog-state",
             "pyralog-wire",
         ],
@@ -59,6 +61,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
         "pyralog-query",
         &[
             "pyralog-engine",
+            "pyralog-rdf",
             "pyralog-tables",
             "pyralog-auth",
             "pyralog-formats",

@@ -42,14 +42,7 @@ impl QueryRequest {
     /// Reads the body. Browsers send the required content types to another site only after a CORS preflight request.
     async fn read(request: Request) -> Result<Self, ApiError> {
         let (head, body) = request.into_parts();
-        let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-        let kind = kind
-            .unwrap_or_default()
-            .split(';')
-            .next()
-            .unwrap_or_default()
-            .trim()
-            .to_ascii_lowercase();
+        let kind = media_type(&head.headers);
         if !matches!(&*kind, "application/sql" | "application/json") {
             let text = format!(
                 "unsupported content type {kind:?}: send the header Content-Type: application/sql, or application/json for \
@@ -61,14 +54,7 @@ impl QueryRequest {
                 text,
             ));
         }
-        let body = timeout(SILENCE_MAX, to_bytes(body, SQL_BYTES_MAX)).await;
-        let body = body.map_err(|_| ApiError::invalid("the query did not arrive in time"))?;
-        let body = body.map_err(|error| {
-            ApiError::invalid(format!(
-                "the query did not arrive, or has more than {} MiB: {error}",
-                SQL_BYTES_MAX >> 20
-            ))
-        })?;
+        let body = read_body(body, SQL_BYTES_MAX).await?;
         if kind == "application/json" {
             return serde_json::from_slice(&body).map_err(|error| {
                 ApiError::invalid(format!(
@@ -98,6 +84,24 @@ impl QueryRequest {
         }
         Ok(self)
     }
+}
+
+/// Returns the content type of a request, without its parameters.
+pub(super) fn media_type(headers: &HeaderMap) -> String {
+    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    kind.and_then(|it| it.split(';').next()).unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Reads the body of a request that carries a query.
+pub(super) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
+    let body = timeout(SILENCE_MAX, to_bytes(body, bytes_max)).await;
+    let body = body.map_err(|_| ApiError::invalid("the query did not arrive in time"))?;
+    body.map_err(|error| {
+        let mebibytes = bytes_max >> 20;
+        ApiError::invalid(format!(
+            "the query did not arrive, or has more than {mebibytes} MiB: {error}"
+        ))
+    })
 }
 
 /// Returns the format that is named or that the `Accept` header selects, and its content type.

@@ -58,6 +58,8 @@ pub(super) enum Output {
     Columns(Forms),
     /// The inferred OIDs of this many parameters, as big-endian integers. One that is compared with mixed values has [`oid::UNKNOWN`].
     ParameterTypes(usize),
+    /// The output of [`pyralog_tables::Connection::rdf_request`].
+    Rdf,
 }
 
 /// A query that has started. Dropping it cancels the query.
@@ -206,6 +208,14 @@ impl Query {
                 let is_executed = matches!(output, Output::Result(_) | Output::Rows(_));
                 mode = Some(if is_executed { ShortMode::Execute } else { ShortMode::Describe });
             }
+            if let (Output::Rdf, Some(Command::Rdf(command))) = (&output, self.command.as_deref()) {
+                let moment = match &command.moment {
+                    Some(text) => Some(user.session()?.moment(text).await?),
+                    None => None,
+                };
+                return Box::pin(tables.rdf_request(command, moment, &user.rights, pipe.clone()))
+                    .await;
+            }
             Box::pin(self.execute(user, output, mode, &mut pipe)).await
         };
         if let Err(mut failure) =
@@ -290,7 +300,7 @@ impl Query {
                 let bytes: Vec<u8> = oids.flat_map(u32::to_be_bytes).collect();
                 return pipe.write_all(&bytes).map_err(unwritable);
             }
-            (_, None) => return Ok(()),
+            (Output::Rdf, _) | (_, None) => return Ok(()),
         };
         let printer =
             Printer::new(pipe, format, None, user.shared.settings.rows).with_forms(forms.clone());
@@ -341,6 +351,7 @@ pub(super) fn database_statement(sql: &str) -> Option<TableStatement> {
 }
 
 /// Passes the output to the connection, with backpressure.
+#[derive(Clone)]
 struct Pipe {
     parts: mpsc::Sender<Part>,
     /// The number of bytes that may still follow, if there is a limit.

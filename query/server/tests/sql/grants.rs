@@ -67,3 +67,21 @@ fn privileges_on_one_table_give_no_access_to_others_or_to_definitions() {
     world.grant(&["read:query", "manage:log:_db.pyralog"]);
     ann("MIGRATE SCHEMA c ROLLBACK").unwrap();
 }
+
+#[test]
+fn sparql_needs_the_privileges_on_its_store() {
+    let world = world();
+    let root = |sql: &str| world.sql(Protocol::Postgres, ROOT, sql).unwrap();
+    root("CREATE RDF STORE r");
+    for (privilege, sql) in [
+        ("SELECT", "SELECT * FROM SPARQL(r, 'ASK {}')"),
+        ("SELECT", "SELECT * FROM SPARQL(r AS OF (now()), 'ASK {}')"),
+        ("INSERT", "SPARQL r 'INSERT DATA { <a:s> <a:p> 1 }'"),
+        ("DELETE", "SPARQL r 'DROP ALL'"),
+    ] {
+        root(&format!("GRANT ALL ON r TO ann; REVOKE {privilege} ON r FROM ann"));
+        assert_refused(world.sql(Protocol::Postgres, ANN, sql), "42501", "ann lacks");
+        root(&format!("GRANT {privilege} ON r TO ann"));
+        world.sql(Protocol::Postgres, ANN, sql).unwrap();
+    }
+}

@@ -20,6 +20,7 @@ mod parsers;
 mod postgres;
 mod program;
 mod prql;
+mod rdf;
 mod registry;
 mod rewrites;
 mod rpc;

@@ -62,7 +62,12 @@ const SHOP: &str = "CREATE TABLE users (id INT PRIMARY KEY, name TEXT); CREATE T
 
 #[test]
 fn the_examples_of_the_manual_work() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/models/schemas.md");
+    check_examples("schemas.md");
+}
+
+/// Runs the SQL of a page in `docs/models`, and compares the results with its text blocks.
+pub(crate) fn check_examples(page: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/models").join(page);
     let (expected, shop) = (std::fs::read_to_string(&path).unwrap(), Shop::new("SELECT 1"));
     let (mut found, mut result) = (Vec::new(), Ok(String::new()));
     for part in expected.split("```") {

@@ -58,6 +58,7 @@ pub(crate) fn elements(catalog: &Catalog) -> Result<Rows> {
             Model::Relational => "table",
             Model::Collection => "collection",
             Model::Keyspace => "keyspace",
+            Model::Rdf { .. } => "RDF store",
         };
         let columns = table
             .visible()

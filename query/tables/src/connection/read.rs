@@ -22,7 +22,9 @@ use crate::catalog::{Catalog, Privilege, Table};
 use crate::change::{Clauses, TARGET};
 use crate::dialect::{adapt, has_tables};
 use crate::error::{Result, fail};
+use crate::model_function::{Call, name_calls};
 use crate::provider::TableScan;
+use crate::rdf::function::{is_rdf_call, rewrite_dump};
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
@@ -318,7 +320,15 @@ impl Connection {
             names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
         }
         names::resolve(&mut attached.statement, &view.transaction.catalog);
+        rewrite_dump(&mut attached.statement)?;
+        name_calls(&mut attached.statement)?;
         let named = session.referenced(&attached.statement)?;
+        for reference in &named {
+            if let Some(call) = Call::of(reference).filter(is_rdf_call) {
+                let table = Box::pin(self.rdf_provider(session, call, view, &rights)).await?;
+                attached.add(session, reference.clone(), table)?;
+            }
+        }
         attached.add_clock(session, view)?;
         attached.definitions = named.iter().filter_map(|it| view.definition(it)).collect();
         let mut references = named.clone();
@@ -389,7 +399,7 @@ impl View {
     }
 
     /// Returns a table and the state of its rows at an earlier moment, or `None` if the name has not been that of a table.
-    async fn earlier(
+    pub(super) async fn earlier(
         &self,
         name: &str,
         moment: &Moment,

@@ -408,11 +408,14 @@ impl View {
         &mut self,
         copy: &CopyFrom,
         input: &mut impl CopyInput,
-        planner: &Planner,
+        planner: &Arc<Planner>,
         rights: &Rights,
     ) -> Result<Outcome> {
         let table = self.transaction.table(&table_name(&copy.table)?)?;
         self.database.authorize(rights, &table, &[Privilege::Insert])?;
+        if table.model.is_rdf() || copy.rdf.is_given() {
+            return Box::pin(self.load_quads(table, copy.rdf.clone(), input, planner)).await;
+        }
         let mut slots = listed_slots(&table, copy.columns.iter().map(name))?;
         let is_computed =
             |slot: &usize| matches!(table.columns[*slot].fill, Fill::Generated(_) | Fill::Version);

@@ -286,6 +286,7 @@ fn alterable(table: &Table, column: &str) -> Result<usize> {
         Model::Relational => 0,
         Model::Collection => Table::CONTENT_SLOT + 1,
         Model::Keyspace => Table::EXPIRY_SLOT + 1,
+        Model::Rdf { .. } => return Err(crate::rdf::not_a_table(table)),
     };
     let slot = table.slot(column)?;
     if slot < fixed {

@@ -26,6 +26,9 @@ impl Ddl<'_> {
         mut table: Table,
         converted: &[(usize, Expression)],
     ) -> Result<Arc<Table>> {
+        if old.is_some() && table.model.is_rdf() {
+            return Err(crate::rdf::not_a_table(&table));
+        }
         self.add_internals(&mut table)?;
         old.map_or(Ok(()), |old| check_feed_keys(old, &table))?;
         self.transaction.catalog.name_sequences(&mut table);

@@ -1,0 +1,214 @@
+//! RDF stores: tables of quads with three indexes, so that every triple pattern is a range of keys.
+//!
+//! The indexes have a hidden column in place of the object, because a literal can exceed the size of a key. Each has all fields of a
+//! quad, so a read needs the row only for a long literal.
+
+pub(crate) mod function;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use pyralog_engine::failure::{Failure, Status};
+use pyralog_rdf::{Environment, Error, MutableStore, OBJECT, Pattern, Quad, Store};
+
+use crate::catalog::{Index, Model, Table};
+use crate::cell::{self, Bytes, KeyRange};
+use crate::error::{Result, fail, storage};
+use crate::limits::INDEXED_OBJECT_BYTES_MAX;
+use crate::storage::{Isolation, Transaction};
+use crate::writer::Writer;
+
+/// The definition of a store. The first five slots are the fields of a [`Quad`].
+pub(crate) const COLUMNS: &str = "s TEXT, p TEXT, o TEXT NOT NULL, datatype TEXT, g TEXT, k TEXT, \
+    PRIMARY KEY (s, p, k, datatype, g), UNIQUE (p, k, datatype, s, g), UNIQUE (k, datatype, s, p, g)";
+
+/// The slot of the indexed form of the object.
+pub(crate) const KEY_SLOT: usize = 5;
+
+/// The SQLSTATE of a request whose client accepts none of the formats of its result.
+pub const NOT_ACCEPTABLE: &str = "0AP06";
+
+/// The quads of a store in one state of a transaction.
+#[derive(Clone)]
+pub(crate) struct QuadReader {
+    pub(crate) transaction: Transaction,
+    pub(crate) table: Arc<Table>,
+}
+
+/// Changes the quads of a store.
+pub(crate) struct QuadWriter<'a> {
+    pub(crate) writer: Writer<'a>,
+    pub(crate) table: Arc<Table>,
+}
+
+impl Transaction {
+    pub(crate) fn rdf_store(&self, name: &str) -> Result<Arc<Table>> {
+        let found = self.catalog.find(name).ok_or_else(|| missing_store(name))?;
+        checked_store(self.table(&found.name)?)
+    }
+
+    /// Returns the environment of a request that has `memory` bytes of its own.
+    pub(crate) fn rdf_environment(
+        &self,
+        memory: usize,
+        is_cancelled: Arc<AtomicBool>,
+    ) -> Result<Environment> {
+        let mut seed = [0; 16];
+        getrandom::fill(&mut seed).map_err(|error| fail("58000", error.to_string()))?;
+        let (reserve, time_us) = (Box::new(|_| true), self.time_us);
+        Ok(Environment { memory, reserve, is_cancelled, time_us, seed })
+    }
+}
+
+impl QuadReader {
+    /// Returns the index whose keys begin with the most fields of a pattern, and the range of those keys.
+    fn range(&self, pattern: Pattern<'_>) -> (&Index, KeyRange) {
+        let known = |index: &&Index| {
+            index.slots.iter().take_while(|it| pattern[field(**it)].is_some()).count()
+        };
+        let index =
+            self.table.indexes.iter().rev().max_by_key(known).expect("it has three indexes");
+        let mut prefix = index.id.key();
+        for (slot, text) in index.slots.iter().map_while(|it| Some((*it, pattern[field(*it)]?))) {
+            let text = if slot == KEY_SLOT { object_key(text) } else { text.into() };
+            cell::push_bytes(&mut prefix, text.as_bytes());
+        }
+        (index, cell::with_prefix(prefix))
+    }
+
+    /// Returns the whole object of an entry.
+    fn long_object(&self, index: &Index, value: Bytes) -> Result<String> {
+        let is_primary = index.id == self.table.primary().id;
+        let row = if is_primary { Some(value) } else { self.transaction.peek(&value)? };
+        text(cell::cell(&row.unwrap_or_default(), OBJECT)).map(Cow::into_owned)
+    }
+}
+
+impl Store for QuadReader {
+    fn scan(
+        &self,
+        pattern: Pattern<'_>,
+        visit: &mut dyn FnMut(Quad<'_>) -> pyralog_rdf::Result<()>,
+    ) -> pyralog_rdf::Result<()> {
+        let (index, range) = self.range(pattern);
+        if self.transaction.isolation == Isolation::Serializable {
+            self.transaction.guard_range(&range);
+        }
+        self.transaction.peek_range(range).try_for_each(|entry| {
+            let (key, value) = entry.map_err(external)?;
+            let mut quad = <[Cow<'_, str>; 5]>::default();
+            for (slot, cell) in index.slots.iter().zip(cell::cells(&key).skip(1)) {
+                quad[field(*slot)] = text(cell).map_err(external)?;
+            }
+            if quad[OBJECT].len() > INDEXED_OBJECT_BYTES_MAX {
+                quad[OBJECT] = self.long_object(index, value).map_err(external)?.into();
+            }
+            visit(quad.each_ref().map(|it| &**it))
+        })
+    }
+
+    fn count(&self, pattern: Pattern<'_>, limit: usize) -> usize {
+        self.transaction.peek_range(self.range(pattern).1).take(limit).count()
+    }
+
+    fn has_rdfs_entailment(&self) -> bool {
+        self.table.model == Model::Rdf { has_rdfs_entailment: true }
+    }
+}
+
+impl QuadWriter<'_> {
+    /// Returns the row of a quad, and whether the store has it.
+    fn find(&self, quad: Quad<'_>) -> Result<(Bytes, bool)> {
+        let mut row = Vec::new();
+        for text in quad.into_iter().chain([&*object_key(quad[OBJECT])]) {
+            cell::push_bytes(&mut row, text.as_bytes());
+        }
+        let key = self.table.primary().key(&row, &self.table);
+        // An insertion of a quad that exists writes nothing, but it must conflict with a concurrent removal.
+        self.writer.transaction.guard_key(&key);
+        Ok((row.into(), self.writer.transaction.peek(&key)?.is_some()))
+    }
+}
+
+impl MutableStore for QuadWriter<'_> {
+    fn snapshot(&self) -> Box<dyn Store> {
+        let (transaction, table) = (self.writer.transaction.clone(), Arc::clone(&self.table));
+        Box::new(QuadReader { transaction, table })
+    }
+
+    fn insert(&mut self, quad: Quad<'_>) -> pyralog_rdf::Result<bool> {
+        let (row, exists) = self.find(quad).map_err(external)?;
+        if !exists {
+            self.writer.replace(&self.table, None, Some(&row)).map_err(external)?;
+        }
+        Ok(!exists)
+    }
+
+    fn remove(&mut self, quad: Quad<'_>) -> pyralog_rdf::Result<bool> {
+        let (row, exists) = self.find(quad).map_err(external)?;
+        if exists {
+            self.writer.replace(&self.table, Some(&row), None).map_err(external)?;
+        }
+        Ok(exists)
+    }
+}
+
+pub(crate) fn failure(error: Error) -> Failure {
+    let text = error.to_string();
+    match error {
+        Error::Syntax(_) => fail("42601", text),
+        Error::Data(_) => fail("22000", text),
+        Error::MissingGraph(_) => fail("42704", text),
+        Error::NotAcceptable(_) => fail(NOT_ACCEPTABLE, text),
+        Error::Unsupported(_) => fail("0A000", text),
+        Error::Limit(_) => fail("54001", text),
+        Error::Memory => fail("53200", text).hint("narrow the query, or raise --max-memory"),
+        Error::Cancelled => Failure::new(Status::Interrupted, text),
+        Error::External(cause) => cause.downcast().map_or_else(|_| fail("58030", text), |it| *it),
+    }
+}
+
+fn external(failure: Failure) -> Error {
+    Error::External(failure.into())
+}
+
+pub(crate) fn missing_store(name: &str) -> Failure {
+    fail("42P01", format!("there is no RDF store `{name}`"))
+}
+
+pub(crate) fn checked_store(table: Arc<Table>) -> Result<Arc<Table>> {
+    if table.model.is_rdf() {
+        Ok(table)
+    } else {
+        Err(fail("42809", format!("`{}` is not an RDF store", table.name)))
+    }
+}
+
+/// Returns the failure of a statement that would break the form of a store's rows.
+pub(crate) fn not_a_table(table: &Table) -> Failure {
+    fail("42809", format!("`{}` is an RDF store, whose columns and indexes are fixed", table.name))
+        .hint("add triples with SPARQL or COPY")
+}
+
+/// Returns an object, or its start and its hash if it is long. That form is always longer than [`INDEXED_OBJECT_BYTES_MAX`].
+fn object_key(object: &str) -> Cow<'_, str> {
+    if object.len() <= INDEXED_OBJECT_BYTES_MAX {
+        return object.into();
+    }
+    let start = &object[..object.floor_char_boundary(INDEXED_OBJECT_BYTES_MAX)];
+    format!("{start}{}", blake3::hash(object.as_bytes())).into()
+}
+
+/// Returns the field of a quad that a slot holds.
+fn field(slot: usize) -> usize {
+    if slot == KEY_SLOT { OBJECT } else { slot }
+}
+
+fn text(cell: &[u8]) -> Result<Cow<'_, str>> {
+    let text = cell::bytes(cell).and_then(|bytes| match bytes {
+        Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
+        Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+    });
+    text.ok_or_else(|| storage("a term is not text"))
+}
