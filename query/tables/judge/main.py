@@ -12,12 +12,14 @@ import dml
 import expressions
 import faults
 import hermitage
+import jena
 import migrations
 import orm
+import sparql
 import speed
 from servers import start_postgres, start_pyralog
 
-JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm)}
+JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena)}
 
 
 def interrupt(*_: object) -> None:
@@ -31,10 +33,11 @@ def main() -> int:
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
     for name, default, text in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "dml, expressions, faults, migrations: the first seed"),
+        ("seed", 1, "dml, expressions, faults, jena, migrations: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
+        ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),

@@ -1,6 +1,7 @@
 """Starts PostgreSQL, or Pyralog nodes and query servers, in a temporary directory and on free loopback ports."""
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -8,9 +9,10 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -100,10 +102,31 @@ class System:
     def connect(self, server: int = 0) -> Connection:
         return psycopg.connect(self.url(server), autocommit=True, prepare_threshold=None, connect_timeout=10)
 
+    def http_port(self) -> int:
+        output = (self.query_servers[0].directory / "output").read_text()
+        return int(re.findall(r"listening console http://[\d.]+:(\d+)", output)[0])
+
     def create_database(self, name: str) -> "System":
         with self.connect() as connection:
             connection.execute(f"CREATE DATABASE {name}")
         return System(self.ports, name, self.faults, self.query_servers)
+
+
+@dataclass
+class Endpoint:
+    """A SPARQL endpoint or a graph store. Its methods return the status, the content type and the body."""
+
+    port: int
+    path: str
+
+    def request(self, method: str, query: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, str, bytes]:
+        with closing(HTTPConnection("127.0.0.1", self.port)) as connection:
+            connection.request(method, f"{self.path}?{query}", body, headers)
+            response = connection.getresponse()
+            return response.status, response.getheader("Content-Type", ""), response.read()
+
+    def send(self, kind: str, text: str, accept: str = "*/*") -> tuple[int, str, bytes]:
+        return self.request("POST", "", text.encode(), {"Content-Type": f"application/sparql-{kind}", "Accept": accept})
 
 
 def temporary_directory(stack: ExitStack) -> Path:
