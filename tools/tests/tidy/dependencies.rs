@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 27] = [
+const ARROWS: [(&str, &[&str]); 28] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -42,6 +42,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "pyralog-wire",
         ],
     ),
+    ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
     (
@@ -51,6 +52,7 @@ const ARROWS: [(&str, &[&str]); 27] = [
             "pyralog-documents",
             "pyralog-engine",
             "pyralog-formats",
+            "pyralog-graph",
             "pyralog-rdf",
             "pyralog-state",
             "pyralog-wire",
@@ -141,6 +143,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-auth",
             "pyralog-client",
             "pyralog-engine",
+            "pyralog-graph",
             "pyralog-http",
             "pyralog-query",
             "pyralog-tables",
@@ -152,7 +155,13 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
     (
         "datafusion",
         "datafusion",
-        &["pyralog-documents", "pyralog-engine", "pyralog-query", "pyralog-tables"],
+        &[
+            "pyralog-documents",
+            "pyralog-engine",
+            "pyralog-graph",
+            "pyralog-query",
+            "pyralog-tables",
+        ],
     ),
     // The benchmark reads through `object_store` directly, as a baseline for `pyralog-store`. The query program passes
     // `object_store` clients to DataFusion.
