@@ -19,6 +19,12 @@ pub use crate::syntax::postgres::{
 /// The qualifier of a name that follows the word `KEYSPACE`. Without it, the name of a Redis space means the space's log.
 pub const KEYSPACE_SCHEMA: &str = "$keyspace";
 
+/// The table function that the statement `CYPHER graph 'query'` is parsed as.
+pub const CYPHER_STATEMENT: &str = "$cypher";
+
+/// The table function that a graph pattern is parsed as. `syntax/graph.rs` describes its arguments.
+pub const GRAPH_PATTERN: &str = "$graph";
+
 /// Applies a mutating visitor to the query of a statement.
 pub fn visit<V: VisitorMut>(statement: &mut Statement, visitor: &mut V) {
     drop(try_visit(statement, visitor)); // A break only means that the visitor has finished early.

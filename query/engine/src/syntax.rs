@@ -1,5 +1,6 @@
 //! Parses SQL text into statements.
 
+mod graph;
 pub(crate) mod postgres;
 
 use std::any::TypeId;
@@ -42,9 +43,10 @@ pub fn parse_with<T>(
     let tokens = tokens.map_err(|error| explain(&ParserError::from(error).into()))?;
     check_depth(&tokens)?;
     let all = || {
-        let tokens = expand_rdf_views(name_refresh(moment::join(tokens.clone())));
-        let tokens = resolve_model_words(name_external(&tokens));
-        let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(tokens))?)
+        let rewritten = graph::rewrite(moment::join(tokens.clone()), &tokens)?;
+        let rewritten =
+            resolve_model_words(name_external(&expand_rdf_views(name_refresh(rewritten))));
+        let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(rewritten))?)
             .with_dialect(&SqlDialect)
             .build()?;
         let mut statements = Vec::new();
@@ -118,18 +120,11 @@ fn expand_rdf_views(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 /// Removes the word from `JOIN DOCUMENT name alias` and `JOIN RDF name alias`, because the catalog knows the model of each name. In
 /// `JOIN KEYSPACE name alias`, the word becomes [`KEYSPACE_SCHEMA`]. Without an alias, the word is the name of a table.
 fn resolve_model_words(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let is_name = |token: &TokenWithSpan| match &token.token {
-        Token::Word(word) => {
-            !RESERVED_FOR_TABLE_ALIAS.contains(&word.keyword) && word.keyword != Keyword::AS
-        }
-        _ => false,
-    };
     let is_model = |it: &[TokenWithSpan]| {
         matches!(keyword(&it[0]), Keyword::FROM | Keyword::JOIN)
             && matches!(&it[1].token, Token::Word(word) if word.quote_style.is_none() && ["document", "keyspace", "rdf"].iter().any(|it| word.value.eq_ignore_ascii_case(it)))
             && is_name(&it[2])
-            && (is_name(&it[3]) && !matches!(keyword(&it[3]), Keyword::ASOF | Keyword::OFFSET)
-                || keyword(&it[3]) == Keyword::AS)
+            && is_alias(&it[3])
     };
     while let Some(at) = tokens.windows(4).position(is_model) {
         if tokens.remove(at + 1).to_string().eq_ignore_ascii_case("keyspace") {
@@ -138,6 +133,16 @@ fn resolve_model_words(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     tokens
+}
+
+fn is_name(token: &TokenWithSpan) -> bool {
+    matches!(&token.token, Token::Word(it) if !RESERVED_FOR_TABLE_ALIAS.contains(&it.keyword) && it.keyword != Keyword::AS)
+}
+
+/// Returns whether a token after the name of a table begins its alias.
+fn is_alias(token: &TokenWithSpan) -> bool {
+    is_name(token) && !matches!(keyword(token), Keyword::ASOF | Keyword::OFFSET)
+        || keyword(token) == Keyword::AS
 }
 
 fn keyword(token: &TokenWithSpan) -> Keyword {
