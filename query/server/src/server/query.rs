@@ -414,7 +414,11 @@ pub(super) fn check_read_only(statement: &Statement) -> Result<(), Failure> {
     }
     match statement {
         Statement::Explain(explain) => check_read_only(&explain.statement),
-        Statement::Statement(sql) if reads(sql) => Ok(()),
+        Statement::Statement(sql)
+            if reads(sql) && !TableStatement::Sql(statement.clone()).is_write() =>
+        {
+            Ok(())
+        }
         _ => Err(Failure::usage(
             "the query server is read-only for logs and files, and POST /sql also for tables",
         )
