@@ -14,11 +14,13 @@ use crate::cell::{self, Bytes, StorageId};
 use crate::column_type::ColumnType;
 use crate::dialect;
 use crate::error::{Result, fail};
+use crate::graph::{Graph, missing_graph};
 use crate::rules::RowRules;
 use crate::storage::Transaction;
 
 const TABLE_KIND: &str = "table";
 const CATEGORY_KIND: &str = "category";
+const GRAPH_KIND: &str = "graph";
 
 /// The definitions in one state of a database.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,8 @@ pub struct Catalog {
     pub tables: BTreeMap<String, Arc<Table>>,
     /// The schema categories, by name.
     pub(crate) categories: BTreeMap<String, Arc<Category>>,
+    /// The graphs, by name.
+    pub(crate) graphs: BTreeMap<String, Arc<Graph>>,
 }
 
 /// The data model of a table.
@@ -250,6 +254,9 @@ impl Catalog {
             {
                 let category: Category = serde_json::from_slice(&json).map_err(unreadable)?;
                 catalog.categories.insert(category.name.clone(), Arc::new(category));
+            } else if cell::bytes(cell::cell(&key, 1)).as_deref() == Some(GRAPH_KIND.as_bytes()) {
+                let graph: Graph = serde_json::from_slice(&json).map_err(unreadable)?;
+                catalog.graphs.insert(graph.name.clone(), Arc::new(graph));
             }
         }
         Ok(catalog)
@@ -307,6 +314,24 @@ impl Transaction {
     pub(crate) fn remove_category(&mut self, name: &str) -> Result<()> {
         Arc::make_mut(&mut self.catalog).categories.remove(name);
         self.delete(&key(CATEGORY_KIND, name))
+    }
+
+    /// Returns a graph. The commit fails if another transaction drops it.
+    pub(crate) fn graph(&self, name: &str) -> Result<Arc<Graph>> {
+        self.guard_key(&key(GRAPH_KIND, name));
+        self.catalog.graphs.get(name).cloned().ok_or_else(|| missing_graph(name))
+    }
+
+    pub(crate) fn save_graph(&mut self, graph: Graph) -> Result<()> {
+        let json = serde_json::to_vec(&graph).expect("it has no maps");
+        self.put(&key(GRAPH_KIND, &graph.name), json.into())?;
+        Arc::make_mut(&mut self.catalog).graphs.insert(graph.name.clone(), Arc::new(graph));
+        Ok(())
+    }
+
+    pub(crate) fn remove_graph(&mut self, name: &str) -> Result<()> {
+        Arc::make_mut(&mut self.catalog).graphs.remove(name);
+        self.delete(&key(GRAPH_KIND, name))
     }
 
     pub(crate) fn remove_table(&mut self, name: &str) -> Result<()> {

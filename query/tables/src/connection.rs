@@ -3,6 +3,7 @@
 mod attempts;
 mod compound;
 mod control;
+mod graph;
 mod online;
 mod rdf;
 mod read;
@@ -153,6 +154,7 @@ impl Connection {
             Command::Schema(command) => {
                 return self.schema_command(session, command, &rights).await;
             }
+            Command::Graph(command) => return self.graph_command(session, command, &rights).await,
             Command::ShowDatabases => {
                 let names = self
                     .databases

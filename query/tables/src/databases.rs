@@ -21,6 +21,7 @@ use crate::catalog::{Privilege, Table};
 use crate::columnar::Columnar;
 use crate::error::{Result, fail};
 use crate::expression::Planner;
+use crate::graph::GraphCache;
 use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
 use crate::point::PlanCache;
 use crate::shared_read::SharedRead;
@@ -52,6 +53,7 @@ pub(crate) struct OpenDatabase {
     pub(crate) name: String,
     pub(crate) storage: Database,
     pub(crate) columnar: Columnar,
+    pub(crate) graphs: GraphCache,
     pub(crate) plans: PlanCache,
     /// Groups point reads, so that they share their requests to the log server.
     pub(crate) prefetches: SharedRead,
@@ -200,6 +202,7 @@ impl Databases {
             name: name.clone(),
             storage,
             columnar,
+            graphs: GraphCache::new(self.settings.memory),
             plans,
             prefetches,
             gate,

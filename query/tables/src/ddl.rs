@@ -75,6 +75,7 @@ impl<'a> Ddl<'a> {
                 .map(|()| "REVOKE")?,
             _ => return Err(unsupported("this form of the statement")),
         };
+        self.transaction.catalog.check_graphs()?;
         self.transaction.catalog.check_categories().map(|()| tag)
     }
 

@@ -216,13 +216,14 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
     visit(statement, &mut adapter);
 }
 
-/// Adds the functions for documents and UUIDs, and the planner for the types of tables, to a new session.
+/// Adds the functions for documents, graphs and UUIDs, and the planner for the types of tables, to a new session.
 ///
 /// # Errors
 /// Fails if the engine rejects them.
 pub fn install(session: &Session) -> Result<()> {
     let mut context = session.context().clone();
-    for function in pyralog_documents::functions().into_iter().chain([uuid::cast_function()]) {
+    let own = crate::graph::schema::functions().into_iter().chain([uuid::cast_function()]);
+    for function in pyralog_documents::functions().into_iter().chain(own) {
         context.register_udf(function);
     }
     let planner = Arc::new(TypingPlanner { sum: context.udaf("sum")? });

@@ -229,6 +229,19 @@ pub const CATCH_UP_ROUNDS_MAX: usize = 8;
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
+/// Vertex tables or edge tables of a property graph, and columns of one of its lists. Each Cypher query reads all tables.
+pub const GRAPH_TABLES_MAX: usize = COLUMNS_MAX;
+
+/// Bytes of a property's value that an index holds in full. It holds the hash of a longer one.
+pub const INDEXED_PROPERTY_BYTES_MAX: usize = 512;
+
+/// Changed nodes or relationships that the adjacency index of any graph tolerates. Reading them takes a few milliseconds.
+pub const GRAPH_CHANGES_MIN: usize = 1000;
+
+/// The nodes and relationships of an adjacency index, divided by the further changes that it tolerates. A changed node costs a
+/// search about a hundred times as much as another, and a graph has tens of relationships for each node.
+pub const GRAPH_CHANGES_DIVISOR: usize = 500;
+
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () =
     assert!(STAGING_BYTES + ((ROW_BYTES_MAX + 2 * KEY_BYTES_MAX) as u64) < APPEND_BYTES_MAX);

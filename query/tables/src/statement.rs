@@ -23,6 +23,7 @@ use crate::copy::{CopyFrom, syntax::copy_from};
 use crate::databases::DatabaseOptions;
 use crate::dialect::{name, quoted};
 use crate::error::{Result, unsupported};
+use crate::graph::{self, syntax::GraphCommand};
 use crate::sequence;
 
 /// A statement.
@@ -65,6 +66,8 @@ pub enum Command {
     Schema(SchemaCommand),
     /// `SPARQL store 'update'`, or an HTTP request for an RDF store.
     Rdf(RdfCommand),
+    /// A statement that creates or drops a graph.
+    Graph(GraphCommand),
 }
 
 /// A form of `ALTER` that the engine's grammar lacks.
@@ -159,6 +162,7 @@ impl Statement {
                 let ctes = query.with.iter().flat_map(|it| &it.cte_tables);
                 ctes.map(|it| &it.query).chain([query]).any(|it| change_in(&it.body).is_some())
                     || uses_sequences(sql)
+                    || graph::call::change_in(sql).is_some()
             }
             (_, Some(sql)) => matches!(
                 sql,
@@ -187,6 +191,9 @@ impl Statement {
     #[must_use]
     pub fn has_returning(&self) -> bool {
         let sql = match self.standard() {
+            Some(sql) if let Some((_, query)) = graph::call::change_in(sql) => {
+                return query.has_result();
+            }
             Some(Sql::Query(query)) if change_in(&query.body).is_none() => return true,
             Some(Sql::Query(query)) => change_in(&query.body),
             other => other,
@@ -329,6 +336,8 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
         )
     } else if words(parser, "DROP CHANGEFEED FOR") {
         Command::DropFeed(parser.parse_object_name(false)?)
+    } else if let Some(command) = graph::syntax::parse(parser)? {
+        Command::Graph(command)
     } else if words(parser, "SET CONSTRAINTS") {
         set_constraints(parser)?
     } else if let Some(alteration) = parser.maybe_parse(alteration)? {

@@ -10,6 +10,7 @@ mod durability;
 mod export;
 mod files;
 mod grants;
+mod graphs;
 mod http;
 mod inference;
 mod loads;

@@ -22,6 +22,7 @@ use crate::dialect::table_name;
 use crate::error::{Result, too_large, unsupported};
 use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
+use crate::graph::call::statement_arguments;
 use crate::limits::RETURNED_BYTES_MAX;
 use crate::sequence::{Restart, Sequences};
 use crate::statement::change_in;
@@ -43,9 +44,9 @@ enum Body<'a> {
 
 /// The rows of a final query, which are sent only after the commit.
 #[derive(Default)]
-struct Collected {
+pub(super) struct Collected {
     schema: Option<SchemaRef>,
-    batches: Vec<RecordBatch>,
+    pub(super) batches: Vec<RecordBatch>,
     bytes: usize,
 }
 
@@ -282,6 +283,9 @@ impl Connection {
             let Some(clauses) = Clauses::of(sql) else { return Err(self.missing_database()) };
             return Err(self.no_table(session, &table_name(clauses.table)?).await);
         };
+        if let Some(arguments) = statement_arguments(sql) {
+            return self.describe_cypher(session, arguments, &view).await;
+        }
         let planner = self.databases.planner(&session.time_zone().into())?;
         let (mut results, _) = Self::begin_parts(session, sql, &view).await?;
         let mut all = Description::new(Arc::new(Schema::empty()));

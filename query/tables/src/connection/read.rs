@@ -29,7 +29,7 @@ use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
 use crate::typing::{has_no_tables, series};
-use crate::{clock, json, names, select, temporary};
+use crate::{clock, graph, json, names, select, temporary};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
 pub(super) struct Attached {
@@ -290,6 +290,9 @@ impl Connection {
             || state.open.is_some() && clock::is_read_by(&session.with_views(statement)?);
         let mut view = if needs_view { self.view(state).await? } else { None };
         let Some(mut view) = view.take_if(|_| needs_tables) else {
+            if references.iter().any(graph::is_internal_function) {
+                return Err(self.missing_database());
+            }
             let mut attached = Attached::new(session, statement);
             if let Some(view) = &view {
                 attached.add_clock(session, view)?;
@@ -301,7 +304,8 @@ impl Connection {
             it.schema().is_none_or(has_tables)
                 && view.transaction.catalog.find(moment::split(it.table()).0).is_some()
         };
-        let named = references.iter().any(is_table).then(|| self.named(statement.clone()));
+        let has_table = references.iter().any(|it| is_table(it) || graph::is_internal_function(it));
+        let named = has_table.then(|| self.named(statement.clone()));
         self.attach(session, named.as_ref().unwrap_or(statement), &view, None).await
     }
 
@@ -322,6 +326,9 @@ impl Connection {
         names::resolve(&mut attached.statement, &view.transaction.catalog);
         rewrite_dump(&mut attached.statement)?;
         name_calls(&mut attached.statement)?;
+        for (name, table) in self.graph_tables(session, &mut attached.statement, view).await? {
+            attached.add(session, name, table)?;
+        }
         let named = session.referenced(&attached.statement)?;
         for reference in &named {
             if let Some(call) = Call::of(reference).filter(is_rdf_call) {

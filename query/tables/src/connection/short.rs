@@ -58,7 +58,11 @@ impl Connection {
         let is_short = match (statement, statement.standard()) {
             (Statement::Command(command), _) => !matches!(
                 **command,
-                Command::Copy(_) | Command::Vacuum | Command::Schema(_) | Command::Rdf(_)
+                Command::Copy(_)
+                    | Command::Vacuum
+                    | Command::Schema(_)
+                    | Command::Rdf(_)
+                    | Command::Graph(_)
             ),
             // `EXPLAIN` would show the failure of a scan as its result.
             (Statement::Sql(EngineStatement::Explain(_)), _)

@@ -23,6 +23,7 @@ use crate::error::{Result, fail};
 use crate::execution::{Execution, Outcome};
 use crate::expression::Planner;
 use crate::feed::create_feed_log;
+use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
 use crate::statement::Command;
 use crate::writer::Writer;
@@ -87,6 +88,9 @@ impl Connection {
         let EngineStatement::Statement(sql) = statement else {
             return session.run(statement, sink).await.map(|()| None);
         };
+        if let Some(statement) = super::graph::index_statement(sql)? {
+            return Box::pin(self.write(session, &statement, sink)).await;
+        }
         if let Some(elsewhere) = Box::pin(self.outside(session, sql)).await? {
             return match elsewhere {
                 Outside::Engine(sql) => {
@@ -98,7 +102,7 @@ impl Connection {
         let (rights, state) = (session.rights().await?, &mut *self.state.lock().await);
         let planner = self.databases.planner(&session.time_zone().into())?;
         if let Sql::CreateTable(create) = &**sql {
-            self.prepare_creation(session, state, create).await?;
+            self.prepare_creation(session, state, &[last_name(&create.name)]).await?;
         }
         let mut attempts = Attempts::new(self, state);
         attempts.definitions =
@@ -196,11 +200,11 @@ impl Connection {
     }
 
     /// Creates the default database if it is needed, and rejects the name of a log, which the table would hide.
-    async fn prepare_creation(
+    pub(super) async fn prepare_creation(
         &self,
         session: &mut Session,
         state: &mut State,
-        create: &CreateTable,
+        tables: &[String],
     ) -> Result<()> {
         state.open.as_ref().map(super::OpenTransaction::usable).transpose()?;
         if self.database(state).await?.is_none()
@@ -211,10 +215,11 @@ impl Connection {
                 .create(DEFAULT_DATABASE, &DatabaseOptions::default(), &session.rights().await?)
                 .await?;
         }
-        let (name, view) = (last_name(&create.name), self.view(state).await?);
-        let is_new = view.is_some_and(|view| !view.transaction.catalog.tables.contains_key(&name));
-        if is_new && session.tables().await?.iter().any(|log| log.eq_ignore_ascii_case(&name)) {
-            return Err(fail("42P07", format!("a log or view `{name}` already exists")));
+        let Some(view) = self.view(state).await? else { return Ok(()) };
+        for name in tables.iter().filter(|it| !view.transaction.catalog.tables.contains_key(*it)) {
+            if session.tables().await?.iter().any(|log| log.eq_ignore_ascii_case(name)) {
+                return Err(fail("42P07", format!("a log or view `{name}` already exists")));
+            }
         }
         Ok(())
     }
@@ -229,6 +234,9 @@ impl Connection {
         let database = Arc::clone(&view.database);
         crate::names::check_views(sql, session.views_mut(), &view.transaction.catalog)?;
         match sql {
+            _ if let Some(arguments) = statement_arguments(sql) => {
+                Box::pin(self.change_graph(session, arguments, view)).await
+            }
             Sql::Insert(_) | Sql::Update(_) | Sql::Delete(_) | Sql::Query(_) => {
                 Box::pin(self.run_parts(session, sql, view, planner)).await
             }
@@ -286,7 +294,7 @@ impl Connection {
         let (planner, state) =
             (self.databases.planner(&session.time_zone().into())?, &mut *self.state.lock().await);
         if let Command::CreateModel(_, create) = command {
-            self.prepare_creation(session, state, create).await?;
+            self.prepare_creation(session, state, &[last_name(&create.name)]).await?;
         }
         let mut attempts = Attempts::new(self, state);
         loop {

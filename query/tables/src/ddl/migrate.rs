@@ -161,6 +161,7 @@ impl Ddl<'_> {
             self.apply(&step, &table).map_err(within)?;
             migration.steps.push(ClassifiedStep { inverse: step.inverse(&table)?, step, loss });
         }
+        self.transaction.catalog.check_graphs()?;
         self.transaction.catalog.check_categories()?;
         let rows = migration.rows();
         history.extend(request.steps.is_some().then_some(migration));

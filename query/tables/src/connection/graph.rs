@@ -1,0 +1,331 @@
+//! Runs the statements for graphs, and attaches the results of Cypher queries to the SQL around them.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use datafusion::catalog::streaming::StreamingTable;
+use datafusion::common::TableReference;
+use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::physical_plan::streaming::PartitionStream as _;
+use datafusion::sql::parser::Statement as EngineStatement;
+use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
+use futures_util::TryStreamExt as _;
+use pyralog_client::{Permission, Rights};
+use pyralog_engine::bridge::run_blocking;
+use pyralog_engine::moment;
+use pyralog_engine::session::{Description, Session, Sink as _};
+use pyralog_engine::statement::CYPHER_STATEMENT;
+use pyralog_graph::{Budget, Execution, Overlay, Plan};
+
+use super::attempts::Attempts;
+use super::compound::Collected;
+use super::read::query_statement;
+use super::{Connection, Interface, View};
+use crate::catalog::{Catalog, Privilege};
+use crate::ddl::Ddl;
+use crate::dialect::{checked, parse_query};
+use crate::error::{Result, fail, too_large, unsupported};
+use crate::execution::Outcome;
+use crate::expression::Planner;
+use crate::graph::call::{Arguments, CypherCall, CypherRows};
+use crate::graph::mapped::ElementRows;
+use crate::graph::native::NativeGraph;
+use crate::graph::schema::{self, GraphTables, table_names};
+use crate::graph::syntax::GraphCommand;
+use crate::graph::{Graph, failure, join, missing_graph};
+use crate::limits::TABLES_MAX;
+
+impl Connection {
+    pub(super) async fn graph_command(
+        &self,
+        session: &mut Session,
+        command: &GraphCommand,
+        rights: &Rights,
+    ) -> Result<Outcome> {
+        let (mut graph, mut tables) = (command.graph.clone(), Vec::new());
+        if !graph.is_native() {
+            Box::pin(self.complete(session, &mut graph, command)).await?;
+        } else if !command.is_drop {
+            tables.extend(table_names(&graph.name));
+        }
+        let (planner, state) =
+            (self.databases.planner(&session.time_zone().into())?, &mut *self.state.lock().await);
+        if !command.is_drop {
+            self.prepare_creation(session, state, &tables).await?;
+        }
+        let mut attempts = Attempts::new(self, state);
+        loop {
+            let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
+            let result = view.database.require(rights, Permission::Manage);
+            let result =
+                result.and_then(|()| run_blocking(|| view.define_graph(command, &graph, &planner)));
+            if let Some(tag) = attempts.end(view, result).await? {
+                return Ok(Outcome::done(tag));
+            }
+        }
+    }
+
+    /// Adds the primary keys to the definition of a mapped graph, and checks it against its tables.
+    async fn complete(
+        &self,
+        session: &mut Session,
+        graph: &mut Graph,
+        command: &GraphCommand,
+    ) -> Result<()> {
+        let catalog = self.catalog(&session.rights().await?).await?.1;
+        for vertex in graph.vertices.iter_mut().filter(|it| it.key.is_empty()) {
+            let table = catalog.tables.get(&vertex.element.table);
+            let key = table.and_then(|table| {
+                table.primary().slots.iter().map(|it| table.columns[*it].name.clone()).collect()
+            });
+            vertex.key = key.ok_or_else(|| {
+                fail(
+                    "42P16",
+                    format!("`{}` is not a table with a primary key", vertex.element.table),
+                )
+                .hint("add KEY (column)")
+            })?;
+        }
+        if graph
+            .edges
+            .iter()
+            .flat_map(|it| &it.ends)
+            .any(|it| it.columns.len() != graph.vertices[it.vertex].key.len())
+            || command
+                .references
+                .iter()
+                .any(|(vertex, columns)| graph.vertices[*vertex].key != *columns)
+        {
+            return Err(fail("42830", "an edge must refer to the key of its vertex table"));
+        }
+        for query in graph.queries(&catalog, None) {
+            self.describe(session, &query_statement(&*parse_query(&query)?)).await?;
+        }
+        Ok(())
+    }
+
+    fn arguments<'a>(
+        &self,
+        session: &'a Session,
+        planner: &'a Planner,
+        view: &View,
+    ) -> Arguments<'a> {
+        // A server binds all placeholders before it runs a statement.
+        let is_unbound = self.interface == Interface::Server && session.parameters().is_empty();
+        Arguments {
+            planner,
+            placeholders: (!is_unbound).then(|| session.parameters()),
+            time_us: view.transaction.time_us,
+        }
+    }
+
+    /// Rewrites the graph patterns and calls of a statement, and returns a table for each call.
+    pub(super) async fn graph_tables(
+        &self,
+        session: &mut Session,
+        statement: &mut EngineStatement,
+        view: &View,
+    ) -> Result<Vec<(TableReference, StreamingTable)>> {
+        let planner = self.databases.planner(&session.time_zone().into())?;
+        join::rewrite(statement, &view.transaction)?;
+        self.arguments(session, &planner, view).name_calls(statement)?;
+        let mut tables = Vec::new();
+        for reference in session.referenced(statement)? {
+            let Some(call) = CypherCall::of(&reference) else { continue };
+            let rows = Box::pin(self.read_graph(session, &call, view)).await?;
+            tables.push((
+                reference,
+                StreamingTable::try_new(Arc::clone(rows.schema()), vec![Arc::new(rows)])?,
+            ));
+        }
+        Ok(tables)
+    }
+
+    async fn read_graph(
+        &self,
+        session: &mut Session,
+        call: &CypherCall,
+        view: &View,
+    ) -> Result<CypherRows> {
+        let ((query, mut environment), time_zone) =
+            (call.prepare(view.transaction.time_us)?, session.time_zone().into());
+        if query.is_write() {
+            let failure = fail("25006", "a table function cannot change a graph");
+            return Err(failure.hint("use the statement CYPHER graph $$ … $$"));
+        }
+        let (name, moment) = moment::split(&call.graph);
+        let graph = view.transaction.graph(name)?;
+        if graph.is_native() {
+            let store = view.native_reader(session, name, moment).await?;
+            let plan = Plan::new(&query, &environment).map_err(failure)?;
+            return call.rows(Execution::new(plan, Box::new(store)), &time_zone);
+        }
+        let (pool, mut tables) =
+            (Arc::clone(&session.context().runtime_env().memory_pool), Vec::new());
+        for query in graph.queries(&view.transaction.catalog, moment) {
+            let attached = Box::pin(self.attach(
+                session,
+                &query_statement(&*parse_query(&query)?),
+                view,
+                None,
+            ))
+            .await?;
+            Box::pin(session.run(&attached.statement, tables.push_mut(ElementRows::new(&pool))))
+                .await?;
+        }
+        let image;
+        (image, environment.property_types) =
+            run_blocking(|| graph.image(tables, &Budget::new(&pool)))?;
+        let memory = MemoryConsumer::new("property graph").register(&pool);
+        memory.try_grow(image.bytes())?;
+        let plan = Plan::new(&query, &environment).map_err(failure)?;
+        let mut rows =
+            call.rows(Execution::new(plan, Box::new(Overlay::from(image))), &time_zone)?;
+        rows.memory = Some(Arc::new(memory));
+        Ok(rows)
+    }
+
+    /// Plans the statement `CYPHER` with a query that changes a graph.
+    async fn plan_cypher(
+        &self,
+        session: &mut Session,
+        arguments: &[FunctionArg],
+        view: &View,
+    ) -> Result<(CypherCall, Plan, GraphTables)> {
+        let planner = self.databases.planner(&session.time_zone().into())?;
+        let call = self.arguments(session, &planner, view).evaluate(CYPHER_STATEMENT, arguments)?;
+        let (name, moment) = moment::split(&call.graph);
+        if !view.transaction.graph(name)?.is_native() {
+            return Err(unsupported("changing a property graph with Cypher")
+                .hint("change its tables with SQL"));
+        } else if moment.is_some() {
+            return Err(fail("25006", "an earlier state of a graph cannot be changed"));
+        }
+        let tables = view.graph_tables(name, &session.rights().await?)?;
+        let (query, environment) = call.prepare(view.transaction.time_us)?;
+        Ok((call, Plan::new(&query, &environment).map_err(failure)?, tables))
+    }
+
+    pub(super) async fn describe_cypher(
+        &self,
+        session: &mut Session,
+        arguments: &[FunctionArg],
+        view: &View,
+    ) -> Result<Description> {
+        let (call, plan, _) = self.plan_cypher(session, arguments, view).await?;
+        Ok(Description::new(call.columns(&plan, &session.time_zone().into())?.0))
+    }
+
+    /// Runs the statement `CYPHER` with a query that changes a graph. Without `RETURN`, its count is that of the changes.
+    pub(super) async fn change_graph(
+        &self,
+        session: &mut Session,
+        arguments: &[FunctionArg],
+        view: &mut View,
+    ) -> Result<Outcome> {
+        let (call, plan, tables) = self.plan_cypher(session, arguments, view).await?;
+        let (rights, time_zone) = (session.rights().await?, session.time_zone().into());
+        let store =
+            NativeGraph::writer(view.clone(), tables, rights, self.databases.planner(&time_zone)?);
+        // Without the other reference to its changes, the statement need not copy them.
+        view.transaction.release();
+        let rows = call.rows(Execution::new(plan, Box::new(store)), &time_zone)?;
+        let (mut batches, mut result) =
+            (rows.start(session.context().task_ctx()), Collected::default());
+        while let Some(batch) = batches.try_next().await? {
+            result.write(&batch)?;
+        }
+        let schema = Arc::clone(rows.schema());
+        let changes = rows.execution.finish(|store, changes| {
+            let graph = (store as &mut dyn Any)
+                .downcast_mut::<NativeGraph>()
+                .expect("it is the store from above");
+            std::mem::swap(view, &mut graph.view);
+            changes
+        });
+        let changes = changes.await;
+        if schema.fields().is_empty() {
+            return Ok(Outcome { command: "CYPHER", count: Some(changes), rows: None });
+        }
+        let count = result.batches.iter().map(|it| it.num_rows() as u64).sum();
+        Ok(Outcome { command: "SELECT", count: Some(count), rows: Some((schema, result.batches)) })
+    }
+}
+
+/// Returns the SQL for a statement of Cypher that creates or drops an index, or `None` for any other statement.
+pub(super) fn index_statement(sql: &Sql) -> Result<Option<EngineStatement>> {
+    let Some((graph, query)) = crate::graph::call::change_in(sql) else { return Ok(None) };
+    query.index_command().map(|command| schema::index_statement(&graph, command)).transpose()
+}
+
+impl View {
+    fn define_graph(
+        &mut self,
+        command: &GraphCommand,
+        graph: &Graph,
+        planner: &Planner,
+    ) -> Result<&'static str> {
+        let mut ddl = Ddl::new(&mut self.transaction, &self.database.storage, planner)?;
+        let execute = |ddl: &mut Ddl<'_>, statements: Vec<EngineStatement>| {
+            statements.iter().try_for_each(|statement| match statement {
+                EngineStatement::Statement(sql) => ddl.execute(sql).map(drop),
+                _ => unreachable!("they are standard statements"),
+            })
+        };
+        let (name, Catalog { graphs, .. }) = (&graph.name, &*Arc::clone(&ddl.transaction.catalog));
+        match (graphs.get(name), command.is_drop) {
+            (Some(old), true) => {
+                ddl.transaction.remove_graph(name)?;
+                execute(
+                    &mut ddl,
+                    if old.is_native() { schema::removal(name)? } else { Vec::new() },
+                )?;
+            }
+            (None, false) if graphs.len() >= TABLES_MAX => {
+                return Err(too_large(format!("a database can have {TABLES_MAX} graphs")));
+            }
+            (None, false) => {
+                checked(name.clone())?;
+                execute(
+                    &mut ddl,
+                    if graph.is_native() { schema::creation(name)? } else { Vec::new() },
+                )?;
+                ddl.transaction.save_graph(graph.clone())?;
+            }
+            _ if command.is_conditional => {}
+            (None, true) => return Err(missing_graph(name)),
+            (Some(_), false) => {
+                return Err(fail("42P07", format!("the graph `{name}` already exists")));
+            }
+        }
+        Ok(if command.is_drop { "DROP GRAPH" } else { "CREATE GRAPH" })
+    }
+
+    /// Returns the tables of a native graph, if the user may read them.
+    fn graph_tables(&self, graph: &str, rights: &Rights) -> Result<GraphTables> {
+        let [nodes, edges] = table_names(graph).map(|name| {
+            let table = self.transaction.table(&name)?;
+            self.database.authorize(rights, &table, &[Privilege::Select]).map(|()| table)
+        });
+        GraphTables::new(nodes?, edges?)
+    }
+
+    async fn native_reader(
+        &self,
+        session: &mut Session,
+        graph: &str,
+        moment: Option<&str>,
+    ) -> Result<NativeGraph> {
+        let rights = session.rights().await?;
+        let Some(moment) = moment else {
+            return NativeGraph::reader(self.clone(), None, self.graph_tables(graph, &rights)?);
+        };
+        let (moment, [nodes, edges]) = (session.moment(moment).await?, table_names(graph));
+        let nodes =
+            self.earlier(&nodes, &moment, &rights).await?.ok_or_else(|| missing_graph(graph))?;
+        let edges =
+            self.earlier(&edges, &moment, &rights).await?.ok_or_else(|| missing_graph(graph))?;
+        let view = Self { database: Arc::clone(&self.database), transaction: nodes.0 };
+        NativeGraph::reader(view, Some(edges.0), GraphTables::new(nodes.1, edges.1)?)
+    }
+}

@@ -1,0 +1,228 @@
+//! Builds the image on which Cypher reads a mapped graph. It lasts for one statement.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
+use pyralog_engine::session::Sink;
+use pyralog_graph::{Budget, Edge, Image, ImageBuilder, Name, Node, Properties, Type, Value};
+
+use super::schema::identifier;
+use super::values::from_sql;
+use super::{ElementTable, Graph, failure};
+use crate::catalog::Catalog;
+use crate::error::{Result, fail, unsupported};
+
+/// The memory of a node in the table of keys, apart from its key.
+const KEY_ENTRY_BYTES: usize = 64;
+
+/// The number from which floats no longer represent every integer.
+const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
+
+/// The result of one of [`Graph::queries`].
+pub(crate) struct ElementRows {
+    /// The first batch is empty, so that the types are known without any rows.
+    batches: Vec<RecordBatch>,
+    memory: MemoryReservation,
+}
+
+/// The ids of the nodes of a vertex table by their keys, and the types of the key's columns.
+#[derive(Default)]
+struct NodeKeys {
+    ids: HashMap<String, i64>,
+    types: Vec<Type>,
+}
+
+/// One batch of an element table, as values.
+struct Columns {
+    keys: Vec<(Vec<Value>, Type)>,
+    properties: Vec<(Name, Vec<Value>)>,
+}
+
+impl ElementRows {
+    pub(crate) fn new(pool: &Arc<dyn MemoryPool>) -> Self {
+        Self { batches: Vec::new(), memory: MemoryConsumer::new("property graph").register(pool) }
+    }
+}
+
+impl Sink for ElementRows {
+    fn begin(&mut self, schema: &SchemaRef) -> Result<()> {
+        self.write(&RecordBatch::new_empty(Arc::clone(schema)))
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<()> {
+        self.memory.try_grow(rows.get_array_memory_size())?;
+        self.batches.push(rows.clone());
+        Ok(())
+    }
+}
+
+impl ElementTable {
+    /// Returns the SQL name of the table, which no `WITH` query can hide. `moment` is the expression after `AS OF`.
+    pub(super) fn source(&self, catalog: &Catalog, moment: Option<&str>) -> String {
+        let name =
+            moment.map_or_else(|| self.table.clone(), |it| format!("{} AS OF {it}", self.table));
+        let schema = if catalog.tables.contains_key(&self.table) { "public." } else { "" };
+        format!("{schema}{}", identifier(&name))
+    }
+}
+
+impl Graph {
+    /// Returns a query for each vertex table and then for each edge table. Its columns are the keys and then the properties.
+    pub(crate) fn queries(&self, catalog: &Catalog, moment: Option<&str>) -> Vec<String> {
+        let vertices = self.vertices.iter().map(|it| (&it.element, it.key.clone()));
+        let edges = self
+            .edges
+            .iter()
+            .map(|it| (&it.element, [&it.ends[0].columns[..], &it.ends[1].columns].concat()));
+        let queries = vertices.chain(edges).map(|(element, keys)| {
+            let keys = keys
+                .iter()
+                .enumerate()
+                .map(|(index, it)| format!("{} AS \"$key {index}\"", identifier(it)));
+            let properties = match &element.properties {
+                Some(columns) => columns.iter().map(|it| identifier(it)).collect(),
+                None => vec!["*".to_owned()],
+            };
+            let columns: Vec<_> = keys.chain(properties).collect();
+            format!("SELECT {} FROM {}", columns.join(", "), element.source(catalog, moment))
+        });
+        queries.collect()
+    }
+
+    /// Builds the image from the results of [`Self::queries`], and returns it with the types of the properties.
+    pub(crate) fn image(
+        &self,
+        tables: Vec<ElementRows>,
+        budget: &Budget,
+    ) -> Result<(Image, BTreeMap<Name, Type>)> {
+        let (mut builder, mut types) =
+            (ImageBuilder::new(budget).map_err(failure)?, BTreeMap::new());
+        let (mut tables, mut vertices, mut count) = (tables.into_iter(), Vec::new(), 0);
+        // The rows of the vertex tables are kept, because their reservations also cover the keys.
+        let vertex_rows: Vec<_> = tables.by_ref().take(self.vertices.len()).collect();
+        for (vertex, rows) in self.vertices.iter().zip(&vertex_rows) {
+            let mut keys = NodeKeys::default();
+            let labels: Vec<Name> =
+                vertex.element.labels.iter().map(|it| it.as_str().into()).collect();
+            for batch in &rows.batches {
+                let columns = Columns::read(batch, vertex.key.len(), &mut types)?;
+                keys.types = columns.keys.iter().map(|it| it.1).collect();
+                for row in 0..batch.num_rows() {
+                    count += 1;
+                    let (key, table) = (key(&columns.keys, row), &vertex.element.table);
+                    let key =
+                        key.ok_or_else(|| fail("23502", format!("a key of `{table}` is null")))?;
+                    let id = match (&self.vertices[..], &columns.keys[..]) {
+                        ([_], [(values, Type::INTEGER)])
+                            if let Value::Integer(id) = values[row] =>
+                        {
+                            id
+                        }
+                        _ => count,
+                    };
+                    rows.memory.try_grow(KEY_ENTRY_BYTES + key.len())?;
+                    if keys.ids.insert(key.clone(), id).is_some() {
+                        return Err(fail(
+                            "23505",
+                            format!("the key {key} of `{table}` is not unique"),
+                        ));
+                    }
+                    let node = Node { labels: labels.clone(), properties: columns.properties(row) };
+                    builder.add_node(id, &node).map_err(failure)?;
+                }
+            }
+            vertices.push(keys);
+        }
+        count = 0;
+        for (edge, rows) in self.edges.iter().zip(tables) {
+            let [sources, targets] = edge.ends.each_ref().map(|it| &vertices[it.vertex]);
+            let kind = Name::from(edge.element.labels[0].as_str());
+            for batch in &rows.batches {
+                let columns =
+                    Columns::read(batch, sources.types.len() + targets.types.len(), &mut types)?;
+                let (source_keys, target_keys) = columns.keys.split_at(sources.types.len());
+                if !sources.accepts(source_keys) || !targets.accepts(target_keys) {
+                    let text = format!(
+                        "the keys in `{}` do not have the types of their vertex tables",
+                        edge.element.table
+                    );
+                    return Err(fail("42804", text));
+                }
+                for row in 0..batch.num_rows() {
+                    // As in a join, a row whose node is missing is skipped.
+                    if let Some((source, target)) =
+                        sources.find(source_keys, row).zip(targets.find(target_keys, row))
+                    {
+                        count += 1;
+                        let edge = Edge {
+                            kind: Name::clone(&kind),
+                            source,
+                            target,
+                            properties: columns.properties(row),
+                        };
+                        builder.add_edge(count, &edge).map_err(failure)?;
+                    }
+                }
+            }
+        }
+        Ok((builder.finish().map_err(failure)?, types))
+    }
+}
+
+impl NodeKeys {
+    fn accepts(&self, keys: &[(Vec<Value>, Type)]) -> bool {
+        self.types
+            .iter()
+            .zip(keys)
+            .all(|(own, (_, other))| own == other || *own | *other == Type::NUMBER)
+    }
+
+    fn find(&self, keys: &[(Vec<Value>, Type)], row: usize) -> Option<i64> {
+        self.ids.get(&key(keys, row)?).copied()
+    }
+}
+
+impl Columns {
+    /// Converts a batch, and adds the types of its properties to `types`.
+    fn read(
+        batch: &RecordBatch,
+        key_count: usize,
+        types: &mut BTreeMap<Name, Type>,
+    ) -> Result<Self> {
+        let mut columns = Self { keys: Vec::new(), properties: Vec::new() };
+        for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+            let (values, value_type) = from_sql(field, array)?;
+            if columns.keys.len() < key_count {
+                // Rounding could give two nodes the same key.
+                if values
+                    .iter()
+                    .any(|it| matches!(it, Value::Float(it) if it.abs() >= EXACT_FLOAT_MAX))
+                {
+                    return Err(unsupported(
+                        "a key of more than 15 digits that is not an integer column",
+                    ));
+                }
+                columns.keys.push((values, value_type));
+            } else {
+                let known = types.entry(field.name().as_str().into()).or_default();
+                *known = *known | value_type;
+                columns.properties.push((field.name().as_str().into(), values));
+            }
+        }
+        Ok(columns)
+    }
+
+    fn properties(&self, row: usize) -> Properties {
+        let present = self.properties.iter().filter(|it| it.1[row] != Value::Null);
+        present.map(|(name, values)| (Name::clone(name), values[row].clone())).collect()
+    }
+}
+
+/// Returns the text of a key, unless it has a null.
+fn key(columns: &[(Vec<Value>, Type)], row: usize) -> Option<String> {
+    let values = columns.iter().map(|it| (it.0[row] != Value::Null).then(|| it.0[row].index_key()));
+    Some(values.collect::<Option<Vec<_>>>()?.join(", "))
+}
