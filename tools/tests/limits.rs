@@ -9,6 +9,9 @@
 #[path = "../../query/documents/src/limits.rs"]
 mod documents;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/graph/src/limits.rs"]
+mod graph;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/rdf/src/limits.rs"]
 mod rdf;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
@@ -140,7 +143,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 28] = [
+const DATABASES: [(&str, u64, &str); 35] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -169,6 +172,13 @@ const DATABASES: [(&str, u64, &str); 28] = [
     ("Digits of a number in a SPARQL computation", rdf::NUMBER_DIGITS_MAX as u64, ""),
     ("Size of a SPARQL regular expression times that of its text", rdf::REGEX_WORK_MAX as u64, ""),
     ("Nesting of RDF/XML", rdf::XML_NESTING_MAX as u64, ""),
+    ("Cypher query", graph::QUERY_BYTES_MAX as u64, "bytes"),
+    ("Tokens of a Cypher query", graph::TOKENS_MAX as u64, ""),
+    ("Clauses of a Cypher query", graph::CLAUSES_MAX as u64, ""),
+    ("Nesting of a Cypher query", graph::NESTING_MAX as u64, ""),
+    ("Levels of operators in a Cypher expression", graph::EXPRESSION_HEIGHT_MAX as u64, ""),
+    ("String, list or map in Cypher", graph::VALUE_BYTES_MAX as u64, "bytes"),
+    ("Nesting of a list or map in Cypher", graph::VALUE_DEPTH_MAX as u64, ""),
 ];
 
 /// The name, value, unit and reason of a limit.

@@ -72,6 +72,11 @@ fn every_example_of_documents_works() {
     check("models/documents.md");
 }
 
+#[test]
+fn every_example_of_graphs_works() {
+    check("models/graphs.md");
+}
+
 fn check(page: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
     let expected = std::fs::read_to_string(&path).unwrap();
