@@ -80,6 +80,9 @@ fn plain_utf8<R: Read>(input: R) -> Result<BufReader<R>> {
         [0x1F, 0x8B, ..] => {
             return Err(Error::Data("the data is compressed with gzip: decompress it".into()));
         }
+        [0x28, 0xB5, 0x2F, 0xFD, ..] => {
+            return Err(Error::Data("the data is compressed with zstd: decompress it".into()));
+        }
         _ => {}
     }
     Ok(input)
@@ -111,10 +114,11 @@ fn parse(
         }
         Format::NQuads => Box::new(NQuadsParser::new().for_reader(input)),
         Format::RdfXml => {
-            let mut input = xml::Normalizer::new(input);
+            let base = options.base.clone().map(oxiri::Iri::parse_unchecked);
+            let mut input = xml::Normalizer::new(input, base);
             let error =
                 with_base!(RdfXmlParser).for_reader(&mut input).find_map(|triple| match triple {
-                    Ok(triple) => add(in_default(triple)).err().map(Ok),
+                    Ok(triple) => add(in_default(xml::restore_language(triple))).err().map(Ok),
                     Err(RdfXmlParseError::Io(error)) => Some(Ok(error.into())),
                     Err(RdfXmlParseError::Syntax(error)) => Some(Err(error)),
                 });

@@ -195,7 +195,7 @@ impl Evaluator<'_> {
                 text.split_once(second()?).map_or_else(nothing, |it| similar(it.1))
             }
             Function::EncodeForUri => Term::string(&self.meter.defer(encode_for_uri(text))?).into(),
-            Function::Regex => regex(flags(2)?)?.is_match(text).into(),
+            Function::Regex => self.meter.defer(regex(flags(2)?)?.is_match(text))?.into(),
             Function::Replace => {
                 let replaced = regex(flags(3)?)?.replace(text, simple(&terms[2])?, self.meter);
                 similar(&self.meter.defer(replaced)??)

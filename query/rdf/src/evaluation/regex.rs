@@ -1,12 +1,13 @@
 //! The regular expressions of `XPath` (Functions and Operators 3.1, section 5.6), translated for the `regex` crate.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::iter::Peekable;
 use std::rc::Rc;
 use std::str::Chars;
 
 use hashbrown::HashMap;
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Match, Regex, RegexBuilder};
 
 use crate::budget::Meter;
 use crate::limits::{REGEX_BYTES_MAX, REGEX_CACHE_BYTES_MAX, REGEX_WORK_MAX};
@@ -31,6 +32,8 @@ pub(super) struct XPathRegex {
     /// Whether the pattern and the replacement have no special characters.
     is_quoted: bool,
     is_multi_line: bool,
+    /// Whether the pattern may have the anchor `^` after its start.
+    has_inner_caret: bool,
     /// The number of characters and classes, with counted repetitions written out.
     size: usize,
 }
@@ -79,12 +82,22 @@ impl RegexCache {
         } else {
             translate(pattern, flags)?
         };
+        let anchors = translated.replace("[^", "[").replace(r"\^", "_");
+        let has_inner_caret = anchors.trim_start_matches('^').contains('^');
         let mut builder = RegexBuilder::new(&translated);
         builder.case_insensitive(flags.contains('i')).multi_line(is_multi_line);
         for bytes in [USUAL_REGEX_BYTES, REGEX_BYTES_MAX] {
             self.bytes.set(self.bytes.get() + bytes);
             match builder.size_limit(bytes).build() {
-                Ok(regex) => return Ok(Some(XPathRegex { regex, is_quoted, is_multi_line, size })),
+                Ok(regex) => {
+                    return Ok(Some(XPathRegex {
+                        regex,
+                        is_quoted,
+                        is_multi_line,
+                        has_inner_caret,
+                        size,
+                    }));
+                }
                 Err(regex::Error::CompiledTooBig(_)) => {}
                 Err(_) => return Ok(None),
             }
@@ -94,12 +107,36 @@ impl RegexCache {
 }
 
 impl XPathRegex {
-    pub(super) fn is_match(&self, text: &str) -> bool {
-        if !self.is_multi_line || !text.ends_with('\n') {
-            return self.regex.is_match(text);
+    pub(super) fn is_match(&self, text: &str) -> Result<bool> {
+        let Some(lines) = text.strip_suffix('\n').filter(|_| self.is_multi_line) else {
+            return Ok(self.regex.is_match(text.as_bytes()));
+        };
+        if self.regex.is_match(lines.as_bytes()) {
+            return Ok(true);
         }
-        // The crate finds an empty line after the last line feed, but `XPath` has none there.
-        self.regex.find(text).is_some_and(|it| it.start() < text.len())
+        self.regex.find(&self.haystack(text)).map_or(Ok(false), |it| self.is_valid(it, text))
+    }
+
+    /// Returns the bytes to search. The crate finds an empty line after a final line feed, but `XPath` has none there.
+    /// A byte that is not UTF-8 matches no character, and keeps `$` from matching before it.
+    fn haystack<'a>(&self, text: &'a str) -> Cow<'a, [u8]> {
+        if self.is_multi_line && text.ends_with('\n') {
+            [text.as_bytes(), b"\xFF"].concat().into()
+        } else {
+            text.as_bytes().into()
+        }
+    }
+
+    /// Returns whether a match in the haystack is a match in `XPath`. Fails if it may rely on `^` after a final line feed.
+    fn is_valid(&self, found: Match<'_>, text: &str) -> Result<bool> {
+        let is_inside = found.start() < text.len();
+        let takes_line_feed = is_inside && found.end() == text.len() && text.ends_with('\n');
+        if takes_line_feed && self.is_multi_line && self.has_inner_caret {
+            return Err(Error::Unsupported(
+                "matching a final line feed with the flag `m` and `^` inside the pattern".into(),
+            ));
+        }
+        Ok(is_inside && text.get(found.range()).is_some())
     }
 
     /// Replaces all matches. Returns `None` if the replacement is invalid, or if the pattern matches the empty string.
@@ -109,19 +146,23 @@ impl XPathRegex {
         replacement: &str,
         meter: &Meter,
     ) -> Result<Option<String>> {
-        let Some(pieces) = self.pieces(replacement).filter(|_| !self.is_match("")) else {
+        let Some(pieces) = self.pieces(replacement).filter(|_| !self.regex.is_match(b"")) else {
             return Ok(None);
         };
         let (mut result, mut copied) = (String::new(), 0);
-        for groups in self.regex.captures_iter(text) {
+        for groups in self.regex.captures_iter(&self.haystack(text)) {
             meter.check()?;
+            if !self.is_valid(groups.get_match(), text)? {
+                continue;
+            }
             append(&mut result, &text[copied..groups.get_match().start()])?;
             copied = groups.get_match().end();
             for piece in &pieces {
                 match piece {
                     Piece::Text(letter) => append(&mut result, letter.encode_utf8(&mut [0; 4]))?,
                     Piece::Group(it) => {
-                        append(&mut result, groups.get(*it).map_or("", |it| it.as_str()))?;
+                        let group = groups.get(*it).and_then(|it| text.get(it.range()));
+                        append(&mut result, group.unwrap_or_default())?;
                     }
                 }
             }

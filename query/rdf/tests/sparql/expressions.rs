@@ -144,6 +144,12 @@ fn regular_expressions_have_the_syntax_of_xpath() {
         REGEX("0", "[\\--a]") => true
         REGEX("a\n", "^$", "m") => false
         REGEX("a\n\n", "^$", "m") => true
+        REGEX("a\n", "\n$", "m") => false
+        REGEX("a\n\n", "\n$", "m") => true
+        REGEX("a\n", "^a\n", "m") => true
+        REGEX("a\n", "(^a|^b)\\s*", "m") => true
+        REPLACE("a \nb \n", "\\s+$", "", "m") => "a\nb\n"
+        REGEX("a\n", "\n^", "m") => matching a final line feed with the flag `m` and `^` inside the pattern is not supported
         REGEX("a", "(") =>
         REGEX("a", "a", "z") =>
         REGEX("aa", "(a)\\1") => a back-reference in a regular expression is not supported

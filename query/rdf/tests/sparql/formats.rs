@@ -61,6 +61,54 @@ fn xml_text_is_read_as_an_xml_processor_would() {
     store.check("SELECT * { :a :p ?p; :q ?q }", r#"" <&ab\n\r" "1 2""#);
 }
 
+/// Checks that some property elements of `:a` load as the same triples as some Turtle.
+fn check_properties(xml: &str, turtle: &str) {
+    let prolog = r#"<?xml version="1.0" encoding="US-ASCII"?><!DOCTYPE r [<!ENTITY q '"e"'>]>"#;
+    let node =
+        "<rdf:Description rdf:about='e:a' xml:lang='en' xml:base='http://e/a/' xmlns:x='x:'>";
+    let mut store = MemoryStore::default();
+    let document = format!("{prolog}{RDF}{node}{xml}</rdf:Description></rdf:RDF>");
+    store.load(Format::RdfXml, document.as_bytes()).unwrap();
+    assert_eq!(store.quads(), MemoryStore::with(&format!(":a {turtle}")).quads());
+}
+
+#[test]
+fn xml_literals_are_canonical() {
+    for (content, expected) in [
+        ("", ""),
+        (" ", " "),
+        ("<b xmlns=''>c</b>", "<b>c</b>"),
+        ("<b><c/><c xmlns=''/></b>", r#"<b xmlns="e:"><c></c><c xmlns=""></c></b>"#),
+        (
+            "<x:b x:a='&q;' z='' xml:lang='' rdf:parseType='A'/>",
+            r#"<x:b xmlns:rdf="http://www.w3.org/1999/02/22-rdf-syntax-ns#" xmlns:x="x:" z="" rdf:parseType="A" xml:lang="" x:a="&quot;e&quot;"></x:b>"#,
+        ),
+        ("&q;><![CDATA[&]]><!--c--><?p  d?>", r#""e"&gt;&amp;<!--c--><?p d?>"#),
+    ] {
+        for parse_type in ["Literal", "Other"] {
+            check_properties(
+                &format!("<p rdf:parseType='{parse_type}'>{content}</p><q>1</q>"),
+                &format!(":p '{expected}'^^rdf:XMLLiteral; :q '1'@en"),
+            );
+        }
+    }
+    check_properties("<p rdf:parseType='Literal'/>", ":p ''^^rdf:XMLLiteral");
+    let datatype = oxrdf::vocab::rdf::XML_LITERAL.as_str();
+    check_properties(
+        &format!("<p rdf:datatype='{datatype}'>&lt;b xmlns:y='y:'/></p>"),
+        r#":p "<b xmlns:y='y:'/>"^^rdf:XMLLiteral"#,
+    );
+}
+
+#[test]
+fn xml_language_and_base_apply_to_their_element() {
+    check_properties("<p xml:lang=''>&q;</p><p>b</p>", r#":p '"e"', 'b'@en"#);
+    check_properties(
+        "<p xml:base='b/' rdf:resource='c'/><p xml:base='d/' rdf:resource='c'/>",
+        ":p <http://e/a/b/c>, <http://e/a/d/c>",
+    );
+}
+
 #[test]
 fn an_invalid_document_reports_its_cause() {
     let entities = repeat(40, "", |it| format!("<!ENTITY e{} \"&e{it};&e{it};\">", it + 1));
@@ -72,6 +120,14 @@ fn an_invalid_document_reports_its_cause() {
             Format::RdfXml,
             format!("{RDF}\n\n  <T rdf:about='a b'/>\n</rdf:RDF>").as_bytes(),
             "line 3, column 3",
+        ),
+        (Format::Turtle, b"\x28\xB5\x2F\xFD", "zstd: decompress it"),
+        (Format::RdfXml, b"<?xml version='1.0' encoding='ISO-8859-1'?><r/>", "Only UTF-8"),
+        (Format::RdfXml, b"<!DOCTYPE r [<!ENTITY e SYSTEM 'e'>]><r/>", "an entity must be"),
+        (
+            Format::RdfXml,
+            format!("{RDF}<T><p rdf:parseType='Literal' rdf:resource='e:b'/>").as_bytes(),
+            "only rdf:ID",
         ),
         (Format::RdfXml, bomb.as_bytes(), "can have 16 MiB"),
         (Format::RdfXml, format!("{RDF}{}", "<T><p>".repeat(5001)).as_bytes(), "can nest"),
