@@ -26,6 +26,9 @@ pub(crate) const COLUMNS: &str = "s TEXT, p TEXT, o TEXT NOT NULL, datatype TEXT
 /// The slot of the indexed form of the object.
 pub(crate) const KEY_SLOT: usize = 5;
 
+/// The number of indexes in [`COLUMNS`]. Further ones belong to SQL and to the arrows of schema categories.
+const QUAD_INDEXES: usize = 3;
+
 /// The SQLSTATE of a request whose client accepts none of the formats of its result.
 pub const NOT_ACCEPTABLE: &str = "0AP06";
 
@@ -67,8 +70,8 @@ impl QuadReader {
         let known = |index: &&Index| {
             index.slots.iter().take_while(|it| pattern[field(**it)].is_some()).count()
         };
-        let index =
-            self.table.indexes.iter().rev().max_by_key(known).expect("it has three indexes");
+        let indexes = self.table.indexes[..QUAD_INDEXES].iter();
+        let index = indexes.rev().max_by_key(known).expect("it has three indexes");
         let mut prefix = index.id.key();
         for (slot, text) in index.slots.iter().map_while(|it| Some((*it, pattern[field(*it)]?))) {
             let text = if slot == KEY_SLOT { object_key(text) } else { text.into() };
@@ -118,8 +121,8 @@ impl Store for QuadReader {
 }
 
 impl QuadWriter<'_> {
-    /// Returns the row of a quad, and whether the store has it.
-    fn find(&self, quad: Quad<'_>) -> Result<(Bytes, bool)> {
+    /// Returns the first cells of a quad's row, and the stored row.
+    fn find(&self, quad: Quad<'_>) -> Result<(Bytes, Option<Bytes>)> {
         let mut row = Vec::new();
         for text in quad.into_iter().chain([&*object_key(quad[OBJECT])]) {
             cell::push_bytes(&mut row, text.as_bytes());
@@ -127,7 +130,7 @@ impl QuadWriter<'_> {
         let key = self.table.primary().key(&row, &self.table);
         // An insertion of a quad that exists writes nothing, but it must conflict with a concurrent removal.
         self.writer.transaction.guard_key(&key);
-        Ok((row.into(), self.writer.transaction.peek(&key)?.is_some()))
+        Ok((row.into(), self.writer.transaction.peek(&key)?))
     }
 }
 
@@ -138,19 +141,21 @@ impl MutableStore for QuadWriter<'_> {
     }
 
     fn insert(&mut self, quad: Quad<'_>) -> pyralog_rdf::Result<bool> {
-        let (row, exists) = self.find(quad).map_err(external)?;
-        if !exists {
-            self.writer.replace(&self.table, None, Some(&row)).map_err(external)?;
+        let (mut row, None) = self.find(quad).map_err(external)? else { return Ok(false) };
+        // An index on an expression has a hidden column.
+        if self.table.columns.len() > KEY_SLOT + 1 {
+            row = self
+                .writer
+                .changed_rows(&self.table, &[row], Vec::new())
+                .map_err(external)?
+                .swap_remove(0);
         }
-        Ok(!exists)
+        self.writer.replace(&self.table, None, Some(&row)).map(|()| true).map_err(external)
     }
 
     fn remove(&mut self, quad: Quad<'_>) -> pyralog_rdf::Result<bool> {
-        let (row, exists) = self.find(quad).map_err(external)?;
-        if exists {
-            self.writer.replace(&self.table, Some(&row), None).map_err(external)?;
-        }
-        Ok(exists)
+        let (_, Some(row)) = self.find(quad).map_err(external)? else { return Ok(false) };
+        self.writer.replace(&self.table, Some(&row), None).map(|()| true).map_err(external)
     }
 }
 
@@ -185,10 +190,23 @@ pub(crate) fn checked_store(table: Arc<Table>) -> Result<Arc<Table>> {
     }
 }
 
+/// Returns whether a new definition of a store differs only in its further indexes.
+pub(crate) fn keeps_quads(old: &Table, new: &Table) -> bool {
+    new.columns.starts_with(&old.columns[..=KEY_SLOT])
+        && new.visible().eq(old.visible())
+        && new.indexes.starts_with(&old.indexes[..QUAD_INDEXES])
+        && new.checks.is_empty()
+        && new.foreign_keys.is_empty()
+        && new.indexes[QUAD_INDEXES..].iter().all(|it| !it.is_unique)
+}
+
 /// Returns the failure of a statement that would break the form of a store's rows.
 pub(crate) fn not_a_table(table: &Table) -> Failure {
-    fail("42809", format!("`{}` is an RDF store, whose columns and indexes are fixed", table.name))
-        .hint("add triples with SPARQL or COPY")
+    fail(
+        "42809",
+        format!("`{}` is an RDF store, whose columns and constraints are fixed", table.name),
+    )
+    .hint("add triples with SPARQL or COPY")
 }
 
 /// Returns an object, or its start and its hash if it is long. That form is always longer than [`INDEXED_OBJECT_BYTES_MAX`].

@@ -37,6 +37,31 @@ fn long_literals_that_start_alike_stay_distinct() {
 }
 
 #[test]
+fn predicates_and_edges_can_be_arrows() {
+    let shop = Shop::new(
+        "CREATE TABLE makers (iri TEXT PRIMARY KEY); INSERT INTO makers VALUES ('a:m'), ('a:n');
+         CREATE RDF STORE r; SPARQL r 'INSERT DATA { <a:1> <a:by> <a:m>; <a:p> 1 }'; CREATE GRAPH g;
+         CREATE SCHEMA CATEGORY c AS (
+             ARROW made_by: r (CASE WHEN p = 'a:by' THEN o END) -> makers PARTIAL,
+             ARROW carrier: g_edges (CASE WHEN type = 'SHIPS' THEN properties ->> 'by' END) -> makers PARTIAL)",
+    );
+    for violation in [
+        "SPARQL r 'INSERT DATA { <a:2> <a:by> <a:x> }'",
+        "CYPHER g $$ CREATE ()-[:SHIPS {by: 'a:x'}]->() $$",
+        "DELETE FROM makers WHERE iri = 'a:m'",
+    ] {
+        assert!(shop.run(violation).unwrap_err().contains("violates the arrow"), "{violation}");
+    }
+    shop.run(
+        "BEGIN; SPARQL r 'DELETE DATA { <a:1> <a:by> <a:m> }; INSERT DATA { <a:2> <a:by> <a:n> }';
+         CYPHER g $$ CREATE ()-[:SHIPS {by: 'a:n'}]->() $$; DELETE FROM makers WHERE iri = 'a:m'; COMMIT;
+         DROP SCHEMA CATEGORY c; SPARQL r 'INSERT DATA { <a:2> <a:by> <a:x> }'",
+    )
+    .unwrap();
+    shop.check(COUNT, "n\n3\n");
+}
+
+#[test]
 fn a_failed_load_names_its_cause_and_changes_nothing() {
     let shop = Shop::new("CREATE RDF STORE r");
     let truncated = b"<r:RDF xmlns:r='http://www.w3.org/1999/02/22-rdf-syntax-ns#'><r:Bag/>";
@@ -57,7 +82,7 @@ fn statements_cannot_break_a_store_or_call_an_address() {
     for (sql, cause) in [
         ("INSERT INTO r VALUES ('a', 'b', 'c', '', '')", "is an RDF store"),
         ("UPDATE r SET o = 'x'", "is an RDF store"),
-        ("CREATE INDEX ON r (lower(o))", "is an RDF store"),
+        ("CREATE UNIQUE INDEX ON r (lower(o))", "is an RDF store"),
         ("ALTER TABLE r DROP COLUMN g", "is an RDF store"),
         ("SPARQL t 'DROP ALL'", "not an RDF store"),
         ("SPARQL r 'LOAD <a:b>'", "LOAD is not supported"),

@@ -26,7 +26,7 @@ impl Ddl<'_> {
         mut table: Table,
         converted: &[(usize, Expression)],
     ) -> Result<Arc<Table>> {
-        if old.is_some() && table.model.is_rdf() {
+        if old.is_some_and(|old| table.model.is_rdf() && !crate::rdf::keeps_quads(old, &table)) {
             return Err(crate::rdf::not_a_table(&table));
         }
         self.add_internals(&mut table)?;
