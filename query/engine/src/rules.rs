@@ -106,7 +106,6 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
-        Arc::new(Rule("compare_as_floats", casts::compare_as_floats)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),

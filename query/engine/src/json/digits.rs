@@ -14,8 +14,8 @@ const SHORT_DIGITS_MAX: usize = f64::DIGITS as usize;
 /// The digits that identify every double.
 const DOUBLE_DIGITS_MAX: usize = 17;
 
-/// The most decimal places of amounts of money. Computed doubles have more, except for a few large ones.
-const AMOUNT_PLACES_MAX: u8 = 4;
+/// The most decimal places of amounts of money. Computed doubles have more, even milliseconds since 1970.
+const AMOUNT_PLACES_MAX: u8 = 3;
 
 /// The digits before the point of a [`Kind::Small`].
 const SMALL_DIGITS: u8 = 16;

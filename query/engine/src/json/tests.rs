@@ -157,6 +157,7 @@ fn the_type_holds_every_value_exactly() {
         (["NaN", "-Infinity"], Kind::Float),
         (["19.989999999999998", "1700000739.5196512"], Kind::Float),
         (["12345678901234567.89", "-1e-3"], Kind::Decimal(3)),
+        (["1700000788724.3513", "7"], Kind::Float),
         (["12345678901234.56", "7"], Kind::Decimal(2)),
         (["12345678901234567.89", "NaN"], Kind::Mixed),
         (["9007199254740993", "1.5"], Kind::Mixed),

@@ -26,7 +26,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, wide_decimal};
 use super::rounding::check_fits_double;
-use crate::json::{Digits, Length};
+use crate::json::{Digits, Kind};
 use crate::limits::FACTOR_FRACTION_DIGITS;
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -92,12 +92,14 @@ fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
     }
 }
 
-/// Makes a decimal of a literal that has more digits than every double preserves.
+/// Makes a decimal of a literal that a double would change.
 fn keep_long_literal(literal: &mut ast::Expr) {
     let Some(text) = fraction_literal(literal) else { return };
-    let Digits { whole, places, length } = Digits::of(text.as_bytes());
+    let digits @ Digits { whole, places, .. } = Digits::of(text.as_bytes());
     let precision = whole.saturating_add(places);
-    if length > Length::Short && precision <= DECIMAL128_MAX_PRECISION {
+    let is_kept =
+        digits.kind() == Kind::Float || text.parse::<f64>().is_ok_and(|it| it.to_string() == text);
+    if !is_kept && precision <= DECIMAL128_MAX_PRECISION {
         let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
         *literal = ast::Expr::Cast {
             kind: ast::CastKind::Cast,
@@ -174,8 +176,8 @@ impl ExprPlanner for ExactArithmetic {
             BinaryOperator::Multiply => {
                 if let Some(right) = decimal_scale(&expr.right, schema)
                     && let Some(left) = decimal_scale(&expr.left, schema)
-                    && decimal_scale(&(expr.left.clone() * expr.right.clone()), schema)
-                        .is_none_or(|it| it > 2 * FACTOR_FRACTION_DIGITS)
+                    // Such a product would leave little room before the point.
+                    && left.saturating_add(right) > 2 * DECIMAL_DEFAULT_SCALE
                 {
                     let fit =
                         |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));

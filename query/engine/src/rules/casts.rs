@@ -10,7 +10,7 @@ use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, ListArray, 
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
-use datafusion::arrow::datatypes::{DataType, Float64Type};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type};
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
@@ -19,10 +19,9 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryC
 use datafusion::optimizer::AnalyzerRule;
 
 use super::local_times::session_zone;
-use super::{compared_operands, rewrite_expressions};
+use super::rewrite_expressions;
 use crate::function::conversion;
 use crate::mixed::{parse_timestamp, without_exponent};
-use crate::padded::NUMBER;
 use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
@@ -43,26 +42,6 @@ impl AnalyzerRule for CorrectCasts {
     }
 }
 
-/// Converts a constant decimal that is compared with a float to a double. Coercion would convert the float, which can fail.
-pub(super) fn compare_as_floats(node: LogicalPlan) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
-    let is_constant_decimal = |it: &Expr| matches!(it, Expr::Cast(it) if it.field.data_type().is_decimal() && it.expr.as_literal().is_some());
-    let is_float = |it: &Expr| {
-        it.as_literal().is_none() && it.get_type(&schema).is_ok_and(|it| it.is_floating())
-    };
-    rewrite_expressions(node, |mut expr| {
-        let operands = compared_operands(&mut expr);
-        if operands.iter().any(|it| is_constant_decimal(it))
-            && operands.iter().any(|it| is_float(it))
-        {
-            for decimal in operands.into_iter().filter(|it| is_constant_decimal(it)) {
-                *decimal = cast(cast(std::mem::take(decimal), DataType::Utf8), DataType::Float64);
-            }
-        }
-        Ok(expr)
-    })
-}
-
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
@@ -72,32 +51,16 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
         else {
             return Ok(expr);
         };
-        // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
-        if element(field.data_type()).is_floating()
-            && let Ok(source) = value.get_type(&schema)
-            && *element(&source) == NUMBER
-        {
-            let text = if source == NUMBER {
-                DataType::Utf8
-            } else {
-                DataType::new_list(DataType::Utf8, true)
-            };
-            **value = cast(std::mem::take(&mut **value), text);
-            return Ok(expr);
-        }
-        if let DataType::Decimal128(16.., scale) | DataType::Decimal256(16.., scale) =
-            *element(field.data_type())
+        let to = field.data_type();
+        if (element(to).is_floating() || element(to).is_decimal())
             && let Ok(from) = value.get_type(&schema)
-            && *element(&from) == DataType::Float64
-            && from.is_nested() == field.data_type().is_nested()
+            && let Some(exact) = convert_number(
+                value,
+                [from, to.clone()],
+                CastOptions { safe: is_try, ..CastOptions::default() },
+            )
         {
-            let (to, options) =
-                (field.data_type().clone(), CastOptions { safe: is_try, ..CastOptions::default() });
-            let name = format!("{}shortest_{to}", if is_try { "try_" } else { "" });
-            let convert = conversion(&name, [from, to.clone()], move |it| {
-                shortest_decimals(it, (&to, scale), &options)
-            });
-            **value = convert.call(vec![std::mem::take(&mut **value)]);
+            **value = exact;
             return Ok(expr);
         }
         let (name, normalize): (String, Normalizer) = match field.data_type() {
@@ -124,6 +87,50 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
         }
         Ok(expr)
     })
+}
+
+/// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.
+fn convert_number(
+    value: &Expr,
+    [from, to]: [DataType; 2],
+    options: CastOptions<'static>,
+) -> Option<Expr> {
+    use DataType::{Decimal128, Decimal256, Float64};
+    let function = match (element(&from), element(&to)) {
+        _ if from.is_nested() != to.is_nested() => return None,
+        // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
+        (&Decimal128(16.., scale @ 0..=22), Float64) if !from.is_nested() => {
+            conversion("nearest_double", [from, to], move |it| Ok(nearest_doubles(it, scale)))
+        }
+        (Decimal128(16.., _) | Decimal256(16.., _), float) if float.is_floating() => {
+            let text = if from.is_nested() {
+                DataType::new_list(DataType::Utf8, true)
+            } else {
+                DataType::Utf8
+            };
+            return Some(cast(value.clone(), text));
+        }
+        (Float64, &(Decimal128(16.., scale) | Decimal256(16.., scale))) => {
+            let name = format!("{}shortest_{to}", if options.safe { "try_" } else { "" });
+            conversion(&name, [from, to.clone()], move |it| {
+                shortest_decimals(it, (&to, scale), &options)
+            })
+        }
+        _ => return None,
+    };
+    Some(function.call(vec![value.clone()]))
+}
+
+/// Converts decimals with a scale of at most 22, whose power of ten is a double.
+#[expect(clippy::cast_precision_loss, reason = "a double holds the integer")]
+fn nearest_doubles(decimals: &ArrayRef, scale: i8) -> ArrayRef {
+    let divisor = 10_i128.pow(scale.unsigned_abs().into()) as f64;
+    Arc::new(decimals.as_primitive::<Decimal128Type>().unary::<_, Float64Type>(|it| {
+        if it.unsigned_abs() < 1 << f64::MANTISSA_DIGITS {
+            return it as f64 / divisor;
+        }
+        format!("{it}e-{scale}").parse().expect("it is a number")
+    }))
 }
 
 /// Converts doubles as their shortest texts read. Arrow multiplies by a power of ten, which invents the digits after the 15th.
