@@ -66,5 +66,6 @@ pub use file::format_extension;
 pub use function::{Function, scalar_function};
 pub use interval::{canonical_interval, interval_length, interval_of_length};
 pub use json::JsonEncoders;
+pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};

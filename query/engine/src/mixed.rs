@@ -61,6 +61,12 @@ impl TextClass {
     }
 }
 
+/// Returns whether a field is text in which numbers count as numbers.
+#[must_use]
+pub fn is_mixed(field: &Field) -> bool {
+    Classes::of(field).own() == TextClass::Mixed
+}
+
 /// The classes of the text in a value, by the path of struct fields that leads to it. A list has the classes of its
 /// elements, and plain text has no entry. Collecting classes takes the widest class for each path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -10,7 +10,7 @@ use datafusion::sql::parser::Statement;
 use pyralog_client::{ClientError, ErrorCode, Permission, Scope};
 use pyralog_wire::name::POSITIONS_LOG;
 
-use super::{CATALOG, SCHEMA, Session};
+use super::{CATALOG, SCHEMA, Session, log_name};
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
 use crate::file::{Files, is_file};
@@ -62,6 +62,47 @@ impl Session {
         }
         self.align_snapshots(&mut tables).await?;
         Ok(tables)
+    }
+
+    /// Makes statements that run one after another read their logs in one snapshot, by adding `AS OF` clauses. `is_table` accepts the
+    /// names that stand for something else.
+    ///
+    /// # Errors
+    /// Fails if a log cannot be opened.
+    pub async fn share_snapshot(
+        &mut self,
+        statements: &mut [&mut Statement],
+        is_table: impl Fn(&str) -> bool,
+    ) -> Result<(), Failure> {
+        let mut logs = Tables::new();
+        let expanded =
+            statements.iter().map(|it| self.with_views(it)).collect::<Result<Vec<_>, _>>()?;
+        for statement in &expanded {
+            for (reference, name) in self.named(statement)? {
+                let is_other = self.has_table(&reference)
+                    || is_table(reference.table())
+                    || is_file(&name, statement);
+                if !is_other && moment::split(&name).1.is_none() {
+                    logs.extend(self.find_log(&name, None).await?.map(|log| (reference, log)));
+                }
+            }
+        }
+        if logs.is_empty() {
+            return Ok(());
+        }
+        statements
+            .iter_mut()
+            .zip(expanded)
+            .for_each(|(statement, expanded)| **statement = expanded);
+        self.align_snapshots(&mut logs).await?;
+        for (reference, found) in logs {
+            let ResolvedTable::Log(log, _) = found else { continue };
+            let ends: Vec<_> = log.snapshot.iter().map(|it| it.end.to_string()).collect();
+            for statement in &mut *statements {
+                moment::set(statement, &[log_name(&reference)], &format!("({})", ends.join(", ")));
+            }
+        }
+        Ok(())
     }
 
     /// Returns and clears the warnings about the files that statements have read.

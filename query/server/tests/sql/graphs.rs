@@ -329,6 +329,27 @@ fn patterns_in_sql_are_joins_of_the_tables() {
 }
 
 #[test]
+fn a_mapped_graph_does_not_guess_about_aliases_and_types() {
+    let shop = Shop::new(SOCIAL);
+    let lonely = |pattern| {
+        format!("SELECT id FROM users u WHERE NOT EXISTS (SELECT 1 FROM GRAPH {pattern})")
+    };
+    assert_fails(&shop, &lonely("(u)-[:FOLLOWS]->(f)"), "alias of an outer query");
+    shop.check(&lonely("(a)-[:FOLLOWS]->(f) WHERE a.id = u.id"), "id\n4\n");
+    shop.served.fill("calls", 1, [r#"{"a":1,"b":2,"w":1}"#, r#"{"a":2,"b":3,"w":"x"}"#]);
+    shop.check(
+        "CREATE PROPERTY GRAPH phone VERTEX TABLES (users)
+             EDGE TABLES (calls SOURCE KEY (a) REFERENCES users DESTINATION KEY (b) REFERENCES users);
+         CYPHER phone $$ MATCH ()-[r]->() WHERE r.w = 1 RETURN r.w + 1 AS n $$",
+        "n\n2\n",
+    );
+    let days = "CREATE TABLE days (d DATE PRIMARY KEY); CREATE TABLE trips (a TIMESTAMP, b TIMESTAMP);
+        CREATE PROPERTY GRAPH t VERTEX TABLES (days) EDGE TABLES (trips SOURCE KEY (a) REFERENCES days DESTINATION KEY (b) REFERENCES days);
+        CYPHER t $$ MATCH ()-->() RETURN count(*) $$";
+    assert_fails(&shop, days, "do not have the types");
+}
+
+#[test]
 fn cypher_and_algorithms_read_tables_and_logs() {
     let shop = Shop::new(SOCIAL);
     shop.check(
@@ -349,6 +370,11 @@ fn cypher_and_algorithms_read_tables_and_logs() {
     shop.check(
         "SELECT b.name FROM users a JOIN GRAPH (a)-[c:calls]->(b) WHERE c.cost < 1",
         "name\nCy\n",
+    );
+    shop.check(
+        "CREATE VIEW sizes AS SELECT n, (SELECT count(*) FROM calls) AS m FROM CYPHER(phone, 'MATCH ()-->() RETURN count(*) AS n');
+         SELECT * FROM sizes; INSERT INTO calls (caller, callee) VALUES (3, 4); SELECT * FROM sizes",
+        "n,m\n2,2\ncount\n1\nn,m\n3,3\n",
     );
     assert_fails(&shop, "SELECT * FROM graph_bfs(phone, start => 1)", "no option `start`");
 }

@@ -129,10 +129,26 @@ impl Connection {
         let planner = self.databases.planner(&session.time_zone().into())?;
         join::rewrite(statement, &view.transaction)?;
         self.arguments(session, &planner, view).name_calls(statement)?;
-        let mut tables = Vec::new();
+        let (mut calls, catalog) = (Vec::new(), &view.transaction.catalog);
         for reference in session.referenced(statement)? {
             let Some(call) = CypherCall::of(&reference) else { continue };
-            let rows = Box::pin(self.read_graph(session, &call, view)).await?;
+            let (name, moment) = moment::split(&call.graph);
+            let graph = view.transaction.graph(name)?;
+            let texts = if graph.is_native() { Vec::new() } else { graph.queries(catalog, moment) };
+            let loads = texts.iter().map(|it| Ok(query_statement(&*parse_query(it)?)));
+            calls.push((reference, loads.collect::<Result<Vec<_>>>()?, call));
+        }
+        let mut loads: Vec<_> = calls.iter_mut().flat_map(|it| &mut it.1).collect();
+        if !loads.is_empty() {
+            // A definition is read again later, in another snapshot.
+            let is_definition = matches!(&*statement, EngineStatement::Statement(it) if matches!(**it, Sql::CreateView(_) | Sql::Prepare { .. }));
+            loads.extend((!is_definition).then_some(statement));
+            let is_table = |name: &str| name.starts_with('$') || catalog.find(name).is_some();
+            Box::pin(session.share_snapshot(&mut loads, is_table)).await?;
+        }
+        let mut tables = Vec::new();
+        for (reference, loads, call) in calls {
+            let rows = Box::pin(self.read_graph(session, (&call, &loads), view)).await?;
             tables.push((
                 reference,
                 StreamingTable::try_new(Arc::clone(rows.schema()), vec![Arc::new(rows)])?,
@@ -141,10 +157,11 @@ impl Connection {
         Ok(tables)
     }
 
+    /// Prepares a call. For a mapped graph, `loads` has the queries for its tables.
     async fn read_graph(
         &self,
         session: &mut Session,
-        call: &CypherCall,
+        (call, loads): (&CypherCall, &[EngineStatement]),
         view: &View,
     ) -> Result<CypherRows> {
         let ((query, mut environment), time_zone) =
@@ -162,14 +179,8 @@ impl Connection {
         }
         let (pool, mut tables) =
             (Arc::clone(&session.context().runtime_env().memory_pool), Vec::new());
-        for query in graph.queries(&view.transaction.catalog, moment) {
-            let attached = Box::pin(self.attach(
-                session,
-                &query_statement(&*parse_query(&query)?),
-                view,
-                None,
-            ))
-            .await?;
+        for load in loads {
+            let attached = Box::pin(self.attach(session, load, view, None)).await?;
             Box::pin(session.run(&attached.statement, tables.push_mut(ElementRows::new(&pool))))
                 .await?;
         }

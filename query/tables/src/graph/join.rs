@@ -3,25 +3,28 @@
 //! Each variable becomes an alias of the one table that its labels and its neighbors allow. A variable that is the alias of an
 //! earlier table in the same join stands for that table's row. As in SQL/PGQ, a match may have an edge twice.
 
+mod resolution;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Join, JoinConstraint,
-    JoinOperator, Select, SelectItem, SetExpr, TableAlias, TableFactor, TableWithJoins, Value,
-    VisitorMut,
+    BinaryOperator, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr, FunctionArguments, Join,
+    JoinConstraint, JoinOperator, Query, Select, SelectItem, SetExpr, Statement as Sql, TableAlias,
+    TableFactor, TableWithJoins, Value, VisitorMut,
 };
 use pyralog_engine::failure::Failure;
 use pyralog_engine::moment;
 use pyralog_engine::statement::{GRAPH_PATTERN, try_visit};
 
 use super::schema::{identifier, table_names};
-use super::{EdgeTable, ElementTable, Graph, missing_graph};
+use super::{EdgeTable, ElementTable, missing_graph};
 use crate::catalog::Catalog;
 use crate::dialect::{binary, last_name, name, parse_expression, parse_query, quoted, take};
 use crate::error::{Result, fail, unsupported};
 use crate::storage::Transaction;
+use resolution::Resolution;
 
 /// The kind of a node in the arguments of [`GRAPH_PATTERN`].
 const NODE: &str = "()";
@@ -37,24 +40,16 @@ struct Element {
     conditions: Vec<Expr>,
 }
 
-/// An edge table, and whether its source is on the right of the pattern.
-type Orientation = (usize, bool);
-
-/// The tables that a pattern uses in a graph.
-struct Resolution<'a> {
-    graph: &'a Graph,
-    /// The vertex table of each variable.
-    nodes: BTreeMap<&'a str, usize>,
-    /// For the position of each edge, its table in one or both orientations.
-    edges: BTreeMap<usize, Vec<Orientation>>,
-}
-
 struct Rewriter<'a> {
     transaction: &'a Transaction,
     catalog: &'a Catalog,
     anonymous: usize,
     /// The variables of the patterns in the current `SELECT`.
     variables: Vec<String>,
+    /// The aliases of each query that is being visited.
+    queries: Vec<Vec<String>>,
+    /// For each enclosing subquery that may be correlated, the aliases of the query around it.
+    outer: Vec<Vec<String>>,
 }
 
 /// Replaces all graph patterns of a statement, and each `GRAPH name` with the edges of that graph.
@@ -66,12 +61,56 @@ pub(crate) fn rewrite(statement: &mut Statement, transaction: &Transaction) -> R
             catalog: &transaction.catalog,
             anonymous: 0,
             variables: Vec::new(),
+            queries: Vec::new(),
+            outer: Vec::new(),
         },
     )
 }
 
 impl VisitorMut for Rewriter<'_> {
     type Break = Failure;
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<Failure> {
+        self.queries.push(Vec::new());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Failure> {
+        self.queries.pop();
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Failure> {
+        self.outer
+            .extend(is_subquery(expr).then(|| self.queries.last().cloned().unwrap_or_default()));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Failure> {
+        self.outer.pop_if(|_| is_subquery(expr));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_statement(&mut self, statement: &mut Sql) -> ControlFlow<Failure> {
+        let targets = match statement {
+            Sql::Update(it) => std::slice::from_ref(&it.table),
+            Sql::Delete(Delete { from: FromTable::WithFromKeyword(tables), .. }) => tables,
+            _ => &[][..],
+        };
+        let aliases = targets.iter().filter_map(|it| match &it.relation {
+            TableFactor::Table { name, alias, .. } => {
+                Some(alias.as_ref().map_or_else(|| last_name(name), |it| it.name.value.clone()))
+            }
+            _ => None,
+        });
+        self.queries.push(aliases.collect());
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Failure> {
+        self.outer.pop_if(|_| matches!(factor, TableFactor::Derived { lateral: true, .. }));
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Failure> {
         for from in &mut select.from {
@@ -97,6 +136,10 @@ impl VisitorMut for Rewriter<'_> {
                     unsupported("GRAPH in this place")
                         .hint("use it in the FROM clause of a SELECT"),
                 )
+            }
+            TableFactor::Derived { lateral: true, .. } => {
+                self.outer.push(self.queries.last().cloned().unwrap_or_default());
+                ControlFlow::Continue(())
             }
             _ => ControlFlow::Continue(()),
         }
@@ -132,6 +175,9 @@ impl Rewriter<'_> {
                 JoinConstraint::On(own) => and(condition, own.clone()),
                 _ => return Err(unsupported("USING or NATURAL with a graph pattern")),
             });
+        }
+        if let Some(known) = self.queries.last_mut() {
+            known.extend(aliases.into_keys());
         }
         Ok(first)
     }
@@ -233,6 +279,17 @@ impl Rewriter<'_> {
             let is_same = |it: &&String| {
                 variable.quote_style.is_none() && it.eq_ignore_ascii_case(&variable.value)
             };
+            if !aliases.keys().any(|it| is_same(&it))
+                && self.outer.iter().flatten().any(|it| is_same(&it) || *it == variable.value)
+            {
+                let failure = fail(
+                    "42712",
+                    format!(
+                        "the variable `{variable}` of a graph pattern is an alias of an outer query"
+                    ),
+                );
+                return Err(failure.hint("rename it, and compare the keys of the two in WHERE"));
+            }
             let known = aliases.keys().chain(&self.variables).find(is_same);
             let variable = quoted(known.unwrap_or(&variable.value));
             self.variables.push(variable.value.clone());
@@ -335,161 +392,8 @@ impl Rewriter<'_> {
     }
 }
 
-impl Element {
-    fn allows(&self, table: &ElementTable) -> bool {
-        self.labels.is_empty()
-            || self
-                .labels
-                .iter()
-                .any(|it| table.labels.iter().any(|own| own.eq_ignore_ascii_case(it)))
-    }
-}
-
-impl<'a> Resolution<'a> {
-    fn new(graph: &'a Graph, elements: &'a [Element], aliases: &Aliases) -> Result<Self> {
-        if graph.is_native() {
-            return Err(unsupported("a pattern in SQL for a native graph")
-                .hint("use the table function CYPHER"));
-        }
-        let (mut nodes, mut edges) =
-            (BTreeMap::<&str, Vec<usize>>::new(), BTreeMap::<usize, Vec<Orientation>>::new());
-        for (position, element) in elements.iter().enumerate() {
-            let (variable, bound) = (element.variable.as_str(), aliases.get(&element.variable));
-            if element.kind == NODE {
-                let tables =
-                    nodes.entry(variable).or_insert_with(|| (0..graph.vertices.len()).collect());
-                tables.retain(|it| {
-                    let table = &graph.vertices[*it].element;
-                    element.allows(table) && bound.is_none_or(|it| *it == table.table)
-                });
-            } else if bound.is_some()
-                || elements.iter().filter(|it| it.variable == variable).count() > 1
-            {
-                return Err(fail(
-                    "42712",
-                    format!("the edge `{variable}` has a name that is already in use"),
-                ));
-            } else {
-                let tables =
-                    (0..graph.edges.len()).filter(|it| element.allows(&graph.edges[*it].element));
-                let excluded = |is_reversed| if is_reversed { "->" } else { "<-" };
-                let orientations = tables.flat_map(|it| [(it, false), (it, true)]);
-                edges.insert(
-                    position,
-                    orientations.filter(|it| element.kind != excluded(it.1)).collect(),
-                );
-            }
-        }
-        // Each round passes what is known about a table along the pattern, in both directions.
-        let positions: Vec<_> = edges.keys().copied().collect();
-        for &position in
-            positions.iter().chain(positions.iter().rev()).cycle().take(4 * positions.len())
-        {
-            let neighbors = [position - 1, position + 1]
-                .map(|it| elements.get(it).map_or("", |it| &it.variable));
-            let vertex = |(table, is_reversed): Orientation, side: usize| {
-                graph.edges[table].ends[side ^ usize::from(is_reversed)].vertex
-            };
-            let candidates = edges.entry(position).or_default();
-            candidates.retain(|it| {
-                (0..2).all(|side| {
-                    nodes.get(neighbors[side]).is_some_and(|all| all.contains(&vertex(*it, side)))
-                })
-            });
-            for (side, neighbor) in neighbors.into_iter().enumerate() {
-                nodes
-                    .entry(neighbor)
-                    .or_default()
-                    .retain(|table| candidates.iter().any(|it| vertex(*it, side) == *table));
-            }
-        }
-        let is_single = |it: &Vec<Orientation>| it.iter().all(|other| other.0 == it[0].0);
-        if nodes.values().any(Vec::is_empty) {
-            return Err(fail(
-                "42P01",
-                format!("no tables of the graph `{}` fit the pattern", graph.name),
-            ));
-        } else if nodes.values().any(|it| it.len() > 1) || !edges.values().all(is_single) {
-            return Err(unsupported("a node or edge in SQL that several tables fit")
-                .hint("add a label, or use the table function CYPHER"));
-        }
-        Ok(Self {
-            graph,
-            nodes: nodes.into_iter().map(|(variable, it)| (variable, it[0])).collect(),
-            edges,
-        })
-    }
-
-    /// Returns the name of the table of an element, and the SQL for its rows.
-    fn source(
-        &self,
-        position: usize,
-        variable: &str,
-        source: impl Fn(&ElementTable) -> String,
-    ) -> (&'a str, String) {
-        let Some(orientations) = self.edges.get(&position) else {
-            let element = &self.graph.vertices[self.nodes[variable]].element;
-            return (&element.table, source(element));
-        };
-        let EdgeTable { element, ends } = &self.graph.edges[orientations[0].0];
-        if orientations.len() == 1 {
-            return (&element.table, source(element));
-        }
-        // An edge without a direction occurs once in each, unless it is a loop.
-        let [forward, backward] = [0, 1].map(|first| {
-            let sides = (0..2).flat_map(|side| {
-                ends[side ^ first].columns.iter().enumerate().map(move |it| (side, it))
-            });
-            let keys: Vec<_> = sides
-                .map(|(side, (index, it))| {
-                    format!("{} AS {}", identifier(it), end_column(side, index))
-                })
-                .collect();
-            format!("SELECT *, {} FROM {}", keys.join(", "), source(element))
-        });
-        let pairs = ends[0].columns.iter().zip(&ends[1].columns);
-        let differences: Vec<_> =
-            pairs.map(|it| format!("{} <> {}", identifier(it.0), identifier(it.1))).collect();
-        (
-            &element.table,
-            format!("({forward} UNION ALL {backward} WHERE {})", differences.join(" OR ")),
-        )
-    }
-
-    /// Returns the conditions that join the edges with their nodes, each with its two variables.
-    fn links<'e>(&self, elements: &'e [Element]) -> Vec<([&'e str; 2], String)> {
-        let mut links = Vec::new();
-        for (&position, orientations) in &self.edges {
-            let ((table, is_reversed), edge) =
-                (orientations[0], elements[position].variable.as_str());
-            for (side, node) in [position - 1, position + 1]
-                .map(|it| elements[it].variable.as_str())
-                .into_iter()
-                .enumerate()
-            {
-                let end = &self.graph.edges[table].ends[side ^ usize::from(is_reversed)];
-                for (index, (column, key)) in
-                    end.columns.iter().zip(&self.graph.vertices[end.vertex].key).enumerate()
-                {
-                    let column = if orientations.len() == 1 {
-                        identifier(column)
-                    } else {
-                        end_column(side, index)
-                    };
-                    links.push((
-                        [edge, node],
-                        format!(
-                            "{}.{column} = {}.{}",
-                            identifier(edge),
-                            identifier(node),
-                            identifier(key)
-                        ),
-                    ));
-                }
-            }
-        }
-        links
-    }
+fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists { .. } | Expr::Subquery(_) | Expr::InSubquery { .. })
 }
 
 /// Turns the result column `count(variable)` into `count(variable.*)`, which does not build the value of each row.
@@ -510,11 +414,6 @@ fn count_matches(item: &mut SelectItem, variables: &[String]) {
             *item = SelectItem::ExprWithAlias { expr: take(expr), alias: written };
         }
     }
-}
-
-/// Returns the name of a column of the key that an edge without a direction has for its left or right node.
-fn end_column(side: usize, index: usize) -> String {
-    format!("\"${} {index}\"", ["left", "right"][side])
 }
 
 fn expression(argument: &FunctionArg) -> Result<&Expr> {

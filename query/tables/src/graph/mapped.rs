@@ -13,6 +13,7 @@ use super::schema::identifier;
 use super::values::from_sql;
 use super::{ElementTable, Graph, failure};
 use crate::catalog::Catalog;
+use crate::column_type::ColumnType;
 use crate::error::{Result, fail, unsupported};
 
 /// The memory of a node in the table of keys, apart from its key.
@@ -33,11 +34,14 @@ pub(crate) struct ElementRows {
 struct NodeKeys {
     ids: HashMap<String, i64>,
     types: Vec<Type>,
+    time_types: Vec<ColumnType>,
 }
 
 /// One batch of an element table, as values.
 struct Columns {
     keys: Vec<(Vec<Value>, Type)>,
+    /// The SQL types of the temporal keys. In Cypher, values of different ones are never equal.
+    time_types: Vec<ColumnType>,
     properties: Vec<(Name, Vec<Value>)>,
 }
 
@@ -110,6 +114,7 @@ impl Graph {
             for batch in &rows.batches {
                 let columns = Columns::read(batch, vertex.key.len(), &mut types)?;
                 keys.types = columns.keys.iter().map(|it| it.1).collect();
+                keys.time_types.clone_from(&columns.time_types);
                 for row in 0..batch.num_rows() {
                     count += 1;
                     let (key, table) = (key(&columns.keys, row), &vertex.element.table);
@@ -144,7 +149,7 @@ impl Graph {
                 let columns =
                     Columns::read(batch, sources.types.len() + targets.types.len(), &mut types)?;
                 let (source_keys, target_keys) = columns.keys.split_at(sources.types.len());
-                if !sources.accepts(source_keys) || !targets.accepts(target_keys) {
+                if !columns.can_refer_to([sources, targets]) {
                     let text = format!(
                         "the keys in `{}` do not have the types of their vertex tables",
                         edge.element.table
@@ -173,13 +178,6 @@ impl Graph {
 }
 
 impl NodeKeys {
-    fn accepts(&self, keys: &[(Vec<Value>, Type)]) -> bool {
-        self.types
-            .iter()
-            .zip(keys)
-            .all(|(own, (_, other))| own == other || *own | *other == Type::NUMBER)
-    }
-
     fn find(&self, keys: &[(Vec<Value>, Type)], row: usize) -> Option<i64> {
         self.ids.get(&key(keys, row)?).copied()
     }
@@ -192,7 +190,7 @@ impl Columns {
         key_count: usize,
         types: &mut BTreeMap<Name, Type>,
     ) -> Result<Self> {
-        let mut columns = Self { keys: Vec::new(), properties: Vec::new() };
+        let mut columns = Self { keys: Vec::new(), time_types: Vec::new(), properties: Vec::new() };
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
             let (values, value_type) = from_sql(field, array)?;
             if columns.keys.len() < key_count {
@@ -205,6 +203,9 @@ impl Columns {
                         "a key of more than 15 digits that is not an integer column",
                     ));
                 }
+                if value_type == Type::TEMPORAL {
+                    columns.time_types.push(ColumnType::of_field(field)?.unrounded());
+                }
                 columns.keys.push((values, value_type));
             } else {
                 let known = types.entry(field.name().as_str().into()).or_default();
@@ -213,6 +214,13 @@ impl Columns {
             }
         }
         Ok(columns)
+    }
+
+    /// Returns whether the keys of an edge table have the types of its two vertex tables.
+    fn can_refer_to(&self, ends: [&NodeKeys; 2]) -> bool {
+        let mut pairs = ends.iter().flat_map(|it| &it.types).zip(&self.keys);
+        pairs.all(|(own, (_, other))| own == other || *own | *other == Type::NUMBER)
+            && ends.iter().flat_map(|it| &it.time_types).eq(&self.time_types)
     }
 
     fn properties(&self, row: usize) -> Properties {

@@ -29,6 +29,12 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
     let temporal = |constructor| {
         Result::Ok((parsed(printed()?, &|it| Value::temporal(constructor, it))?, Type::TEMPORAL))
     };
+    if pyralog_engine::is_mixed(field) {
+        let is_number = |text: &str| text.parse::<serde_json::Number>().is_ok();
+        let parse =
+            |text: &str| if is_number(text) { Value::from_json(text) } else { Ok(text.into()) };
+        return Ok((parsed(printed()?, &parse)?, Type::NUMBER | Type::STRING));
+    }
     Ok(match ColumnType::of_field(field)? {
         ColumnType::Boolean => {
             (array.as_boolean().iter().map(Value::from).collect(), Type::BOOLEAN)
