@@ -41,7 +41,8 @@ enum Defect {
 fn suite(name: &str) -> Option<PathBuf> {
     let directory = std::env::var_os("PYRALOG_SUITES").map(|it| Path::new(&it).join(name));
     if directory.is_none() {
-        pyralog_skip::skip("PYRALOG_SUITES");
+        // No package registry has the suite, so its absence is not a failure.
+        eprintln!("SKIPPED: PYRALOG_SUITES is not set");
     }
     directory
 }
