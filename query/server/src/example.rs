@@ -11,7 +11,7 @@ use crate::args::Args;
 /// An example database.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Example {
-    /// Users, addresses, orders, product documents and stock
+    /// Users, addresses, orders, product documents, stock, a social graph and an ontology
     Shop,
 }
 

@@ -8,7 +8,8 @@ CREATE TABLE users (
     id INT PRIMARY KEY,
     name TEXT NOT NULL,
     email TEXT NOT NULL UNIQUE,
-    joined DATE NOT NULL DEFAULT current_date
+    joined DATE NOT NULL DEFAULT current_date,
+    age INT
 );
 CREATE TABLE addresses (
     id INT PRIMARY KEY,
@@ -37,7 +38,8 @@ CREATE TABLE order_items (
 );
 
 INSERT INTO users
-SELECT n, given || ' ' || family, lower(given) || n || '@example.com', CAST(CAST(20089 + n * 7919 % 365 AS INT) AS DATE)
+SELECT n, given || ' ' || family, lower(given) || n || '@example.com', CAST(CAST(20089 + n * 7919 % 365 AS INT) AS DATE),
+    18 + n * 3001 % 10007 % 50
 FROM (
     SELECT n,
         split_part('Ada Ben Cleo Dev Eva Femi Gus Hana Ivo Jun', ' ', 1 + n * 7919 % 10007 % 10) AS given,
@@ -79,5 +81,41 @@ SELECT n, line, products.id, 1 + (n + line) * 4001 % 10007 % 3, CAST(json_path_f
 FROM generate_series(1, 1000) AS numbers (n)
 JOIN generate_series(1, 4) AS lines (line) ON line <= 1 + n * 3001 % 10007 % 4
 JOIN products ON products.id = 'p' || (1 + (n * n + line) * 6007 % 10007 % 100);
+
+-- Each user follows up to six others. The square favours low ids, so that a few users have many followers.
+CREATE TABLE follows (
+    fan INT REFERENCES users ON DELETE CASCADE,
+    idol INT REFERENCES users ON DELETE CASCADE,
+    PRIMARY KEY (fan, idol)
+);
+INSERT INTO follows
+SELECT DISTINCT fan, 1 + pick * pick / 200
+FROM (
+    SELECT fan, (fan * 7 + choice) * (fan + choice) * 4001 % 10007 % 200 AS pick
+    FROM generate_series(1, 200) AS fans (fan)
+    JOIN generate_series(1, 6) AS choices (choice) ON choice <= 2 + fan * 6007 % 10007 % 5
+) AS picks
+WHERE fan <> 1 + pick * pick / 200;
+CREATE PROPERTY GRAPH social
+    VERTEX TABLES (users LABEL User)
+    EDGE TABLES (follows SOURCE KEY (fan) REFERENCES users DESTINATION KEY (idol) REFERENCES users LABEL FOLLOWS);
+
+CREATE RDF STORE ontology WITH (entailment = 'rdfs');
+SPARQL ontology $$
+    PREFIX : <https://example.com/shop/>
+    PREFIX rdfs: <http://www.w3.org/2000/01/rdf-schema#>
+    INSERT DATA {
+        :Household a :Family; rdfs:label "household" .
+        :Appliance a :Family; rdfs:label "appliance"; rdfs:subClassOf :Household .
+        :Furniture a :Family; rdfs:label "furniture"; rdfs:subClassOf :Household .
+        :Camping a :Family; rdfs:label "camping" .
+        :lamp a :Kind; rdfs:label "lamp"; rdfs:subClassOf :Appliance, :Furniture; :watts 9 .
+        :desk a :Kind; rdfs:label "desk"; rdfs:subClassOf :Furniture .
+        :kettle a :Kind; rdfs:label "kettle"; rdfs:subClassOf :Appliance; :watts 2200 .
+        :pan a :Kind; rdfs:label "pan"; rdfs:subClassOf :Household .
+        :tent a :Kind; rdfs:label "tent"; rdfs:subClassOf :Camping .
+        :stove a :Kind; rdfs:label "stove"; rdfs:subClassOf :Appliance, :Camping .
+    }
+$$;
 
 COMMIT;

@@ -77,6 +77,11 @@ fn every_example_of_graphs_works() {
     check("models/graphs.md");
 }
 
+#[test]
+fn every_join_across_models_works() {
+    check("models/joins.md");
+}
+
 fn check(page: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
     let expected = std::fs::read_to_string(&path).unwrap();
