@@ -47,13 +47,13 @@ export async function get(path, options) {
   return (await request(path, options)).json();
 }
 
-/** @param {{ sql: string, format: string, args?: unknown[] }} body @param {AbortSignal} [signal] */
+/** @param {{ sql: string, format: string, args?: unknown[], database?: string }} body @param {AbortSignal} [signal] */
 const post = (body, signal) =>
   request("/sql", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body), signal });
 
-/** Returns the complete result of a query as a file. @param {string} sql @param {string} format */
-export async function download(sql, format) {
-  return (await post({ sql, format })).blob();
+/** Returns the complete result of a query as a file. @param {string} sql @param {string} format @param {string} [database] */
+export async function download(sql, format, database) {
+  return (await post({ sql, format, database })).blob();
 }
 
 /**
@@ -62,10 +62,11 @@ export async function download(sql, format) {
  * @param {string} sql
  * @param {AbortSignal} signal
  * @param {unknown[]} [args] The values of `$1`, `$2` and so on.
+ * @param {string} [database]
  * @returns {Promise<Result>}
  */
-export async function query(sql, signal, args = []) {
-  const response = await post({ sql, args, format: "json" }, signal);
+export async function query(sql, signal, args = [], database = undefined) {
+  const response = await post({ sql, args, database, format: "json" }, signal);
   const reader = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
   /** @type {Result} */
   const result = { columns: [], rows: [], isTruncated: false };
@@ -90,7 +91,7 @@ export async function query(sql, signal, args = []) {
 }
 
 /** Parses JSON. An integer that is too large for a JavaScript number becomes a string. @param {string} text */
-function parse(text) {
+export function parse(text) {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   /** @type {(this: any, key: string, value: any, context?: { source: string }) => any} */
   const keepDigits = (_, value, context) =>

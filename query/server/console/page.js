@@ -75,8 +75,8 @@ export const byName = (a, b) => Number(a.name.startsWith("_")) - Number(b.name.s
 /** Returns the URL of a log's page. @param {string} log */
 export const logPage = (log) => `#/logs/${encodeURIComponent(log)}`;
 
-/** Returns the URL that opens a query in the editor. @param {string} sql */
-export const sqlPage = (sql) => `#/sql?${new URLSearchParams({ q: sql })}`;
+/** Returns the URL that opens a query in the editor. @param {string} sql @param {string} [database] */
+export const sqlPage = (sql, database) => `#/sql?${new URLSearchParams({ q: sql, ...(database && { database }) })}`;
 
 /** Quotes an SQL identifier. @param {string} name */
 export const quoted = (name) => `"${name.replaceAll('"', '""')}"`;

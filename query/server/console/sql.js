@@ -1,10 +1,11 @@
-// The SQL page: the tree of tables, the editor, and the result as a table and a chart.
+// The SQL page: the tree of tables, the editor, and the result as a table and a chart or graph.
 
 import { ApiError, download, query } from "./api.js";
 import { Catalog, tableTree } from "./catalog.js";
 import { chart, isNumber } from "./chart.js";
 import { count, duration, element } from "./dom.js";
 import { Editor } from "./editor.js";
+import { graphFigure } from "./graph.js";
 import { Grid } from "./grid.js";
 import { pretty } from "./json.js";
 import { errorBox, sqlPage } from "./page.js";
@@ -26,7 +27,9 @@ export function runNext() {
 export function showSql(page, signal) {
   /** @type {AbortController | null} */
   let running = null;
-  const linked = new URLSearchParams(location.hash.replace(/^[^?]*/, "")).get("q");
+  const parameters = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
+  const [linked, databases] = [parameters.get("q"), databaseMenu(parameters.get("database") ?? "", signal)];
+  const database = () => databases.value || undefined;
   const catalog = new Catalog(signal);
   const editor = new Editor(catalog, run);
   const button = element("button", { class: "main", title: "Ctrl+Enter", click: () => (running ? running.abort() : run()) }, "Run");
@@ -40,7 +43,7 @@ export function showSql(page, signal) {
   page.append(element("h1", { class: "hidden" }, "SQL"), element("div", { class: "workbench" },
     element("div", { class: "output" }, editor.element,
       element("div", { class: "bar" }, button, status, element("span", { class: "space" }),
-        element("div", { class: "bar" }, recent, saveMenu(editor, status, output))), output),
+        element("div", { class: "bar" }, databases, recent, saveMenu((format) => download(editor.value, format, database()), editor, status, output))), output),
     tableTree(catalog, (text) => editor.insert(text))));
   editor.value = linked || readHistory()[0] || "";
   editor.input.focus();
@@ -53,11 +56,11 @@ export function showSql(page, signal) {
     button.textContent = "Cancel";
     const started = performance.now();
     const timer = setInterval(() => (status.textContent = duration(performance.now() - started)), 200);
-    history.replaceState(null, "", sqlPage(sql));
+    history.replaceState(null, "", sqlPage(sql, database()));
     addToHistory(sql);
     drawHistory(recent);
     try {
-      const result = await query(sql, AbortSignal.any([signal, running.signal]));
+      const result = await query(sql, AbortSignal.any([signal, running.signal]), [], database());
       const rows = result.rows.length === 1 ? "1 row" : `${count(result.rows.length)} rows`;
       status.textContent = `${result.isTruncated ? "The first " : ""}${rows} in ${duration(performance.now() - started)}`;
       output.replaceChildren(...showResult(result));
@@ -97,8 +100,25 @@ function drawHistory(menu) {
   menu.replaceChildren(element("option", { value: "" }, "Recent…"), ...options);
 }
 
-/** Returns a menu that downloads the complete result. @param {Editor} editor @param {HTMLElement} status @param {HTMLElement} output */
-function saveMenu(editor, status, output) {
+/** Returns a menu of the databases, which is hidden if there are none. @param {string} chosen @param {AbortSignal} signal */
+function databaseMenu(chosen, signal) {
+  const menu = element("select", { "aria-label": "Database" });
+  const fill = (/** @type {string[]} */ names) => {
+    const all = [...new Set(["", chosen, ...names])];
+    menu.replaceChildren(...all.map((name) => element("option", { value: name, selected: name === chosen }, name || "Database…")));
+    menu.hidden = all.length === 1;
+  };
+  fill([]);
+  query("SHOW DATABASES", signal).then(({ rows }) => fill(rows.map(([name]) => name)), () => undefined); // Running a query reports the error.
+  return menu;
+}
+
+/**
+ * Returns a menu that downloads the complete result.
+ *
+ * @param {(format: string) => Promise<Blob>} fetchResult @param {Editor} editor @param {HTMLElement} status @param {HTMLElement} output
+ */
+function saveMenu(fetchResult, editor, status, output) {
   const menu = element("select", { "aria-label": "Save the complete result", change: save }, element("option", { value: "" }, "Save as…"),
     ...["csv", "ndjson", "parquet", "arrow"].map((format) => element("option", {}, format)));
   async function save() {
@@ -106,7 +126,7 @@ function saveMenu(editor, status, output) {
     menu.value = "";
     try {
       status.textContent = "Saving…";
-      const file = URL.createObjectURL(await download(sql, format));
+      const file = URL.createObjectURL(await fetchResult(format));
       element("a", { href: file, download: `result.${format}` }).click();
       setTimeout(() => URL.revokeObjectURL(file), 60_000);
       status.textContent = "Saved";
@@ -151,5 +171,5 @@ function showResult(result) {
       [element("dt", {}, name), element("dd", {}, pretty(text(row[index])))]))),
   });
   grid.show(rows);
-  return [chart(result), element("div", { class: "split" }, grid.element, detail)].filter((part) => part !== null);
+  return [graphFigure(result) ?? chart(result), element("div", { class: "split" }, grid.element, detail)].filter((part) => part !== null);
 }

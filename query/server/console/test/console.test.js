@@ -322,6 +322,34 @@ test("the Databases page draws tables, foreign keys, arrows and equations", asyn
   assert.ok((await texts("text")).includes("<b>name</b> text"));
 });
 
+test("queries across models give the manual's results, and nodes and triples are drawn", async () => {
+  const { address } = await startLogServer("--data-dir", `${directory}/shop`, "--http", "off");
+  pyralog(["example", "shop", "--server", address]);
+  await page.goto(`${await startQueryServer(address)}#/sql`);
+  await page.getByLabel("Database").selectOption("shop");
+  const show = async (/** @type {string} */ sql) => {
+    await editor().fill(sql);
+    await Promise.all([page.waitForResponse(/\/sql$/), editor().press("Control+Enter")]);
+    await page.getByRole("button", { name: "Run", exact: true }).waitFor();
+  };
+  const examples = [...readFileSync("docs/models/joins.md", "utf8").matchAll(/```sql\n([^`]*)```\s*```text\n.*\n.*\n([^`]*)\n```/g)];
+  assert.equal(examples.length, 5);
+  const value = (/** @type {string} */ text) => Number(text) || text;
+  for (const [, sql, rows] of examples) {
+    await show(sql);
+    const cells = await page.locator(".grid tbody tr:not(.space) td").allTextContents();
+    assert.deepEqual(cells.map(value), rows.trim().split(/\s*\n\s*| {2,}/).map(value), sql);
+  }
+
+  await show("CYPHER social $$ MATCH p = (:User {id: 1})-->() RETURN p $$");
+  await page.locator(".graph .node").first().waitFor();
+  assert.deepEqual(new Set(await page.locator(".graph .edge text").allTextContents()), new Set(["FOLLOWS"]));
+  assert.equal(await page.locator(".graph .node").count(), (await page.locator(".graph .edge").count()) + 1);
+  await show("SELECT s, p, o FROM ontology WHERE p LIKE '%watts' ORDER BY s");
+  await page.locator(".graph").getByText("kettle", { exact: true }).waitFor();
+  assert.deepEqual(await page.locator(".graph .node text").allTextContents(), ["kettle", "2200", "lamp", "9"]);
+});
+
 // This test is last, because the first account makes the server require a login.
 test("pages show only what the account may see", async () => {
   const password = "correct horse battery staple";

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "databases.js": SCRIPT,
     "dom.js": SCRIPT,
     "editor.js": SCRIPT,
+    "graph.js": SCRIPT,
     "grid.js": SCRIPT,
     "json.js": SCRIPT,
     "log.js": SCRIPT,
