@@ -9,7 +9,7 @@ export const KEYWORDS = new Set(`SELECT FROM WHERE GROUP ORDER BY LIMIT AS AND O
   VALUES RECURSIVE EXTRACT AT ZONE EXPLAIN ANALYZE DESCRIBE SHOW TABLE TABLES COLUMNS FUNCTIONS BIGINT INTEGER DOUBLE DECIMAL BOOLEAN VARCHAR`.split(/\s+/));
 
 /** The groups are in the order of `KINDS`. The last group matches any character, so the tokens cover the whole text. */
-const TOKEN = /(\s+)|(--.*|\/\*[^]*?(?:\*\/|$))|('(?:[^']|'')*'?)|("(?:[^"]|"")*"?)|(\$?\d+(?:\.\d*)?(?:e[+-]?\d+)?)|([\p{L}_][\p{L}\p{N}_]*)|([^])/giu;
+const TOKEN = /(\s+)|(--.*|\/\*[^]*?(?:\*\/|$))|('(?:[^']|'')*'?|\$\$[^]*?(?:\$\$|$))|("(?:[^"]|"")*"?)|(\$?\d+(?:\.\d*)?(?:e[+-]?\d+)?)|([\p{L}_][\p{L}\p{N}_]*)|([^])/giu;
 const KINDS = ["space", "comment", "string", "quoted", "number", "word", "symbol"];
 
 /** @typedef {{ kind: string, text: string, start: number, end: number }} Token The kind is one of `KINDS`, `keyword` or `function`. */
