@@ -1,6 +1,6 @@
 //! Decides whether the numbers of a field are doubles or exact decimals.
 //!
-//! JSON does not say which one its writer had. A number is exact if no program would print it for a double.
+//! JSON does not distinguish the two. A number is exact if no program would print it for a double.
 
 use datafusion::arrow::datatypes::DECIMAL128_MAX_PRECISION;
 use serde::{Deserialize, Serialize};
