@@ -1,6 +1,7 @@
 //! The client: it manages connections, administers logs, and creates producers and consumers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
 use crate::error::ClientError;
 use crate::host::{Host, Tokio};
-use crate::hub::{ConnectionPool, LastHandshake, ServerInfo};
+use crate::hub::{ConnectionPool, ServerInfo};
 use crate::limits::ADDRESSES_MAX;
 use crate::producer::Producer;
 use crate::read_level::{NearestReplicaCache, RequestOptions};
@@ -42,7 +43,7 @@ struct Shared {
     host: Arc<dyn Host>,
     hub: ConnectionPool,
     config: Arc<ClientConfig>,
-    last_handshake: watch::Receiver<Option<LastHandshake>>,
+    last_handshake: watch::Receiver<Option<ServerInfo>>,
     clock: Clock,
     nearest: NearestReplicaCache,
 }
@@ -60,6 +61,19 @@ impl Clock {
     pub(crate) fn now(&self) -> Timestamp {
         self.began.checked_add_us(micros(self.host.now())).unwrap_or(Timestamp::MAX)
     }
+}
+
+/// Returns the server's time at the zero point of the host's monotonic clock. The server has read `server_time` at some point of
+/// `exchange`. The host's own wall clock, which shows `local` at the end, is the best estimate if it agrees with that.
+pub(crate) fn clock_start(
+    server_time: Timestamp,
+    exchange: Range<Duration>,
+    local: Timestamp,
+) -> Timestamp {
+    let before = |time: Timestamp, by: Duration| time.get().saturating_sub(micros(by));
+    let (earliest, latest) =
+        (before(server_time, exchange.end), before(server_time, exchange.start));
+    Timestamp::new(before(local, exchange.end).min(latest).max(earliest))
 }
 
 fn micros(time: Duration) -> i64 {
@@ -109,12 +123,8 @@ impl Client {
         }
         let config = Arc::new(config);
         let (hub, last_handshake) = ConnectionPool::start(&host, addresses, Arc::clone(&config));
-        hub.link(Target::Any).await?;
-        let began = match &*last_handshake.borrow() {
-            Some(LastHandshake { server_time, at, .. }) => server_time.checked_add_us(-micros(*at)),
-            None => return Err(ClientError::Closed),
-        };
-        let clock = Clock { host: Arc::clone(&host), began: began.unwrap_or_default() };
+        let began = hub.link(Target::Any).await?.clock_start;
+        let clock = Clock { host: Arc::clone(&host), began };
         let nearest = NearestReplicaCache::default();
         let shared = Arc::new(Shared { host, hub, config, last_handshake, clock, nearest });
         Ok(Self { shared, terms: Arc::default() })
@@ -123,8 +133,7 @@ impl Client {
     /// Returns the information that the server sent in the most recent handshake.
     #[must_use]
     pub fn server(&self) -> ServerInfo {
-        let welcomed = self.shared.last_handshake.borrow();
-        welcomed.as_ref().map_or_else(ServerInfo::default, |welcomed| welcomed.info.clone())
+        self.shared.last_handshake.borrow().clone().unwrap_or_default()
     }
 
     /// Returns the current time by the server's clock. The time is estimated from the first handshake, and is accurate

@@ -82,7 +82,7 @@ impl ConnectionPool {
         host: &Arc<dyn Host>,
         addresses: Vec<String>,
         config: Arc<ClientConfig>,
-    ) -> (Self, watch::Receiver<Option<LastHandshake>>) {
+    ) -> (Self, watch::Receiver<Option<ServerInfo>>) {
         let (messages, inbox) = mpsc::channel(HUB_QUEUE_MAX);
         let (last_handshake, watching) = watch::channel(None);
         let task = ConnectionPoolTask {
@@ -125,15 +125,6 @@ impl ConnectionPool {
     }
 }
 
-/// The server information from the most recent handshake, and the time of that handshake.
-#[derive(Clone, Debug)]
-pub(crate) struct LastHandshake {
-    pub(crate) info: ServerInfo,
-    pub(crate) server_time: pyralog_formats::ids::Timestamp,
-    /// The time of the handshake, by the host's clock.
-    pub(crate) at: Duration,
-}
-
 struct ConnectionPoolTask {
     host: Arc<dyn Host>,
     config: Arc<ClientConfig>,
@@ -142,7 +133,7 @@ struct ConnectionPoolTask {
     /// The callers that are waiting for each connection attempt in progress.
     waiting: BTreeMap<Target, Vec<oneshot::Sender<Result<Link, ClientError>>>>,
     messages: mpsc::WeakSender<Message>,
-    last_handshake: watch::Sender<Option<LastHandshake>>,
+    last_handshake: watch::Sender<Option<ServerInfo>>,
     /// Whether the warning about forwarded requests was logged. It is logged only once.
     has_warned: bool,
 }
@@ -238,9 +229,7 @@ impl ConnectionPoolTask {
             shards: welcome.shards.len(),
             address,
         };
-        let at = self.host.now();
-        let server_time = welcome.server_time;
-        self.last_handshake.send_replace(Some(LastHandshake { info, server_time, at }));
+        self.last_handshake.send_replace(Some(info));
         link
     }
 }

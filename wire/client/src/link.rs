@@ -25,10 +25,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use pyralog_formats::ids::Timestamp;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Fetched, Reply, Response, Welcome};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::client::clock_start;
 use crate::directory::{ClusterId, node_of};
 use crate::error::ClientError;
 use crate::exchange::{self, Exchange, Fate, Got, ReceivedReply, Refused};
@@ -146,6 +148,8 @@ pub(crate) struct Link {
     timed_out: Arc<AtomicBool>,
     /// Whether the node has rejected a request that another node may serve.
     has_rejected: Arc<AtomicBool>,
+    /// An estimate of the server's wall-clock time at the zero point of the host's monotonic clock.
+    pub(crate) clock_start: Timestamp,
     /// Whether the server belongs to a multi-node cluster.
     pub(crate) is_clustered: bool,
     /// Whether the connection leads to a shard other than the target. That shard forwards the requests to the target
@@ -272,7 +276,9 @@ pub(crate) async fn perform_handshake(
         timed_out: Arc::default(),
         has_rejected: Arc::default(),
     };
+    let sent = host.now();
     let welcome = poll_fn(|cx| task.perform_handshake(cx)).await?;
+    let clock_start = clock_start(welcome.server_time, sent..host.now(), host.wall_clock());
     let is_clustered = welcome.shards.iter().any(|other| node_of(other.shard) > 0);
     let third = Duration::from_millis((welcome.limits.idle_ms_max / 3).max(1).into());
     let link = Link {
@@ -284,6 +290,7 @@ pub(crate) async fn perform_handshake(
         shard: welcome.shard,
         timed_out: Arc::clone(&task.timed_out),
         has_rejected: Arc::clone(&task.has_rejected),
+        clock_start,
         is_clustered,
         is_forwarding: false,
     };
@@ -501,6 +508,7 @@ mod tests {
             shard: 0,
             timed_out: Arc::default(),
             has_rejected: Arc::default(),
+            clock_start: Timestamp::default(),
             is_clustered: false,
             is_forwarding: false,
         };

@@ -85,3 +85,11 @@ fn sparql_needs_the_privileges_on_its_store() {
         world.sql(Protocol::Postgres, ANN, sql).unwrap();
     }
 }
+
+#[test]
+fn a_login_does_not_delay_the_times_of_commits() {
+    let world = world();
+    let root = |sql: &str| world.sql(Protocol::Postgres, ROOT, sql).unwrap();
+    let time = root("SELECT now(); UPDATE pay SET word = 'lead'");
+    assert_eq!(root(&format!("SELECT word FROM pay AS OF '{}'", time.trim())), "gold ");
+}
