@@ -20,7 +20,7 @@ mod tests;
 mod writer;
 
 pub(crate) use cursor::Cursor;
-pub(crate) use digits::Digits;
+pub(crate) use digits::{Digits, Length};
 pub(crate) use kind::{Kind, free_name};
 pub(crate) use layouts::Layouts;
 pub(crate) use observed::{ObservedFields, is_readable};

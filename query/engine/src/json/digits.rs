@@ -17,6 +17,9 @@ const DOUBLE_DIGITS_MAX: usize = 17;
 /// The most decimal places of amounts of money. Computed doubles have more, even milliseconds since 1970.
 const AMOUNT_PLACES_MAX: u8 = 3;
 
+/// The most decimal places of a field whose [`Length::Rounded`] numbers count as exact. With `%.17g`, a number below ten million has more.
+const FIXED_PLACES_MAX: u8 = 9;
+
 /// The digits before the point of a [`Kind::Small`].
 const SMALL_DIGITS: u8 = 16;
 
@@ -35,8 +38,12 @@ pub(crate) enum Length {
     /// At most [`SHORT_DIGITS_MAX`].
     #[default]
     Short,
-    /// More, but the number is a text of a double.
+    /// More, but the number is the shortest text of a double.
     Double,
+    /// A double with a fixed number of digits, as `printf` writes it. Many exact numbers have such digits by chance.
+    Rounded,
+    /// At most [`DOUBLE_DIGITS_MAX`], but not those of the nearest double. Some libraries print such digits for a double.
+    Close,
     /// A double would lose a digit.
     Exact,
 }
@@ -48,18 +55,19 @@ impl Digits {
         let count = |len: usize| u8::try_from(len).unwrap_or(u8::MAX);
         let unsigned = token.strip_prefix(b"-").unwrap_or(token);
         let whole = unsigned.iter().take_while(|it| it.is_ascii_digit()).count();
-        match &unsigned[whole..] {
-            [b'.', fraction @ ..]
-                if whole + fraction.len() <= SHORT_DIGITS_MAX
-                    && fraction.iter().all(u8::is_ascii_digit) =>
-            {
-                Self { whole: count(whole), places: count(fraction.len()), length: Length::Short }
+        if let [b'.', fraction @ ..] = &unsigned[whole..]
+            && fraction.iter().all(u8::is_ascii_digit)
+        {
+            let digits =
+                |length| Self { whole: count(whole), places: count(fraction.len()), length };
+            if whole + fraction.len() <= SHORT_DIGITS_MAX {
+                return digits(Length::Short);
+            } else if is_shortest_double(unsigned, fraction.len()) {
+                return digits(Length::Double);
             }
-            _ => str::from_utf8(token)
-                .ok()
-                .and_then(Self::of_text)
-                .unwrap_or(Self { whole: u8::MAX, ..Self::default() }),
         }
+        let text = str::from_utf8(token).ok();
+        text.and_then(Self::of_text).unwrap_or(Self { whole: u8::MAX, ..Self::default() })
     }
 
     fn of_text(text: &str) -> Option<Self> {
@@ -70,13 +78,9 @@ impl Digits {
         let is_written_as = |text: String| significant_digits(&text).as_ref() == Some(written);
         let length = match digits.len() {
             ..=SHORT_DIGITS_MAX => Length::Short,
-            // Some libraries print a last digit that is neither the shortest nor the nearest.
-            ..=DOUBLE_DIGITS_MAX if !(1..10).contains(&places) => Length::Double,
-            len if is_written_as(format!("{double:e}"))
-                || is_written_as(format!("{double:.*e}", len - 1)) =>
-            {
-                Length::Double
-            }
+            _ if is_written_as(format!("{double:e}")) => Length::Double,
+            len if is_written_as(format!("{double:.*e}", len - 1)) => Length::Rounded,
+            len if len <= DOUBLE_DIGITS_MAX => Length::Close,
             _ => Length::Exact,
         };
         Some(Self { whole: count(*magnitude), places, length })
@@ -97,14 +101,41 @@ impl Digits {
         let fits =
             self.whole.max(SMALL_DIGITS).saturating_add(self.places) <= DECIMAL128_MAX_PRECISION;
         match self.length {
-            Length::Exact if fits => Kind::Decimal(self.places),
+            Length::Close | Length::Exact if fits => Kind::Decimal(self.places),
             Length::Exact => Kind::Mixed,
             Length::Double if fits && (1..=AMOUNT_PLACES_MAX).contains(&self.places) => {
+                Kind::Decimal(self.places)
+            }
+            Length::Rounded if fits && (1..=FIXED_PLACES_MAX).contains(&self.places) => {
                 Kind::Decimal(self.places)
             }
             _ => Kind::Float,
         }
     }
+}
+
+/// Returns whether an unsigned number of 16 or 17 digits is certainly the shortest text of a double. This decides most computed
+/// numbers without formatting them.
+#[expect(clippy::cast_precision_loss, reason = "the power of ten and the difference are exact")]
+#[expect(clippy::cast_possible_truncation, reason = "the product is below 10^18")]
+fn is_shortest_double(number: &[u8], places: usize) -> bool {
+    const EXACT_POWER_MAX: usize = 22;
+    let mut digits = number.iter().filter(|it| **it != b'.').map(|it| i64::from(it - b'0'));
+    let scaled = digits.try_fold(0_i64, |sum, digit| sum.checked_mul(10)?.checked_add(digit));
+    let is_long = |it: &i64| (10_i64.pow(15)..10_i64.pow(17)).contains(it) && it % 10 != 0;
+    let Some(scaled) = scaled.filter(|it| is_long(it) && places <= EXACT_POWER_MAX) else {
+        return false;
+    };
+    let Some(double) = str::from_utf8(number).ok().and_then(|it| it.parse::<f64>().ok()) else {
+        return false;
+    };
+    let power = (0..places).fold(1.0, |it, _| it * 10.0);
+    let product = double * power;
+    let (whole, error) = (product as i64, double.mul_add(power, -product));
+    // These distances are in units of the last digit. Every number within `reach` of the double is a text of it.
+    let distance = |to: i64| ((whole - to) as f64 + (product - whole as f64) + error).abs();
+    let (shorter, reach) = (scaled - scaled % 10, (double.next_up() - double) * power / 2.0);
+    distance(scaled) < 0.499 && distance(shorter).min(distance(shorter + 10)) > reach + 0.001
 }
 
 #[cfg(test)]
@@ -117,8 +148,15 @@ mod tests {
         fn the_usual_texts_of_a_double_are_not_exact(bits: u64, small: i32) -> bool {
             [f64::from_bits(bits), f64::from(small) / 7.0].into_iter().all(|it| {
                 let texts = [format!("{it}"), format!("{it:e}"), format!("{it:.16e}"), format!("{it:.18e}"), format!("{it:.20}")];
-                texts.iter().all(|text| Digits::of(text.as_bytes()).length < Length::Exact)
+                texts.iter().all(|text| Digits::of(text.as_bytes()).length < Length::Close)
             })
+        }
+
+        fn the_shortcut_agrees_with_formatting(bits: u64, point: u8) -> bool {
+            let digits = (10_u64.pow(15) + bits.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_u64.pow(17)).to_string();
+            let (whole, fraction) = digits.split_at(1 + usize::from(point % 15));
+            let text = format!("{whole}.{fraction}");
+            Some(Digits::of(text.as_bytes())) == Digits::of_text(&text)
         }
     }
 }

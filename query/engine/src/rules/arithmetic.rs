@@ -24,9 +24,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::numbers::scaled_interval;
-use super::quotients::{decimal_scale, wide_decimal};
+use super::quotients::{decimal_scale, dividend, wide_decimal};
 use super::rounding::check_fits_double;
-use crate::json::{Digits, Kind};
+use crate::json::{Digits, Length};
 use crate::limits::FACTOR_FRACTION_DIGITS;
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -95,11 +95,9 @@ fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
 /// Makes a decimal of a literal that a double would change.
 fn keep_long_literal(literal: &mut ast::Expr) {
     let Some(text) = fraction_literal(literal) else { return };
-    let digits @ Digits { whole, places, .. } = Digits::of(text.as_bytes());
+    let Digits { whole, places, length } = Digits::of(text.as_bytes());
     let precision = whole.saturating_add(places);
-    let is_kept =
-        digits.kind() == Kind::Float || text.parse::<f64>().is_ok_and(|it| it.to_string() == text);
-    if !is_kept && precision <= DECIMAL128_MAX_PRECISION {
+    if length > Length::Double && precision <= DECIMAL128_MAX_PRECISION {
         let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
         *literal = ast::Expr::Cast {
             kind: ast::CastKind::Cast,
@@ -171,7 +169,8 @@ impl ExprPlanner for ExactArithmetic {
                     .iter()
                     .any(|it| decimal_scale(it, schema).is_some()) =>
             {
-                return Ok(PlannerResult::Planned(Step::Precise.of(expr.left / expr.right)));
+                let quotient = dividend(expr.left, &expr.right, schema) / expr.right;
+                return Ok(PlannerResult::Planned(Step::Precise.of(quotient)));
             }
             BinaryOperator::Multiply => {
                 if let Some(right) = decimal_scale(&expr.right, schema)

@@ -4,7 +4,11 @@
 //! places and then rounded. An operation on such a result uses the unrounded value, so `1.00 / 3 * 3` is 1.
 
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DECIMAL128_MAX_SCALE, DECIMAL256_MAX_PRECISION, DataType};
+use datafusion::arrow::datatypes::{
+    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE,
+    DECIMAL256_MAX_PRECISION, DataType,
+};
+use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
@@ -15,6 +19,9 @@ use super::arithmetic::Step;
 use super::{compared_operands, rewrite_expressions};
 use crate::function::conversion;
 use crate::limits::{QUOTIENT_FRACTION_DIGITS, QUOTIENT_GUARD_DIGITS};
+
+/// The places that Arrow adds to those of a dividend.
+const ADDED_PLACES: i8 = 4;
 
 /// The name of the function that rounds a value to the type of the expression that it replaces.
 const ROUNDED: &str = "round_quotient";
@@ -45,6 +52,11 @@ impl Quotients<'_> {
             Expr::Negative(value) => (unrounded(value).map(|it| -it.clone()), false),
             // The argument of an explicit cast to a decimal has already been replaced.
             Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
+                if field.data_type().is_integer() =>
+            {
+                (self.settled(expr), true)
+            }
+            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
                 if field.data_type().is_numeric() =>
             {
                 (unrounded(expr).cloned(), !field.data_type().is_decimal())
@@ -52,13 +64,10 @@ impl Quotients<'_> {
             Expr::ScalarFunction(call)
                 if matches!(call.name(), "round" | "trunc" | "floor" | "ceil") =>
             {
-                let Some(value) = unrounded(&call.args[0]) else { return Ok(expr) };
+                let Some(value) = self.settled(&call.args[0]) else { return Ok(expr) };
                 let call_with = |it| call.func.call([&[it], &call.args[1..]].concat());
                 // The outer call only restores the result type, which can depend on a constant argument.
-                return Ok(call_with(cast(
-                    call_with(value.clone()),
-                    call.args[0].get_type(self.0)?,
-                )));
+                return Ok(call_with(cast(call_with(value), call.args[0].get_type(self.0)?)));
             }
             _ => (None, false),
         };
@@ -78,27 +87,61 @@ impl Quotients<'_> {
         };
         let places = QUOTIENT_FRACTION_DIGITS.max(scale + QUOTIENT_GUARD_DIGITS);
         let widen = |operand: &Expr, least: i8| {
-            let operand = unrounded(operand).unwrap_or(operand);
+            let operand = unrounded(operand).unwrap_or_else(|| self.uncoerced(operand));
             cast(operand.clone(), wide_decimal(self.scale(operand).unwrap_or(0).max(least)))
         };
         // The quotient gets one place more than is kept.
-        let least = if operation.op == Operator::Divide { places - 3 } else { 0 };
+        let least = if operation.op == Operator::Divide { places + 1 - ADDED_PLACES } else { 0 };
         let (left, right) = (widen(&operation.left, least), widen(&operation.right, 0));
         let value = cast(binary_expr(left, operation.op, right), wide_decimal(places));
         self.rounded(value, expr.get_type(self.0)?)
     }
 
-    /// Makes a comparison use the unrounded values of its operands.
+    /// Makes a comparison use the unrounded values of its operands, unless a column or subquery may be a rounded copy of one.
     fn compare(&self, expr: &mut Expr) {
         let operands = compared_operands(expr);
         let scales = operands.iter().filter_map(|it| self.scale(unrounded(it)?));
-        let Some(scale) = scales.max().map(|it| it.max(self.scale(operands[0]).unwrap_or(0)))
+        let Some((scale, common)) =
+            scales.max().zip(operands.first().and_then(|it| self.scale(it)))
         else {
             return;
         };
-        for operand in operands {
-            *operand = cast(unrounded(operand).unwrap_or(operand).clone(), wide_decimal(scale));
+        let may_be_copy = |it: &Expr| {
+            unrounded(it).is_none()
+                && self.scale(self.uncoerced(it)) == Some(common)
+                && it.exists(|it| Ok(is_variable(it))).unwrap_or(false)
+        };
+        if operands.iter().any(|it| may_be_copy(it)) {
+            return;
         }
+        for operand in operands {
+            let value = self.settled(operand).unwrap_or_else(|| operand.clone());
+            *operand = cast(value, wide_decimal(scale.max(common)));
+        }
+    }
+
+    /// Returns the unrounded value of an expression for a step that a tiny error would change. The result of an operation on a
+    /// quotient loses its last places, which hold such an error.
+    fn settled(&self, expr: &Expr) -> Option<Expr> {
+        let value = unrounded(expr)?.clone();
+        let is_quotient =
+            |it: &Expr| matches!(it, Expr::BinaryExpr(it) if it.op == Operator::Divide);
+        if let Expr::Cast(Cast { expr, .. }) = &value
+            && let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) = &**expr
+            && ![left, right].iter().any(|it| it.exists(|it| Ok(is_quotient(it))).unwrap_or(true))
+        {
+            return Some(value);
+        }
+        let places = self.scale(&value)? - QUOTIENT_GUARD_DIGITS / 2;
+        Some(cast(value, wide_decimal(places)))
+    }
+
+    /// Removes a cast that only adds places, as the coercion of operands does.
+    fn uncoerced<'e>(&self, expr: &'e Expr) -> &'e Expr {
+        let Expr::Cast(Cast { expr: inner, .. }) = expr else { return expr };
+        let is_integer = inner.get_type(self.0).is_ok_and(|it| it.is_integer());
+        let places = if is_integer { Some(0) } else { self.scale(inner) };
+        if places.is_some() && places <= self.scale(expr) { inner } else { expr }
     }
 
     fn rounded(&self, value: Expr, to: DataType) -> Result<Expr> {
@@ -112,6 +155,33 @@ impl Quotients<'_> {
     fn scale(&self, expr: &Expr) -> Option<i8> {
         decimal_scale(expr, self.0)
     }
+}
+
+/// Adds places to a dividend if an operand has 38 digits and a fraction. A field of a log gets that type without the user's choice,
+/// and its values can differ by many orders of magnitude.
+pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
+    let is_wide = |it: &Expr| {
+        matches!(
+            it.get_type(schema),
+            Ok(DataType::Decimal128(DECIMAL128_MAX_PRECISION, 1..) | DataType::Decimal256(_, 1..))
+        )
+    };
+    let least = match (is_wide(&left), is_wide(right)) {
+        (_, true) => QUOTIENT_FRACTION_DIGITS - ADDED_PLACES,
+        (true, false) => DECIMAL_DEFAULT_SCALE,
+        (false, false) => return left,
+    };
+    let is_exact =
+        |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer() || it.is_decimal());
+    if is_exact(&left) && is_exact(right) && decimal_scale(&left, schema).unwrap_or(0) < least {
+        cast(left, wide_decimal(least))
+    } else {
+        left
+    }
+}
+
+fn is_variable(expr: &Expr) -> bool {
+    matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_))
 }
 
 fn unrounded(expr: &Expr) -> Option<&Expr> {
