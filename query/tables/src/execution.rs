@@ -4,13 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt64Array};
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::ScalarValue;
 use pyralog_engine::session::Sink;
 
 use crate::catalog::Fill;
 use crate::cell::Bytes;
 use crate::change::{Action, Change, Upsert, Value, check_width, check_writable};
+use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, fail, storage, too_large};
 use crate::expression::Inputs;
 use crate::limits::{PENDING_REFERENCES_MAX, RETURNED_BYTES_MAX};
@@ -34,6 +35,8 @@ pub(crate) struct Execution<'a> {
     parameters: &'a [ScalarValue],
     /// Whether the statement lists the inserted columns.
     pub(crate) has_column_list: bool,
+    /// Whether the query reads a log or a file.
+    pub(crate) reads_logs: bool,
     /// The keys of the changed rows, if the statement can reach a row twice.
     pub(crate) seen: Option<HashSet<Bytes>>,
     count: u64,
@@ -102,6 +105,7 @@ impl<'a> Execution<'a> {
             writer,
             parameters,
             has_column_list: false,
+            reads_logs: false,
             seen,
             count: 0,
             returned: Default::default(),
@@ -127,9 +131,18 @@ impl<'a> Execution<'a> {
                 self.writer.defaults(table, slot, inputs.rows[0].len()).map(|it| (slot, it))
             }
             Value::Planned(expression) => expression.evaluate(inputs).map(|it| (slot, it)),
-            Value::Queried(position) => Ok((slot, Arc::clone(&queried[*position]))),
+            Value::Queried(position) => self.queried(slot, &queried[*position]),
         };
         assignments.map(evaluate).collect()
+    }
+
+    /// Prepares values of the query for a column. The doubles of a log keep all their digits, as in a cast.
+    fn queried(&self, slot: usize, values: &ArrayRef) -> Result<(usize, ArrayRef)> {
+        let is_decimal = self.change.table.columns[slot].column_type.is_decimal();
+        if self.reads_logs && is_decimal && *values.data_type() == DataType::Float64 {
+            return Ok((slot, ColumnType::Text.convert(values, &self.writer.planner.time_zone)?));
+        }
+        Ok((slot, Arc::clone(values)))
     }
 
     /// Inserts the rows of `VALUES`.
@@ -146,7 +159,8 @@ impl<'a> Execution<'a> {
     /// Inserts rows that have these values in the first of the listed columns.
     pub(crate) fn insert_columns(&mut self, columns: &[ArrayRef], count: usize) -> Result<()> {
         let Action::Insert(slots, _) = &self.change.action else { return Ok(()) };
-        let values = slots.iter().copied().zip(columns.iter().cloned()).collect();
+        let values = slots.iter().zip(columns).map(|(slot, values)| self.queried(*slot, values));
+        let values = values.collect::<Result<_>>()?;
         self.insert(self.writer.new_rows(&self.change.table, values, count)?)
     }
 

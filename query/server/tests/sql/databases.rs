@@ -226,6 +226,27 @@ z,"{""x"":1.5}",zset,
 }
 
 #[test]
+fn the_numbers_of_a_log_keep_their_digits_in_a_numeric() {
+    let shop = Shop::new("CREATE TABLE m (id INT, n NUMERIC(30, 6), p NUMERIC, d FLOAT8)");
+    shop.served.fill(
+        "n",
+        1,
+        [r#"{"a":123456789012.3456,"t":1700000000.123456,"l":[1700000000.123456]}"#],
+    );
+    shop.check(
+        "INSERT INTO m SELECT 1, a, t, t FROM n; INSERT INTO m (id) VALUES (2);
+         UPDATE m SET n = t, p = coalesce(a, 0)::numeric FROM n WHERE id = 2; SELECT n, p FROM m ORDER BY id",
+        "123456789012.345600,1700000000.123456\n1700000000.123456,123456789012.3456\n",
+    );
+    shop.check(
+        "SELECT (l::numeric(20, 6)[])[1] AS x FROM n, m WHERE id = 1",
+        "x\n1700000000.123456\n",
+    );
+    // A double of a table has the 15 digits of PostgreSQL.
+    shop.check("SELECT d::numeric AS x FROM m WHERE id = 1", "x\n1700000000.12346\n");
+}
+
+#[test]
 fn a_type_changes_with_using_and_booleans_compare_with_strings() {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0), (2, 5)",
