@@ -8,18 +8,22 @@ import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
+import cypher
 import dml
 import expressions
 import faults
+import graph_speed
 import hermitage
 import jena
 import migrations
 import orm
+import rdf_speed
 import sparql
 import speed
 from servers import start_postgres, start_pyralog
 
-JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena)}
+JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
+BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed)}
 
 
 def interrupt(*_: object) -> None:
@@ -28,16 +32,17 @@ def interrupt(*_: object) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("judges", nargs="*", default=list(JUDGES), help=f"{', '.join(JUDGES)} or speed")
+    parser.add_argument("judges", nargs="*", default=list(JUDGES), help=", ".join(JUDGES | BENCHMARKS))
     parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
     for name, default, text in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "dml, expressions, faults, jena, migrations: the first seed"),
+        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
         ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
+        ("graphs", 6, "cypher: the number of graphs, each with 80 queries and 9 updates"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),
@@ -46,11 +51,12 @@ def main() -> int:
         ("seconds", 20, "speed: the duration of a pgbench run"),
         ("rows", 10_000_000, "speed: the rows to load and scan"),
         ("wide-rows", 3_000_000, "speed: the rows of the step `memory`"),
+        ("people", 100_000, "graph_speed, rdf_speed: the people, each with 24 relationships or 10 triples"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=text)
     parser.add_argument("--steps", nargs="+", choices=speed.STEPS, default=speed.STEPS, help="speed: what to measure")
     options = parser.parse_args()
-    judges = JUDGES | {"speed": speed.judge}
+    judges = JUDGES | BENCHMARKS
     if unknown := set(options.judges) - set(judges):
         parser.error(f"unknown judges: {unknown}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
@@ -67,7 +73,7 @@ def main() -> int:
                 if options.postgres:
                     ours = start_postgres(stack, *settings)
                 else:
-                    ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name == "speed" else 1)
+                    ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1)
                 failures = judges[name](ours.create_database(name), theirs.create_database(name), options)
             except Exception:
                 traceback.print_exc()
