@@ -30,6 +30,8 @@ pub struct Environment {
     pub time_ns: i64,
     /// The seed of `rand`.
     pub seed: u64,
+    /// The steps after which a pipeline fails, for a caller that only wants a quick result. A step takes about 100 ns.
+    pub steps_max: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +104,7 @@ impl Plan {
             width: binder.width,
             time_ns: environment.time_ns,
             seed: environment.seed,
+            steps_max: environment.steps_max,
         })
     }
 }

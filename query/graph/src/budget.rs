@@ -16,6 +16,7 @@ pub struct Budget {
     reservation: MemoryReservation,
     used: Cell<usize>,
     is_cancelled: Arc<AtomicBool>,
+    steps_left: Cell<usize>,
 }
 
 /// Memory that counts as used until this value is dropped.
@@ -33,7 +34,12 @@ impl Budget {
     #[must_use]
     pub fn new(pool: &Arc<dyn MemoryPool>) -> Self {
         let reservation = MemoryConsumer::new("Cypher").register(pool);
-        Self { reservation, used: Cell::new(0), is_cancelled: Arc::default() }
+        let (used, steps_left) = (Cell::new(0), Cell::new(usize::MAX));
+        Self { reservation, used, is_cancelled: Arc::default(), steps_left }
+    }
+
+    pub(crate) fn with_steps(self, steps_max: Option<usize>) -> Self {
+        Self { steps_left: steps_max.unwrap_or(usize::MAX).into(), ..self }
     }
 
     pub(crate) fn cancel_on_drop(&self) -> CancelOnDrop {
@@ -43,7 +49,14 @@ impl Budget {
     /// Fails if the query has ended. Every loop over data calls it.
     #[inline]
     pub(crate) fn check(&self) -> Result<()> {
-        if self.is_cancelled.load(Ordering::Relaxed) {
+        self.spend(1)
+    }
+
+    /// Counts steps, and fails if the query has ended or has no steps left.
+    #[inline]
+    pub(crate) fn spend(&self, steps: usize) -> Result<()> {
+        self.steps_left.set(self.steps_left.get().saturating_sub(steps));
+        if self.steps_left.get() == 0 || self.is_cancelled.load(Ordering::Relaxed) {
             return Err(exec_datafusion_err!("the query was cancelled").into());
         }
         Ok(())

@@ -7,10 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hashbrown::HashMap;
-
 use crate::budget::{Budget, Lease};
 use crate::error::{Error, Result};
+use crate::id_map::IdMap;
 use crate::store::{Edge, Hop, Node, Side, Store};
 use crate::value::encoding::{push_bytes, push_length, take_bytes, take_length, take_text};
 use crate::value::{Name, Properties, Value};
@@ -43,7 +42,7 @@ pub struct Changes {
 pub struct Image {
     nodes: Vec<NodeEntry>,
     /// The position of each id in `nodes`.
-    positions: HashMap<i64, u32>,
+    positions: IdMap,
     label_sets: Vec<Vec<Name>>,
     /// The relationships, sorted by id.
     edges: Vec<EdgeEntry>,
@@ -84,10 +83,12 @@ struct EdgeEntry {
 #[derive(Debug, Default)]
 struct Adjacency {
     /// The position of the first hop of each node, and the end of the last.
-    starts: Vec<usize>,
+    starts: Vec<u32>,
     hops: Vec<Hop>,
     /// The relationship type of each hop.
     kinds: Vec<u32>,
+    /// For each relationship type, the labels that all of its hops reach.
+    labels: Vec<Vec<Name>>,
 }
 
 impl Image {
@@ -110,8 +111,13 @@ impl Image {
         self.nodes.iter().filter(move |it| wanted[it.label_set as usize]).map(|it| it.id)
     }
 
+    #[inline]
+    fn position(&self, id: i64) -> Option<u32> {
+        self.positions.get(id)?.try_into().ok()
+    }
+
     fn node_entry(&self, id: i64) -> Option<&NodeEntry> {
-        Some(&self.nodes[*self.positions.get(&id)? as usize])
+        Some(&self.nodes[self.position(id)? as usize])
     }
 
     fn edge_entry(&self, id: i64) -> Option<&EdgeEntry> {
@@ -166,12 +172,25 @@ impl Image {
             .collect()
     }
 
+    fn adjacency(&self, side: Side) -> &Adjacency {
+        if side == Side::Outgoing { &self.outgoing } else { &self.incoming }
+    }
+
+    /// Returns whether all hops on a side that have the type `kind`, or any type, reach nodes with some labels.
+    pub(crate) fn always_reaches(&self, side: Side, kind: Option<&str>, labels: &[Name]) -> bool {
+        let has_all = |common: &Vec<Name>| labels.iter().all(|it| common.contains(it));
+        let by_kind = &self.adjacency(side).labels;
+        match kind.map(|kind| self.kinds.binary_search_by(|it| (**it).cmp(kind))) {
+            Some(found) => found.is_ok_and(|kind| has_all(&by_kind[kind])),
+            None => by_kind.iter().all(has_all),
+        }
+    }
+
     /// Returns the same hops as [`Store::hops`].
     pub(crate) fn hops(&self, node: i64, side: Side, kind: Option<&str>) -> &[Hop] {
-        let Adjacency { starts, hops, kinds } =
-            if side == Side::Outgoing { &self.outgoing } else { &self.incoming };
-        let Some(&position) = self.positions.get(&node) else { return &[] };
-        let all = starts[position as usize]..starts[position as usize + 1];
+        let Adjacency { starts, hops, kinds, .. } = self.adjacency(side);
+        let Some(position) = self.position(node) else { return &[] };
+        let all = starts[position as usize] as usize..starts[position as usize + 1] as usize;
         let (hops, kinds) = (&hops[all.clone()], &kinds[all]);
         match kind.map(|kind| self.kinds.binary_search_by(|it| (**it).cmp(kind))) {
             Some(Err(_)) => &[],
@@ -199,12 +218,9 @@ impl<'a> ImageBuilder<'a> {
     /// # Errors
     /// Fails if the query has ended, or if the image is too large.
     pub fn add_node(&mut self, id: i64, node: &Node) -> Result<()> {
-        let label_set = match self.label_sets.get(&node.labels) {
-            Some(known) => *known,
-            None => intern(&mut self.label_sets, node.labels.clone())?,
-        };
+        let label_set = intern(&mut self.label_sets, &node.labels)?;
         let entry = NodeEntry { id, label_set, properties: self.add_properties(&node.properties)? };
-        self.image.positions.insert(id, narrow(self.image.nodes.len())?);
+        self.image.positions.insert(id, narrow(self.image.nodes.len())?.into());
         self.image.nodes.push(entry);
         Ok(())
     }
@@ -214,13 +230,13 @@ impl<'a> ImageBuilder<'a> {
     /// # Errors
     /// Fails like [`Self::add_node`], or if one of its nodes has not been added.
     pub fn add_edge(&mut self, id: i64, edge: &Edge) -> Result<()> {
-        let ends = [edge.source, edge.target].map(|it| self.image.positions.get(&it).copied());
-        let [Some(source), Some(target)] = ends else {
+        let ends = (self.image.position(edge.source), self.image.position(edge.target));
+        let (Some(source), Some(target)) = ends else {
             return Err(Error::argument(format_args!(
                 "a node of the relationship {id} is missing"
             )));
         };
-        let kind = intern(&mut self.kinds, Name::clone(&edge.kind))?;
+        let kind = intern(&mut self.kinds, &edge.kind)?;
         let properties = self.add_properties(&edge.properties)?;
         self.image.edges.push(EdgeEntry { id, ends: [source, target], kind, properties });
         Ok(())
@@ -275,20 +291,31 @@ impl Adjacency {
         (1..starts.len()).for_each(|node| starts[node] += starts[node - 1]);
         let (mut hops, mut kinds) =
             (vec![Hop::default(); image.edges.len()], vec![0; image.edges.len()]);
+        let (mut label_sets, mut last) = (vec![BTreeSet::new(); image.kinds.len()], None);
         for edge in &image.edges {
             let position = &mut starts[edge.ends[end] as usize];
             *position -= 1;
-            let node = image.nodes[edge.ends[1 - end] as usize].id;
-            (kinds[*position], hops[*position]) = (edge.kind, Hop { node, edge: edge.id });
+            let NodeEntry { id: node, label_set, .. } = image.nodes[edge.ends[1 - end] as usize];
+            (kinds[*position as usize], hops[*position as usize]) =
+                (edge.kind, Hop { node, edge: edge.id });
+            if last.replace((edge.kind, label_set)) != last {
+                label_sets[edge.kind as usize].insert(label_set as usize);
+            }
         }
         let mut sorted = Vec::new();
-        for range in starts.windows(2).map(|it| it[0]..it[1]) {
+        for range in starts.windows(2).map(|it| it[0] as usize..it[1] as usize) {
             budget.check()?;
             sorted.extend(range.clone().map(|it| (kinds[it], hops[it])));
             sorted.sort_unstable();
             range.zip(sorted.drain(..)).for_each(|(at, entry)| (kinds[at], hops[at]) = entry);
         }
-        Ok(Self { starts, hops, kinds })
+        let common = |sets: BTreeSet<usize>| {
+            let mut sets = sets.into_iter().map(|it| &image.label_sets[it]);
+            let mut labels = sets.next().cloned().unwrap_or_default();
+            sets.for_each(|other| labels.retain(|it| other.contains(it)));
+            labels
+        };
+        Ok(Self { starts, hops, kinds, labels: label_sets.into_iter().map(common).collect() })
     }
 }
 
@@ -305,9 +332,11 @@ impl Store for Overlay {
 }
 
 /// Returns the number of a key, which is its rank in the order of arrival.
-fn intern<K: Ord>(numbers: &mut BTreeMap<K, u32>, key: K) -> Result<u32> {
-    let next = narrow(numbers.len())?;
-    Ok(*numbers.entry(key).or_insert(next))
+fn intern<K: Ord + Clone>(numbers: &mut BTreeMap<K, u32>, key: &K) -> Result<u32> {
+    if let Some(known) = numbers.get(key) {
+        return Ok(*known);
+    }
+    narrow(numbers.len()).inspect(|next| _ = numbers.insert(key.clone(), *next))
 }
 
 fn narrow(position: usize) -> Result<u32> {

@@ -175,7 +175,8 @@ impl ExecutionPlan for PipelineExec {
         _: usize,
         context: Arc<TaskContext>,
     ) -> PlanResult<SendableRecordBatchStream> {
-        let (schema, budget): (SchemaRef, _) = (self.schema(), Budget::new(context.memory_pool()));
+        let schema: SchemaRef = self.schema();
+        let budget = Budget::new(context.memory_pool()).with_steps(self.execution.plan.steps_max);
         let (mut builder, cancel) =
             (RecordBatchReceiverStream::builder(Arc::clone(&schema), 1), budget.cancel_on_drop());
         let run = PipelineRun {

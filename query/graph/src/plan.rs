@@ -26,6 +26,7 @@ pub struct Plan {
     pub(crate) width: usize,
     pub(crate) time_ns: i64,
     pub(crate) seed: u64,
+    pub(crate) steps_max: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -151,8 +152,12 @@ pub(crate) struct Expand {
     pub(crate) is_target_bound: bool,
     pub(crate) direction: Direction,
     pub(crate) kinds: Vec<Name>,
+    /// The labels of the next node. With `repeat` or a bound target, they are checked elsewhere.
+    pub(crate) labels: Vec<Name>,
     /// The conditions for each relationship. Without `repeat`, they read only `edge` and `to`.
     pub(crate) conditions: Vec<Expr>,
+    /// Whether a condition reads `edge`.
+    pub(crate) tests_edge: bool,
     pub(crate) repeat: Option<Repeat>,
 }
 

@@ -196,7 +196,7 @@ impl<'a> Subgraph<'a> {
         let (count, mut edges, mut ends) = (vertex(nodes.len())?, Vec::new(), Vec::new());
         for (source, id) in (0..count).zip(&nodes) {
             reader.budget.check()?;
-            for hop in reader.hops(*id, Direction::Outgoing, kind.as_slice())?.iter() {
+            for hop in reader.hops(*id, Direction::Outgoing, kind.as_slice(), &[])?.iter() {
                 if let Ok(target) = nodes.binary_search(&hop.node) {
                     memory.grow(EDGE_BYTES)?;
                     edges.push(hop.edge);

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use crate::budget::Budget;
 use crate::error::{Error, ErrorClass, Result};
-use crate::image::{Changes, Image};
+use crate::image::{Changes, Image, Overlay};
 use crate::limits::STORE_READS_MAX;
 use crate::store::{Edge, Hop, Node, Side, Store};
 use crate::syntax::Direction;
@@ -37,6 +37,7 @@ impl<'a> GraphReader<'a> {
     }
 
     fn count_reads(&self, count: usize) -> Result<()> {
+        self.budget.spend(count)?;
         let before = self.store_reads.replace(self.store_reads.get() + count);
         if (before..before + count).contains(&STORE_READS_MAX) {
             self.store.prepare_overlay(self.budget)?;
@@ -132,36 +133,60 @@ impl<'a> GraphReader<'a> {
         }
     }
 
-    /// Returns the relationships of a node that have one of the distinct `kinds`, or any type if there are none. A relationship
-    /// from the node to itself occurs once.
+    pub(crate) fn has_labels(&self, id: i64, labels: &[Name]) -> Result<bool> {
+        labels.iter().try_fold(true, |has_all, label| Ok(has_all && self.has_label(id, label)?))
+    }
+
+    /// Returns the relationships of a node that have one of the distinct `kinds`, or any type if there are none, and whose other
+    /// node has all `labels`. A relationship from the node to itself occurs once.
     pub(crate) fn hops(
         &self,
         node: i64,
         direction: Direction,
         kinds: &[Name],
+        labels: &[Name],
     ) -> Result<Cow<'a, [Hop]>> {
         let side = match direction {
             Direction::Outgoing | Direction::Either => Side::Outgoing,
             Direction::Incoming => Side::Incoming,
         };
-        let mut hops = self.side(node, side, kinds.first())?;
+        let mut hops = self.side(node, side, kinds.first(), labels)?;
         for kind in kinds.iter().skip(1) {
-            hops.to_mut().extend_from_slice(&self.side(node, side, Some(kind))?);
+            hops.to_mut().extend_from_slice(&self.side(node, side, Some(kind), labels)?);
         }
         if direction == Direction::Either {
-            let incoming = self.hops(node, Direction::Incoming, kinds)?;
+            let incoming = self.hops(node, Direction::Incoming, kinds, labels)?;
             hops.to_mut().extend(incoming.iter().filter(|it| it.node != node));
         }
         Ok(hops)
     }
 
-    fn side(&self, node: i64, side: Side, kind: Option<&Name>) -> Result<Cow<'a, [Hop]>> {
+    fn side(
+        &self,
+        node: i64,
+        side: Side,
+        kind: Option<&Name>,
+        labels: &[Name],
+    ) -> Result<Cow<'a, [Hop]>> {
         let kind = kind.map(|it| &**it);
-        if let Some(image) = self.image(node, |it| &it.adjacent) {
-            return Ok(image.hops(node, side, kind).into());
+        let overlay = self.store.overlay().filter(|it| !it.changes.adjacent.contains(&node));
+        let hops: Cow<'a, [Hop]> = if let Some(overlay) = overlay {
+            overlay.image.hops(node, side, kind).into()
+        } else {
+            let hops = self.store.hops(node, side, kind)?;
+            self.count_reads(1 + hops.len()).map(|()| hops.into())?
+        };
+        let are_labelled = |Overlay { image, changes }: &Overlay| {
+            image.always_reaches(side, kind, labels)
+                && (changes.nodes.is_empty()
+                    || !hops.iter().any(|it| changes.nodes.contains(&it.node)))
+        };
+        if labels.is_empty() || overlay.is_some_and(are_labelled) {
+            return Ok(hops);
         }
-        let hops = self.store.hops(node, side, kind)?;
-        self.count_reads(1 + hops.len()).map(|()| hops.into())
+        self.budget.spend(hops.len())?;
+        let keep = |hop: &Hop| self.has_labels(hop.node, labels).map(|it| it.then_some(*hop));
+        hops.iter().map(keep).filter_map(Result::transpose).collect()
     }
 }
 

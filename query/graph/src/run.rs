@@ -18,6 +18,7 @@ use regex::Regex;
 
 use crate::budget::Budget;
 use crate::error::{Error, Result};
+use crate::id_map::IdMap;
 use crate::plan::{Expr, Slot, Step};
 use crate::procedure::Procedure;
 use crate::reader::GraphReader;
@@ -58,8 +59,8 @@ pub(crate) struct Scratch {
     slices: RefCell<BTreeMap<Slot, (usize, usize)>>,
     /// For each scan that has run before, the table that [`seek`] has built for it.
     seek_tables: RefCell<BTreeMap<Slot, Option<Arc<seek::SeekTable>>>>,
-    /// The results of [`count`], by the slot of the first relationship and by node.
-    counts: RefCell<HashMap<(Slot, i64), i64>>,
+    /// The results of [`count`], by a slot of the chain and by node.
+    counts: RefCell<Vec<IdMap>>,
 }
 
 /// Everything that a step needs apart from its row.

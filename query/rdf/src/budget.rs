@@ -20,6 +20,8 @@ const RESERVATION_STEP_BYTES: usize = 1 << 20;
 pub struct Environment {
     /// The memory for intermediate results, in bytes.
     pub memory: usize,
+    /// The steps after which the request is cancelled. Reading or joining a quad takes a few.
+    pub steps: usize,
     /// Reserves a total number of bytes in a pool that the request shares with others, and returns whether they are available.
     pub reserve: Box<dyn Fn(usize) -> bool>,
     /// Ends the request when it is set.
@@ -36,6 +38,7 @@ pub(crate) struct Meter {
     used: Cell<usize>,
     reserved: Cell<usize>,
     serial: Cell<u64>,
+    steps: Cell<usize>,
     deferred: Cell<Option<Error>>,
 }
 
@@ -47,13 +50,16 @@ pub(crate) struct Charge {
 
 impl Meter {
     pub(crate) fn new(environment: Environment) -> Rc<Self> {
-        let (used, reserved, serial, deferred) = Default::default();
-        Rc::new(Self { environment, used, reserved, serial, deferred })
+        let (used, reserved, serial, steps, deferred) = Default::default();
+        Rc::new(Self { environment, used, reserved, serial, steps, deferred })
     }
 
     /// Fails if the request must end.
     pub(crate) fn check(&self) -> Result<()> {
-        if self.environment.is_cancelled.load(Ordering::Relaxed) {
+        let Environment { steps, is_cancelled, .. } = &self.environment;
+        if self.steps.replace(self.steps.get() + 1) >= *steps
+            || is_cancelled.load(Ordering::Relaxed)
+        {
             return Err(Error::Cancelled);
         }
         self.deferred.take().map_or(Ok(()), Err)

@@ -93,6 +93,11 @@ impl<'a> Dataset<'a> {
         })
     }
 
+    /// Returns whether the lookups within a pattern need no hash table.
+    pub(crate) fn is_in_memory(&self, triple: TriplePattern<'_>) -> bool {
+        self.schemas.is_none() && self.store.is_in_memory(pattern_of(triple))
+    }
+
     fn is_selected(&self, named_graph: &str) -> bool {
         let named = self.selection.named.as_ref();
         !named_graph.is_empty() && named.is_none_or(|it| it.contains(named_graph))

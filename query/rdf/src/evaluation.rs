@@ -355,6 +355,7 @@ impl<'a> Evaluator<'a> {
         if lookups >= LOOKUPS_BEFORE_HASHING
             && lookups.is_power_of_two()
             && scan.table.get().is_none()
+            && !self.dataset.is_in_memory(scan.constants.each_ref().map(Option::as_ref))
         {
             let limit = lookups * ENTRIES_PER_LOOKUP;
             if self.meter.has_spare_memory() && self.count(scan, limit) < limit {

@@ -19,6 +19,7 @@ mod dump;
 mod entailment;
 mod evaluation;
 mod format;
+mod image;
 mod load;
 mod query;
 mod results;
@@ -32,6 +33,7 @@ use std::fmt;
 pub use budget::Environment;
 pub use dump::{dump, negotiate_dump};
 pub use format::Format;
+pub use image::Image;
 pub use load::{LoadOptions, load};
 pub use query::{columns, select, write_result};
 pub use syntax::Request;
@@ -78,6 +80,11 @@ pub trait Store {
 
     /// Returns the number of quads that a scan would visit, or `limit` if that is less. No result depends on this number.
     fn count(&self, pattern: Pattern<'_>, limit: usize) -> usize;
+
+    /// Returns whether the scans within a pattern are as fast as lookups in a hash table.
+    fn is_in_memory(&self, _pattern: Pattern<'_>) -> bool {
+        false
+    }
 
     /// Returns whether patterns also match the triples that follow from the rules of RDFS.
     fn has_rdfs_entailment(&self) -> bool;

@@ -9,8 +9,9 @@ use oxrdfxml::{RdfXmlParseError, RdfXmlParser};
 use oxttl::{NQuadsParser, NTriplesParser, TriGParser, TurtleParseError, TurtleParser};
 
 use crate::budget::Meter;
+use crate::dataset::QuadVisitor;
 use crate::term::{Term, absolute_iri, quad_of};
-use crate::{Environment, Error, Format, MutableStore, Result};
+use crate::{Environment, Error, Format, Quad, Result};
 
 /// The description of some RDF data.
 #[derive(Clone, Debug)]
@@ -23,30 +24,30 @@ pub struct LoadOptions {
     pub base: Option<String>,
 }
 
-/// Adds data to a store, and returns the number of new quads. Its blank nodes are distinct from those of the store.
+/// Passes the quads of some data to `add`. Its blank nodes are distinct from those of any store.
 ///
 /// # Errors
-/// Fails if the data is invalid. The caller must then discard the changes.
+/// Fails if the data is invalid. The caller must then discard the quads.
 pub fn load(
     input: impl Read,
     options: &LoadOptions,
-    store: &mut dyn MutableStore,
+    add: &mut dyn FnMut(Quad<'_>) -> Result<()>,
     environment: Environment,
-) -> Result<u64> {
-    load_with(input, options, store, &Meter::new(environment))
+) -> Result<()> {
+    load_with(input, options, add, &Meter::new(environment))
 }
 
 pub(crate) fn load_with(
     input: impl Read,
     options: &LoadOptions,
-    store: &mut dyn MutableStore,
+    add: QuadVisitor<'_>,
     meter: &Meter,
-) -> Result<u64> {
+) -> Result<()> {
     let default = options.graph.as_deref().unwrap_or_default();
     let mut iris =
         [options.base.as_deref(), Some(default).filter(|it| !it.is_empty())].into_iter().flatten();
     iris.try_for_each(|it| absolute_iri(it).map(drop))?;
-    let (serial, mut count) = (meter.next_serial(), 0);
+    let serial = meter.next_serial();
     let encode = |term: oxrdf::Term| match term {
         oxrdf::Term::NamedNode(it) => Term::resource(it.as_str()),
         oxrdf::Term::BlankNode(it) => meter.blank_node(serial, it.as_str()),
@@ -62,11 +63,9 @@ pub(crate) fn load_with(
             GraphName::DefaultGraph => None,
         };
         let triple = [quad.subject.into(), quad.predicate.into(), quad.object].map(encode);
-        count +=
-            u64::from(store.insert(quad_of(&triple, graph.as_ref().map_or(default, Term::text)))?);
+        add(quad_of(&triple, graph.as_ref().map_or(default, Term::text)))?;
         meter.check()
-    })?;
-    Ok(count)
+    })
 }
 
 /// Skips a byte order mark, and explains the most common inputs that are not UTF-8.

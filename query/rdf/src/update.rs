@@ -9,7 +9,7 @@ use crate::evaluation::Evaluator;
 use crate::load::load_with;
 use crate::syntax::update::{Modify, Operation, Target, TransferMode, parse};
 use crate::term::{GRAPH, Term, quad_of};
-use crate::{Environment, Error, LoadOptions, MutableStore, Request, Result};
+use crate::{Environment, Error, LoadOptions, MutableStore, Quad, Request, Result};
 
 /// A change of the Graph Store Protocol. The name of the default graph is empty.
 #[derive(Clone, Debug)]
@@ -68,7 +68,8 @@ pub fn change_graph(
     }
     match data {
         Some((options, data)) => {
-            load_with(&data[..], options, updater.store, updater.meter).map(|_| existed)
+            let mut add = |quad: Quad<'_>| updater.store.insert(quad).map(drop);
+            load_with(&data[..], options, &mut add, updater.meter).map(|()| existed)
         }
         None if existed => Ok(true),
         None => Err(Error::MissingGraph(name.to_owned())),

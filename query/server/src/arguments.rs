@@ -275,6 +275,12 @@ impl VisitorMut for Preparer {
         };
         let constant = match self.contexts.last().copied().unwrap_or(Context::Clause) {
             Context::Comparison => return ControlFlow::Continue(()),
+            Context::Constant
+                if self.is_typed
+                    && matches!(value, ScalarValue::Float64(Some(it)) if !is_decimal(*it)) =>
+            {
+                None
+            }
             context if context == Context::Constant || !self.is_typed => literal(value),
             Context::Clause => return ControlFlow::Continue(()),
             _ if matches!(value, ScalarValue::Null) => return ControlFlow::Continue(()),
@@ -308,6 +314,11 @@ fn literal(value: &ScalarValue) -> Option<SqlValue> {
         value if value.is_null() => SqlValue::Null,
         value => SqlValue::Number(value.to_string(), false),
     })
+}
+
+/// Returns whether the literal of a double keeps its value in a statement on tables, where it is a `numeric`.
+fn is_decimal(value: f64) -> bool {
+    value.to_bits() == 0 || (1e-20..1e20).contains(&value.abs())
 }
 
 /// Wraps a placeholder in a cast to the type of its value.

@@ -223,6 +223,15 @@ pub(crate) fn bytes(cell: &[u8]) -> Option<Cow<'_, [u8]>> {
     Some(std::iter::from_fn(unescape).collect())
 }
 
+/// Decodes text. Returns `None` for null, and for invalid UTF-8.
+#[inline]
+pub(crate) fn text(cell: &[u8]) -> Option<Cow<'_, str>> {
+    match bytes(cell)? {
+        Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
+        Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+    }
+}
+
 /// Splits a row or key into its cells. It ends before an incomplete cell.
 pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {

@@ -21,9 +21,10 @@ use crate::catalog::{Privilege, Table};
 use crate::columnar::Columnar;
 use crate::error::{Result, fail};
 use crate::expression::Planner;
-use crate::graph::GraphCache;
+use crate::images::ImageCache;
 use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
 use crate::point::PlanCache;
+use crate::rdf::cache::Demand;
 use crate::shared_read::SharedRead;
 use crate::storage::{Database, StoreOptions};
 
@@ -53,7 +54,8 @@ pub(crate) struct OpenDatabase {
     pub(crate) name: String,
     pub(crate) storage: Database,
     pub(crate) columnar: Columnar,
-    pub(crate) graphs: GraphCache,
+    pub(crate) images: ImageCache,
+    pub(crate) quad_demand: Demand,
     pub(crate) plans: PlanCache,
     /// Groups point reads, so that they share their requests to the log server.
     pub(crate) prefetches: SharedRead,
@@ -202,7 +204,8 @@ impl Databases {
             name: name.clone(),
             storage,
             columnar,
-            graphs: GraphCache::new(self.settings.memory),
+            images: ImageCache::new(self.settings.memory),
+            quad_demand: Demand::default(),
             plans,
             prefetches,
             gate,

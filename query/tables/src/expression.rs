@@ -18,7 +18,9 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::sql::sqlparser::ast::{Expr, ExprWithAlias, VisitMut as _, visit_expressions_mut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, ExprWithAlias, Value, VisitMut as _, visit_expressions_mut,
+};
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::session::Session;
 use pyralog_engine::settings::Settings;
@@ -137,6 +139,16 @@ impl Scope<'_> {
     pub(crate) fn plan(self, expr: &Expr) -> Result<Expression> {
         if has_subquery(expr) {
             return Err(unsupported(format!("the subquery in {expr}")));
+        }
+        let is_named = |it: &Expr| {
+            matches!(it, Expr::Value(value) if matches!(value.value, Value::Placeholder(_)))
+                && parameter(it).is_none()
+        };
+        if dialect::contains(expr, is_named) {
+            return Err(fail(
+                "42601",
+                format!("{expr} has a placeholder that is not of the form $1"),
+            ));
         }
         let (state, (schema, inputs)) = (&self.planner.state, self.schema()?);
         let logical = state.create_logical_expr_from_sql_expr(

@@ -3,7 +3,7 @@
 //! A *native graph* is two ordinary tables, so it has their transactions, history, feeds, grants and backups. A *mapped graph* is
 //! a definition over existing tables and logs, which `CREATE PROPERTY GRAPH` creates.
 
-mod cache;
+pub(crate) mod cache;
 pub(crate) mod call;
 pub(crate) mod join;
 pub(crate) mod mapped;
@@ -17,8 +17,6 @@ use pyralog_engine::failure::Failure;
 use pyralog_engine::statement::{CYPHER_STATEMENT, GRAPH_PATTERN};
 use pyralog_graph::{Error, ErrorClass};
 use serde::{Deserialize, Serialize};
-
-pub(crate) use cache::GraphCache;
 
 use crate::error::fail;
 

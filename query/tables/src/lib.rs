@@ -31,6 +31,7 @@ mod execution;
 mod expression;
 mod feed;
 mod graph;
+mod images;
 mod json;
 mod lookup;
 mod maintenance;
@@ -59,7 +60,7 @@ pub use array_literal::parse_array;
 pub use category::syntax::SchemaCommand;
 pub use column_type::{ColumnType, TimeType, parse_bytea};
 pub use connection::{
-    Connection, CopyInput, Interface, PointRequest, RdfAction, RdfCommand, ShortMode,
+    Connection, CopyInput, Interface, PointCypher, PointRequest, RdfAction, RdfCommand, ShortMode,
     TransactionStatus, is_not_short,
 };
 pub use copy::CopyFrom;

@@ -229,18 +229,44 @@ pub const CATCH_UP_ROUNDS_MAX: usize = 8;
 /// Migrations that a category remembers. At 300 bytes for each step, they fit in [`ROW_BYTES_MAX`].
 pub const MIGRATIONS_KEPT: usize = 100;
 
-/// Vertex tables or edge tables of a property graph, and columns of one of its lists. Each Cypher query reads all tables.
+/// Vertex tables or edge tables of a property graph, and columns of one of its lists. Cypher loads all tables.
 pub const GRAPH_TABLES_MAX: usize = COLUMNS_MAX;
 
 /// Bytes of a property's value that an index holds in full. It holds the hash of a longer one.
 pub const INDEXED_PROPERTY_BYTES_MAX: usize = 512;
 
-/// Changed nodes or relationships that the adjacency index of any graph tolerates. Reading them takes a few milliseconds.
-pub const GRAPH_CHANGES_MIN: usize = 1000;
+/// Bytes of a Cypher or SPARQL query that is first tried without waiting for analytical queries. Planning it takes at most a
+/// few milliseconds.
+pub const SMALL_QUERY_BYTES_MAX: usize = 4 << 10;
 
-/// The nodes and relationships of an adjacency index, divided by the further changes that it tolerates. A changed node costs a
-/// search about a hundred times as much as another, and a graph has tens of relationships for each node.
-pub const GRAPH_CHANGES_DIVISOR: usize = 500;
+/// Steps of that attempt, or of each of its pipelines. They take a few milliseconds.
+pub const SMALL_QUERY_STEPS_MAX: usize = 20_000;
+
+/// Bytes of memory for that attempt, and of its result.
+pub const SMALL_QUERY_MEMORY_BYTES: usize = 4 << 20;
+
+/// Values of a foreign key that a bulk load remembers to have checked. They take about 4 MiB.
+pub const CHECKED_VALUES_MAX: usize = 200_000;
+
+/// Bytes of such a value. An integer has at most 9, and a longer value is checked each time.
+pub const CHECKED_VALUE_BYTES: usize = 16;
+
+/// Changed nodes, relationships or terms that any copy of a graph or RDF store in memory tolerates. Reading them takes a few
+/// milliseconds.
+pub const IMAGE_CHANGES_MIN: usize = 1000;
+
+/// The rows of such a copy, divided by the further changes that it tolerates. A changed node costs a search about a hundred
+/// times as much as another, and a graph has tens of relationships for each node.
+pub const IMAGE_CHANGES_DIVISOR: usize = 500;
+
+/// Entries that queries read from the table of an RDF store before it is copied to memory. They take about 20 ms.
+pub const RDF_IMAGE_READS_MIN: usize = 20_000;
+
+/// Bytes of that copy for each further entry that they read before it is built again. They then spend as much time as the build.
+pub const RDF_IMAGE_BYTES_PER_READ: usize = 32;
+
+/// Entries that take as long to read as the start of a range.
+pub const RANGE_START_ENTRIES: usize = 16;
 
 const _: () = assert!(SHORT_ROWS_MAX < COLUMNAR_ROWS_MIN);
 const _: () =

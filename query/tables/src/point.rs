@@ -169,7 +169,8 @@ impl Shape {
     }
 
     /// Returns whether the statement changes rows.
-    pub(crate) fn is_change(&self) -> bool {
+    #[must_use]
+    pub fn is_change(&self) -> bool {
         !matches!(self.sql, Sql::Query(_))
     }
 }

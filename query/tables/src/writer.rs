@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, NullArray};
+use datafusion::common::HashSet;
 use pyralog_engine::bridge::run_blocking;
 
 use crate::access::referring_rows;
@@ -15,7 +16,9 @@ use crate::cell::{self, Bytes, StorageId};
 use crate::error::{Result, Violation as _, fail, storage, too_large};
 use crate::expression::{Inputs, Planner};
 use crate::feed;
-use crate::limits::{LOAD_ROWS_MIN, PENDING_REFERENCES_MAX};
+use crate::limits::{
+    CHECKED_VALUE_BYTES, CHECKED_VALUES_MAX, LOAD_ROWS_MIN, PENDING_REFERENCES_MAX,
+};
 use crate::rows;
 use crate::sequence::LastValues;
 use crate::storage::{Database, Loader, Transaction};
@@ -38,6 +41,8 @@ pub(crate) struct Writer<'a> {
     added: usize,
     /// The entries that are added when the statement ends, and their table.
     load: Option<(Loader, Arc<Table>)>,
+    /// For each foreign key of a load, the short values that have been checked.
+    checked: Vec<HashSet<[u8; CHECKED_VALUE_BYTES]>>,
 }
 
 impl<'a> Writer<'a> {
@@ -46,8 +51,18 @@ impl<'a> Writer<'a> {
         database: &'a Database,
         planner: &'a Planner,
     ) -> Self {
-        let (unresolved, orphaned, children, added, load) = Default::default();
-        Self { transaction, planner, database, unresolved, orphaned, children, added, load }
+        let (unresolved, orphaned, children, added, load, checked) = Default::default();
+        Self {
+            transaction,
+            planner,
+            database,
+            unresolved,
+            orphaned,
+            children,
+            added,
+            load,
+            checked,
+        }
     }
 
     /// Returns inputs without rows and parameters.
@@ -152,7 +167,39 @@ impl<'a> Writer<'a> {
     pub(crate) fn store_new(&mut self, table: &Arc<Table>, rows: &[Bytes]) -> Result<()> {
         self.add_entries(table, &table.indexes.iter().collect::<Vec<_>>(), rows)?;
         let mut checked = rows.iter().take_while(|_| !table.foreign_keys.is_empty());
-        checked.try_for_each(|row| self.check_references(table, None, row))
+        if self.load.is_none() {
+            return checked.try_for_each(|row| self.check_references(table, None, row));
+        }
+        (0..table.foreign_keys.len()).try_for_each(|key| self.check_loaded(table, key, rows))
+    }
+
+    /// Checks a foreign key of loaded rows. Most values of a load repeat, and the statement does not change their parents.
+    fn check_loaded(&mut self, table: &Arc<Table>, key: usize, rows: &[Bytes]) -> Result<()> {
+        self.checked.resize_with(table.foreign_keys.len(), HashSet::new);
+        let (foreign, mut cells) = (&table.foreign_keys[key], Vec::new());
+        for row in rows {
+            cells.clear();
+            if !push_cells(&mut cells, row, &foreign.slots) {
+                continue;
+            }
+            // No cell is a prefix of another, so the padding keeps values distinct.
+            let (mut padded, checked) = ([0; CHECKED_VALUE_BYTES], &mut self.checked[key]);
+            if let Some(start) = padded.get_mut(..cells.len()) {
+                start.copy_from_slice(&cells);
+                if checked.contains(&padded) {
+                    continue;
+                }
+                checked.extend((checked.len() < CHECKED_VALUES_MAX).then_some(padded));
+            }
+            if !has_parent(self.transaction, foreign, &cells)? {
+                self.unresolved.push(Reference {
+                    child: Arc::clone(table),
+                    key,
+                    cells: cells.clone(),
+                });
+            }
+        }
+        self.check_backlog()
     }
 
     /// Adds the entries of rows to some indexes, which the statement must not read.

@@ -59,6 +59,12 @@ impl Condition {
     pub(super) fn on(slots: impl Into<BTreeSet<Slot>>, expr: Expr) -> Self {
         Self { expr, usage: Usage { reads: slots.into(), is_random: false } }
     }
+
+    /// Returns the label that the condition requires of a node, if it requires nothing else.
+    fn label_of(&self, node: Slot) -> Option<Name> {
+        let Expr::Operator(Operator::HasLabel(label), operands) = &self.expr else { return None };
+        matches!(operands[..], [Expr::Slot(it)] if it == node).then(|| Name::clone(label))
+    }
 }
 
 impl PatternEdge {
@@ -112,16 +118,13 @@ impl PatternGraph {
         if !condition.usage.reads.is_disjoint(&self.shortest) {
             return Err(Error::unsupported("a condition on a shortest path in the same MATCH"));
         }
-        if let Some(node) = condition.usage.reads.first().and_then(|it| self.nodes.get_mut(it))
+        if let Some(slot) = condition.usage.reads.first()
+            && let Some(node) = self.nodes.get_mut(slot)
             && condition.usage.reads.len() == 1
         {
-            match &condition.expr {
-                Expr::Operator(Operator::HasLabel(label), it)
-                    if matches!(it[..], [Expr::Slot(_)]) =>
-                {
-                    node.labels.push(Name::clone(label));
-                }
-                _ => node.has_condition = true,
+            match condition.label_of(*slot) {
+                Some(label) => node.labels.push(label),
+                None => node.has_condition = true,
             }
         }
         let usage = &condition.usage;
@@ -264,6 +267,11 @@ impl PatternGraph {
             };
             edge.conditions.extend(self.conditions.extract_if(.., is_local));
         }
+        let is_label = |it: &mut Condition| {
+            edge.repeat.is_none() && !is_target_bound && it.label_of(to).is_some()
+        };
+        let labels = edge.conditions.extract_if(.., is_label).filter_map(|it| it.label_of(to));
+        let labels = labels.collect();
         self.moves.push(Move::Expand(Expand {
             from,
             edge: slot,
@@ -271,6 +279,8 @@ impl PatternGraph {
             is_target_bound,
             direction: if is_reversed { edge.direction.reversed() } else { edge.direction },
             kinds: edge.kinds,
+            labels,
+            tests_edge: edge.conditions.iter().any(|it| it.usage.reads.contains(&slot)),
             conditions: edge.conditions.into_iter().map(|it| it.expr).collect(),
             repeat: edge.repeat.map(|it| Repeat { is_reversed, ..it }),
         }));

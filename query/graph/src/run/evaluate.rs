@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::matching::TrailEdge;
 use super::{Context, Stop, is_done};
 use crate::error::{Error, Result};
 use crate::plan::{Expr, Slot, Step};
@@ -37,7 +38,7 @@ impl Context<'_> {
                 }
                 Ok(std::mem::take(&mut row[*accumulator]))
             }
-            Expr::Path(chain) => self.path(chain, row),
+            Expr::Path(chain) => self.path(chain, row, &[]),
             Expr::Subquery(kind, steps, result) => self.subquery(*kind, steps, result, row),
         }
     }
@@ -223,7 +224,8 @@ impl Context<'_> {
         })
     }
 
-    fn path(&self, chain: &[Slot], row: &[Value]) -> Result<Value> {
+    /// Builds a path. The ends of the relationships in `known` need not be read.
+    pub(super) fn path(&self, chain: &[Slot], row: &[Value], known: &[TrailEdge]) -> Result<Value> {
         let mut ids = Vec::with_capacity(chain.len());
         for slot in chain {
             match &row[*slot] {
@@ -235,9 +237,11 @@ impl Context<'_> {
                         let Value::Relationship(id) = edge else {
                             return Err(edge.mismatch(Type::RELATIONSHIP));
                         };
-                        let edge = self.reader.edge(*id)?;
-                        let is_forward = ids.last() == Some(&edge.source);
-                        ids.extend([*id, if is_forward { edge.target } else { edge.source }]);
+                        let (one, other) = match known.iter().find(|it| it.hop.edge == *id) {
+                            Some(edge) => (edge.from, edge.hop.node),
+                            None => self.reader.edge(*id).map(|it| (it.source, it.target))?,
+                        };
+                        ids.extend([*id, if ids.last() == Some(&one) { other } else { one }]);
                     }
                 }
                 other => return Err(other.mismatch(Type::ENTITY)),

@@ -1,12 +1,17 @@
 //! Finds the matches of patterns by a depth-first search. No match has a relationship twice.
 
+use std::borrow::Cow;
+
 use super::{Context, Emit, Flow};
 use crate::error::Result;
-use crate::plan::{Expand, Move, Slot};
+use crate::plan::{Expand, Expr, Move, Slot};
 use crate::store::Hop;
 use crate::syntax::Direction;
 use crate::typing::Type;
 use crate::value::Value;
+
+/// Relationships up to which searching a trail is faster than reading the graph.
+const SEARCHED_TRAIL_MAX: usize = 64;
 
 /// A partial match.
 pub(super) struct Walk<'a> {
@@ -72,6 +77,9 @@ impl Context<'_> {
                     Some(repeat) => self.shortest_paths(expand, repeat, rest, walk),
                 };
             }
+            Move::Assign(slot, Expr::Path(chain)) if walk.trail.len() <= SEARCHED_TRAIL_MAX => {
+                walk.row[*slot] = self.path(chain, walk.row, &walk.trail)?;
+            }
             Move::Assign(slot, expr) => walk.row[*slot] = self.evaluate(expr, walk.row)?,
             Move::Filter(conditions) if self.all_hold(conditions, walk.row)? => {}
             Move::Filter(_) => return Ok(()),
@@ -85,7 +93,7 @@ impl Context<'_> {
 
     fn expand(&self, expand: &Expand, rest: &[Move], walk: &mut Walk<'_>) -> Flow {
         let (from, target) = (walk.node(expand.from)?, walk.target(expand)?);
-        for &hop in self.reader.hops(from, expand.direction, &expand.kinds)?.iter() {
+        for &hop in self.hops(expand, from)?.iter() {
             if target.is_none_or(|it| it == hop.node)
                 && !walk.has_used(hop)
                 && self.accepts(expand, hop, walk.row)?
@@ -96,6 +104,12 @@ impl Context<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the relationships that an expansion may follow from a node, apart from its conditions.
+    pub(super) fn hops(&self, expand: &Expand, from: i64) -> Result<Cow<'_, [Hop]>> {
+        let hops = self.reader.hops(from, expand.direction, &expand.kinds, &expand.labels)?;
+        self.budget().spend(hops.len()).map(|()| hops)
     }
 
     /// Binds a relationship, and its other node if the pattern has no `*`. Returns whether they satisfy the conditions.

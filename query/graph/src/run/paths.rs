@@ -48,7 +48,7 @@ impl<'a> Context<'a> {
                 self.arrive(repeat, base, rest, walk)?;
             }
             if length < repeat.max {
-                let hops = self.reader.hops(node, direction, &expand.kinds)?;
+                let hops = self.reader.hops(node, direction, &expand.kinds, &[])?;
                 let edges = hops.iter().rev().map(|&hop| TrailEdge { from: node, hop, direction });
                 pending.extend(edges.map(|it| (walk.trail.len(), it)));
                 memory.cover((pending.len() + length) * EDGE_BYTES)?;
@@ -153,7 +153,7 @@ impl<'a> Context<'a> {
         search.depth += 1;
         for from in std::mem::take(&mut search.frontier) {
             self.budget().check()?;
-            for &hop in self.reader.hops(from, direction, &expand.kinds)?.iter() {
+            for &hop in self.reader.hops(from, direction, &expand.kinds, &[])?.iter() {
                 let entry = search.reached.entry(hop.node);
                 if matches!(&entry, Entry::Occupied(it) if !finds_all || it.get().0 < search.depth)
                     || walk.has_used(hop)

@@ -211,7 +211,7 @@ impl<'a> Updater<'a> {
         Ok(self
             .context()
             .reader
-            .hops(node, Direction::Either, &[])?
+            .hops(node, Direction::Either, &[], &[])?
             .iter()
             .map(|it| it.edge)
             .collect())

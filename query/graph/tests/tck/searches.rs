@@ -33,8 +33,11 @@ fn random_graph(seed: u64) -> MemoryGraph {
 fn counting_gives_the_number_of_listed_matches() {
     let runner = Runner::new(1 << 30);
     let arrows = ["-->", "<--", "--", "-[:S]->", "-[:S|T {w: 1}]-", "-[*0..2]->"];
-    for seed in 0..150 {
+    for seed in 0..400 {
         let (mut random, mut graph) = (fastrand::Rng::with_seed(seed), random_graph(seed));
+        // Chains in one direction have a shortcut of their own.
+        let arrows =
+            if seed % 2 == 0 { &arrows[..] } else { &["-->", "-->", "-[:S]->", "-[{w: 1}]->"] };
         let steps = (1..=random.usize(1..5)).map(|index| {
             [
                 arrows[random.usize(..arrows.len())],

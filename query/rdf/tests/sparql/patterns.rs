@@ -1,5 +1,7 @@
 //! Graph patterns, aggregates and the choice of join methods.
 
+use pyralog_rdf::{Quad, Store as _};
+
 use crate::store::{MemoryStore, repeat};
 
 #[test]
@@ -102,4 +104,30 @@ fn a_sort_with_a_limit_returns_the_start_of_the_full_sort() {
         let all = store.rows(&query).unwrap();
         assert_eq!(store.rows(&format!("{query} OFFSET 5 LIMIT 20")).unwrap(), all[5..25]);
     }
+}
+
+#[test]
+fn an_image_has_the_matches_of_its_store_in_the_same_order() {
+    let store = MemoryStore::with(
+        ":a :p :b, 1, '1', '', :a . :b :p :a; :q 1, 'é'@fr . :p :p :p . GRAPH :g { :a :p :b . :c :q 1 }",
+    );
+    let image = pyralog_rdf::Image::of(&store, 1 << 20).unwrap();
+    let missing = ["e:b", "e:z", "1", "", "e:g"].map(str::to_owned);
+    for (quad, mask) in
+        store.quads().iter().chain([&missing]).flat_map(|it| (0..32).map(move |mask| (it, mask)))
+    {
+        let pattern = std::array::from_fn(|it| (mask >> it & 1 == 1).then_some(&*quad[it]));
+        let is_wanted =
+            |quad: &Quad<'_>| pattern.iter().zip(quad).all(|(a, b)| a.is_none_or(|it| it == *b));
+        let mut expected = Vec::new();
+        let mut add = |quad: Quad<'_>| {
+            expected.extend(is_wanted(&quad).then(|| quad.join(" ")));
+            Ok(())
+        };
+        store.scan(pattern, &mut add).unwrap();
+        let found: Vec<_> =
+            image.matches(pattern).filter(is_wanted).map(|it| it.join(" ")).collect();
+        assert_eq!(found, expected, "{pattern:?}");
+    }
+    assert!(matches!(pyralog_rdf::Image::of(&store, 500), Err(pyralog_rdf::Error::Memory)));
 }

@@ -28,7 +28,14 @@ pub(crate) fn environment() -> Environment {
     static REQUESTS: AtomicU64 = AtomicU64::new(0);
     let seed = u128::from(REQUESTS.fetch_add(1, Ordering::Relaxed)).to_le_bytes();
     let (reserve, is_cancelled) = (Box::new(|_| true), Arc::default());
-    Environment { memory: 256 << 20, reserve, is_cancelled, time_us: 1_767_225_600_500_000, seed }
+    Environment {
+        memory: 256 << 20,
+        steps: usize::MAX,
+        reserve,
+        is_cancelled,
+        time_us: 1_767_225_600_500_000,
+        seed,
+    }
 }
 
 pub(crate) fn request(text: &str) -> Request {
@@ -48,12 +55,10 @@ impl MemoryStore {
     }
 
     pub(crate) fn load(&mut self, format: Format, data: &[u8]) -> Result<u64> {
-        pyralog_rdf::load(
-            data,
-            &LoadOptions { format, graph: None, base: None },
-            self,
-            environment(),
-        )
+        let (options, before) =
+            (LoadOptions { format, graph: None, base: None }, self.quads().len());
+        pyralog_rdf::load(data, &options, &mut |quad| self.insert(quad).map(drop), environment())?;
+        Ok((self.quads().len() - before) as u64)
     }
 
     pub(crate) fn quads(&self) -> &BTreeSet<[String; 5]> {

@@ -213,8 +213,13 @@ impl Query {
                     Some(text) => Some(user.session()?.moment(text).await?),
                     None => None,
                 };
-                return Box::pin(tables.rdf_request(command, moment, &user.rights, pipe.clone()))
-                    .await;
+                return Box::pin(tables.rdf_request(
+                    command,
+                    (moment, is_short),
+                    &user.rights,
+                    pipe.clone(),
+                ))
+                .await;
             }
             Box::pin(self.execute(user, output, mode, &mut pipe)).await
         };

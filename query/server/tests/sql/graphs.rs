@@ -196,6 +196,46 @@ fn the_adjacency_index_follows_every_change() {
 }
 
 #[test]
+fn a_label_that_a_node_has_lost_no_longer_matches() {
+    connected(&Shop::new(FRIENDS), async |client, _| {
+        let query = "MATCH ()-[:KNOWS]->(:Person) RETURN count(*)";
+        run(client, WARM_UP).await.unwrap();
+        assert_eq!(value(client, query).await, json!(2));
+        run(client, "CYPHER g $$ MATCH (b {name: 'Bob'}) REMOVE b:Person $$").await.unwrap();
+        assert_eq!(value(client, query).await, json!(1));
+    });
+}
+
+#[test]
+fn the_image_of_a_mapped_graph_is_never_stale() {
+    connected(&Shop::new(SOCIAL), async |first, second| {
+        let query = "CYPHER social 'MATCH (:User {id: 1.0})-[:FOLLOWS]->(b) RETURN count(b)'";
+        let count = async |it: &Client| it.query_one(query, &[]).await.unwrap().get::<_, i64>(0);
+        run(second, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1 FROM users").await.unwrap();
+        for (change, expected) in [
+            ("INSERT INTO bios VALUES ('Cy', '{}')", 2),
+            ("INSERT INTO follows VALUES (1, 4)", 3),
+            ("BEGIN; INSERT INTO users (id) VALUES (9)", 4),
+            ("ROLLBACK", 3),
+            ("BEGIN; TRUNCATE follows", 0),
+            ("ROLLBACK; DELETE FROM users WHERE id = 4", 2),
+            ("TRUNCATE follows", 0),
+        ] {
+            run(first, change).await.unwrap();
+            let counts = [count(first).await, count(first).await, count(second).await];
+            assert_eq!(counts, [expected, expected, 2], "{change}");
+        }
+        // A query on the image counts as a read of the tables.
+        count(first).await;
+        run(first, &format!("BEGIN; {query}; INSERT INTO bios VALUES ('Di', '{{}}')"))
+            .await
+            .unwrap();
+        run(second, "ROLLBACK; INSERT INTO follows VALUES (1, 2)").await.unwrap();
+        assert_eq!(run(first, "COMMIT").await, Err("40001".to_owned()));
+    });
+}
+
+#[test]
 fn every_protocol_passes_parameters() {
     let shop = Shop::new(FRIENDS);
     connected(&shop, async |client, _| {
@@ -216,6 +256,11 @@ fn every_protocol_passes_parameters() {
             )
             .await;
         assert_eq!(row.unwrap().get::<_, &str>(0), "it''s");
+        let infinite = "SELECT * FROM CYPHER(g, 'RETURN toString($x)', x => $1::float8)";
+        let row = client.query_one(infinite, &[&f64::INFINITY]).await;
+        assert_eq!(row.unwrap().get::<_, &str>(0), "Infinity");
+        let named = "CYPHER g 'MATCH (n:N) SET n.k = $k' USING k => :k";
+        assert_eq!(run(client, named).await, Err("42601".to_owned()));
         assert_eq!(client.execute("CYPHER g 'MATCH (n:N) DELETE n'", &[]).await.unwrap(), 1);
     });
     let program = shop.serve();
@@ -303,6 +348,11 @@ fn patterns_in_sql_are_joins_of_the_tables() {
             "SELECT count(*) AS n FROM users u JOIN GRAPH social g ON g.src = u.id WHERE g.type = 'WROTE'",
             "n\n2\n",
         ),
+        (
+            "CREATE GRAPH g; CYPHER g 'CREATE ()-[:FOLLOWS]->()-[:LIKES]->()';
+             SELECT u.name FROM users u LEFT JOIN g_edges e ON e.src = u.id WHERE e.type = 'FOLLOWS'",
+            "name\nAda\n",
+        ),
         ("SELECT max(dst) AS n FROM GRAPH social WHERE src = 1", "n\n9\n"),
         (
             "WITH follows AS (SELECT 1 AS fan) SELECT count(*) AS n FROM GRAPH (a)-[:FOLLOWS]->(a)",
@@ -323,6 +373,7 @@ fn patterns_in_sql_are_joins_of_the_tables() {
         ("CREATE PROPERTY GRAPH p VERTEX TABLES (follows)", "primary key"),
         ("CREATE PROPERTY GRAPH p VERTEX TABLES (users PROPERTIES (nick))", "nick"),
         ("CYPHER social 'CREATE ()'", "not supported"),
+        ("DROP TABLE follows; CYPHER social 'RETURN 1'", "`social` needs `follows`"),
     ] {
         assert_fails(&shop, sql, words);
     }

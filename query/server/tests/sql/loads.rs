@@ -59,6 +59,20 @@ fn a_shuffled_load_is_the_same_in_the_writer_in_a_clone_and_after_a_rebuild() {
 }
 
 #[test]
+fn a_load_checks_foreign_keys_whose_values_repeat() {
+    let shop = Shop::new(
+        "CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO a VALUES (0), (1); INSERT INTO b VALUES (0);
+         CREATE TABLE t (a INT REFERENCES a, b INT REFERENCES b)",
+    );
+    let valid = "0\t0\n1\t\\N\n".repeat(2000);
+    for (last, cause) in [("2\t0\n2\t0\n", "(a)=(2)"), ("0\t1\n", "(b)=(1)")] {
+        let failure = copy(&shop, &format!("{valid}{last}")).unwrap_err();
+        assert!(failure.contains(cause), "{failure}");
+    }
+    assert_eq!(copy(&shop, &valid).unwrap(), "count\n4000\n");
+}
+
+#[test]
 fn a_load_with_a_bad_row_changes_nothing() {
     let shop = Shop::new(&format!("{SCHEMA}; INSERT INTO t VALUES (-1, -1, 'old')"));
     for (last, cause) in [

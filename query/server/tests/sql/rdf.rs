@@ -37,6 +37,20 @@ fn long_literals_that_start_alike_stay_distinct() {
 }
 
 #[test]
+fn a_large_load_adds_each_new_triple_once() {
+    let shop = Shop::new("CREATE RDF STORE r; SPARQL r 'INSERT DATA { <a:7> <a:p> 7; <a:q> 1 }'");
+    let triples = (0..9000).map(|it| format!("<a:{0}> <a:p> {0} .\n", it * 7 % 5000));
+    let data = triples.collect::<Vec<_>>().concat();
+    assert_eq!(load(&shop, "twice.ttl", data.as_bytes()).unwrap(), "count\n4999\n");
+    assert_eq!(load(&shop, "again.ttl", data.as_bytes()).unwrap(), "count\n0\n");
+    shop.check(COUNT, "n\n5001\n");
+    shop.check(
+        "SELECT s FROM SPARQL(r, 'SELECT ?s { ?s <a:p> 4321 . ?s ?p 4321 }')",
+        "s\na:4321\n",
+    );
+}
+
+#[test]
 fn predicates_and_edges_can_be_arrows() {
     let shop = Shop::new(
         "CREATE TABLE makers (iri TEXT PRIMARY KEY); INSERT INTO makers VALUES ('a:m'), ('a:n');
@@ -142,6 +156,38 @@ fn triples_are_part_of_serializable_transactions() {
             run(first, "SPARQL r 'DROP ALL; LOAD <a:b>'").await.unwrap_err().starts_with("0A000")
         );
         assert_eq!(run(second, "SELECT s, a FROM r, t").await.unwrap(), ["a:1,1"]);
+    });
+}
+
+#[test]
+fn the_copy_in_memory_is_never_stale() {
+    with_server(async |first, second, _| {
+        let numbers = (0..500).map(|it| it.to_string()).collect::<Vec<_>>().join(", ");
+        let data = format!("<a:s> <a:n> {numbers} . <a:1> <a:p> 1 . <a:2> <a:p> 2");
+        run(first, &format!("CREATE RDF STORE r; SPARQL r 'INSERT DATA {{ {data} }}'"))
+            .await
+            .unwrap();
+        // This query reads enough to start the copy.
+        let all = vec!["{ ?s ?p ?o }"; 50].join(" UNION ");
+        let read = run(first, &COUNT.replace("?s ?p ?o", &all)).await;
+        assert_eq!(read.unwrap(), ["25100"]);
+        run(second, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1 FROM r LIMIT 1")
+            .await
+            .unwrap();
+        let patterns = ["?s ?p ?o", "<a:1> ?p ?o", "?s <a:p> ?o", "?s ?p 2", "<a:2> <a:p> ?o"];
+        let counts = patterns.map(|it| format!("({})", COUNT.replace("?s ?p ?o", it))).join(", ");
+        let counts = format!("SELECT concat_ws(' ', {counts})");
+        for (change, expected) in [
+            ("SELECT 1", "502 1 2 2 1"),
+            ("SPARQL r 'INSERT DATA { <a:1> <a:q> 2 }'", "503 2 2 3 1"),
+            ("BEGIN; SPARQL r 'DELETE WHERE { <a:2> ?p ?o }'", "502 2 1 2 0"),
+            ("ROLLBACK; DELETE FROM r WHERE s = 'a:1'", "501 0 1 2 1"),
+            ("TRUNCATE r", "0 0 0 0 0"),
+        ] {
+            run(first, change).await.unwrap();
+            assert_eq!(run(first, &counts).await.unwrap(), [expected], "{change}");
+            assert_eq!(run(second, &counts).await.unwrap(), ["502 1 2 2 1"], "{change}");
+        }
     });
 }
 

@@ -103,3 +103,47 @@ fn explain_names_the_index() {
         assert!(plan.contains(line), "{plan}");
     }
 }
+
+#[test]
+fn only_a_cypher_query_that_reads_much_waits_in_the_queue() {
+    let shop = Shop::new("CREATE GRAPH g; CYPHER g 'CREATE (:A)-[:T]->(:B)'");
+    let mut program = serve(&shop);
+    let url = format!("postgresql://me@{}/shop", program.postgres());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let query = "CYPHER g 'MATCH (:A)-->(b) UNWIND range(1, $n) AS i RETURN count(*)' USING n => $1::int";
+        let statement = client.prepare(query).await.unwrap();
+        let count = async |n: i32| {
+            let row = client.query_one(&statement, &[&n]).await;
+            row.map(|it| it.get::<_, i64>(0)).map_err(|it| it.code().unwrap().code().to_owned())
+        };
+        assert_eq!(count(50_000).await, Ok(50_000));
+        let _clients = fill_queue(&program);
+        assert_eq!(count(3).await, Ok(3));
+        assert_eq!(count(50_000).await, Err("53000".to_owned()));
+    });
+}
+
+#[test]
+fn only_a_sparql_query_that_reads_much_waits_in_the_queue() {
+    let numbers = (0..200).map(|it| it.to_string()).collect::<Vec<_>>().join(", ");
+    let shop = Shop::new(&format!(
+        "CREATE RDF STORE r; SPARQL r 'INSERT DATA {{ <a:s> <a:p> {numbers} }}'"
+    ));
+    let program = serve(&shop);
+    let count = |pattern: &str| {
+        let headers = "Content-Type: application/sparql-query\r\nAccept: text/csv\r\n";
+        program.ask(
+            "POST /sparql/shop/r",
+            headers,
+            &format!("SELECT (COUNT(*) AS ?n) {{ {pattern} }}"),
+        )
+    };
+    let product = "?a ?b ?c . ?d ?e ?f";
+    assert_eq!(count(product).body, "n\r\n40000\r\n");
+    let _clients = fill_queue(&program);
+    assert_eq!(count("?s ?p ?o").body, "n\r\n200\r\n");
+    assert_eq!(count(product).status, 503);
+}

@@ -1,6 +1,7 @@
 //! Runs the statements for graphs, and attaches the results of Cypher queries to the SQL around them.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::catalog::streaming::StreamingTable;
@@ -12,28 +13,31 @@ use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
 use futures_util::TryStreamExt as _;
 use pyralog_client::{Permission, Rights};
 use pyralog_engine::bridge::run_blocking;
-use pyralog_engine::moment;
+use pyralog_engine::moment::{self, Moment};
 use pyralog_engine::session::{Description, Session, Sink as _};
 use pyralog_engine::statement::CYPHER_STATEMENT;
-use pyralog_graph::{Budget, Execution, Overlay, Plan};
+use pyralog_graph::{Budget, Environment, Execution, Plan, Store};
 
 use super::attempts::Attempts;
 use super::compound::Collected;
 use super::read::query_statement;
 use super::{Connection, Interface, View};
+use crate::access::Access;
 use crate::catalog::{Catalog, Privilege};
 use crate::ddl::Ddl;
 use crate::dialect::{checked, parse_query};
 use crate::error::{Result, fail, too_large, unsupported};
 use crate::execution::Outcome;
 use crate::expression::Planner;
+use crate::graph::cache::shared_tables;
 use crate::graph::call::{Arguments, CypherCall, CypherRows};
-use crate::graph::mapped::ElementRows;
+use crate::graph::mapped::{ElementRows, MappedGraph};
 use crate::graph::native::NativeGraph;
 use crate::graph::schema::{self, GraphTables, table_names};
 use crate::graph::syntax::GraphCommand;
 use crate::graph::{Graph, failure, join, missing_graph};
 use crate::limits::TABLES_MAX;
+use crate::storage::Isolation;
 
 impl Connection {
     pub(super) async fn graph_command(
@@ -171,29 +175,60 @@ impl Connection {
             return Err(failure.hint("use the statement CYPHER graph $$ … $$"));
         }
         let (name, moment) = moment::split(&call.graph);
-        let graph = view.transaction.graph(name)?;
-        if graph.is_native() {
-            let store = view.native_reader(session, name, moment).await?;
-            let plan = Plan::new(&query, &environment).map_err(failure)?;
-            return call.rows(Execution::new(plan, Box::new(store)), &time_zone);
-        }
+        let (graph, rights) = (view.transaction.graph(name)?, session.rights().await?);
+        let memory = MemoryConsumer::new("property graph")
+            .register(&session.context().runtime_env().memory_pool);
+        let store: Box<dyn Store> = match moment {
+            None if let Some(store) =
+                view.ready_graph(&graph, (&rights, &time_zone), &mut environment)? =>
+            {
+                store
+            }
+            Some(moment) if graph.is_native() => {
+                Box::new(view.earlier_graph(name, &session.moment(moment).await?, &rights).await?)
+            }
+            _ => {
+                let mapped = self.load_graph(session, &graph, loads, view).await?;
+                memory.try_grow(mapped.bytes())?;
+                if moment.is_none() && shared_tables(&graph, &view.transaction).is_some() {
+                    view.database.images.keep(mapped.clone(), &time_zone, &view.transaction);
+                }
+                environment.property_types = BTreeMap::clone(&mapped.property_types);
+                Box::new(mapped)
+            }
+        };
+        let plan = Plan::new(&query, &environment).map_err(failure)?;
+        let mut rows = call.rows(Execution::new(plan, store), &time_zone)?;
+        rows.memory = Some(Arc::new(memory));
+        Ok(rows)
+    }
+
+    async fn load_graph(
+        &self,
+        session: &mut Session,
+        graph: &Arc<Graph>,
+        loads: &[EngineStatement],
+        view: &View,
+    ) -> Result<MappedGraph> {
         let (pool, mut tables) =
             (Arc::clone(&session.context().runtime_env().memory_pool), Vec::new());
         for load in loads {
             let attached = Box::pin(self.attach(session, load, view, None)).await?;
-            Box::pin(session.run(&attached.statement, tables.push_mut(ElementRows::new(&pool))))
-                .await?;
+            let rows = tables.push_mut(ElementRows::new(&pool));
+            Box::pin(session.run(&attached.statement, rows)).await.map_err(|failure| {
+                let Some(name) = failure.message().strip_prefix("there is no log ") else {
+                    return failure;
+                };
+                fail(
+                    "42P01",
+                    format!(
+                        "the graph `{}` needs {name}, but there is no such table or log",
+                        graph.name
+                    ),
+                )
+            })?;
         }
-        let image;
-        (image, environment.property_types) =
-            run_blocking(|| graph.image(tables, &Budget::new(&pool)))?;
-        let memory = MemoryConsumer::new("property graph").register(&pool);
-        memory.try_grow(image.bytes())?;
-        let plan = Plan::new(&query, &environment).map_err(failure)?;
-        let mut rows =
-            call.rows(Execution::new(plan, Box::new(Overlay::from(image))), &time_zone)?;
-        rows.memory = Some(Arc::new(memory));
-        Ok(rows)
+        run_blocking(|| graph.load(tables, &Budget::new(&pool)))
     }
 
     /// Plans the statement `CYPHER` with a query that changes a graph.
@@ -321,21 +356,42 @@ impl View {
         GraphTables::new(nodes?, edges?)
     }
 
-    async fn native_reader(
+    /// Opens a graph for reading, unless it is a mapped graph that must be loaded first. Adds the types of its properties.
+    pub(super) fn ready_graph(
         &self,
-        session: &mut Session,
+        graph: &Graph,
+        (rights, time_zone): (&Rights, &Arc<str>),
+        environment: &mut Environment,
+    ) -> Result<Option<Box<dyn Store>>> {
+        let Self { database, transaction } = self;
+        if graph.is_native() {
+            let tables = self.graph_tables(&graph.name, rights)?;
+            return Ok(Some(Box::new(NativeGraph::reader(self.clone(), None, tables)?)));
+        }
+        let Some(tables) = shared_tables(graph, transaction) else { return Ok(None) };
+        for table in &tables {
+            database.authorize(rights, table, &[Privilege::Select])?;
+            if transaction.isolation == Isolation::Serializable {
+                Access::all(table).guard(transaction);
+            }
+        }
+        Ok(database.images.mapped((&graph.name, time_zone), &tables, transaction).map(|mapped| {
+            environment.property_types = BTreeMap::clone(&mapped.property_types);
+            Box::new(mapped) as _
+        }))
+    }
+
+    async fn earlier_graph(
+        &self,
         graph: &str,
-        moment: Option<&str>,
+        moment: &Moment,
+        rights: &Rights,
     ) -> Result<NativeGraph> {
-        let rights = session.rights().await?;
-        let Some(moment) = moment else {
-            return NativeGraph::reader(self.clone(), None, self.graph_tables(graph, &rights)?);
-        };
-        let (moment, [nodes, edges]) = (session.moment(moment).await?, table_names(graph));
+        let [nodes, edges] = table_names(graph);
         let nodes =
-            self.earlier(&nodes, &moment, &rights).await?.ok_or_else(|| missing_graph(graph))?;
+            self.earlier(&nodes, moment, rights).await?.ok_or_else(|| missing_graph(graph))?;
         let edges =
-            self.earlier(&edges, &moment, &rights).await?.ok_or_else(|| missing_graph(graph))?;
+            self.earlier(&edges, moment, rights).await?.ok_or_else(|| missing_graph(graph))?;
         let view = Self { database: Arc::clone(&self.database), transaction: nodes.0 };
         NativeGraph::reader(view, Some(edges.0), GraphTables::new(nodes.1, edges.1)?)
     }

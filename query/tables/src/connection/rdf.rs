@@ -11,15 +11,18 @@ use pyralog_rdf::{Environment, Format, GraphChange, LoadOptions, Request};
 use tokio::sync::mpsc;
 
 use super::attempts::Attempts;
-use super::{Connection, CopyInput, View};
+use super::short::not_short;
+use super::{Connection, CopyInput, Interface, View};
 use crate::catalog::{Privilege, Table};
 use crate::copy::RdfOptions;
 use crate::error::{Result, fail};
 use crate::execution::Outcome;
 use crate::expression::Planner;
-use crate::limits::SCAN_BATCH_BYTES;
+use crate::limits::{
+    SCAN_BATCH_BYTES, SMALL_QUERY_BYTES_MAX, SMALL_QUERY_MEMORY_BYTES, SMALL_QUERY_STEPS_MAX,
+};
 use crate::model_function::{Call, spawn};
-use crate::rdf::{QuadReader, QuadWriter, checked_store, failure, missing_store};
+use crate::rdf::{QuadLoader, QuadReader, QuadWriter, checked_store, failure, missing_store};
 use crate::storage::Isolation;
 use crate::writer::Writer;
 
@@ -54,11 +57,21 @@ struct Pieces {
     has_ended: bool,
 }
 
+/// A buffer that rejects more than [`SMALL_QUERY_MEMORY_BYTES`].
+struct SmallResult(Vec<u8>);
+
 impl RdfCommand {
     /// Returns whether the command changes its store.
     #[must_use]
     pub fn is_write(&self) -> bool {
         matches!(*self.action, RdfAction::Update(_) | RdfAction::Change(_))
+    }
+
+    /// Returns the query and the accepted media types, if the command may be a short statement.
+    pub(super) fn small_query(&self) -> Option<(&Request, &[String])> {
+        let RdfAction::Query(request, accepted) = &*self.action else { return None };
+        (request.text.len() <= SMALL_QUERY_BYTES_MAX && self.moment.is_none())
+            .then_some((request, accepted))
     }
 }
 
@@ -74,6 +87,16 @@ impl Read for Pieces {
     }
 }
 
+impl Write for SmallResult {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(&bytes[..bytes.len().min(SMALL_QUERY_MEMORY_BYTES - self.0.len())])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl Connection {
     /// Runs a command. The first write to `out` is the count of a change, or the media type of the data that follows.
     ///
@@ -82,7 +105,7 @@ impl Connection {
     pub async fn rdf_request(
         &self,
         command: &RdfCommand,
-        moment: Option<Moment>,
+        (moment, is_short): (Option<Moment>, bool),
         rights: &Rights,
         mut out: impl Write + Clone + Send + 'static,
     ) -> Result<()> {
@@ -94,6 +117,14 @@ impl Connection {
         let view = view.ok_or_else(|| self.missing_database())?;
         let mut store = view.quad_reader(&command.store, moment, rights).await?;
         store.transaction.isolation = Isolation::Snapshot;
+        if let Some(query) = command.small_query().filter(|_| is_short) {
+            let parts = try_small_query(query, &store).ok_or_else(not_short)?;
+            return parts
+                .iter()
+                .try_for_each(|it| out.write_all(it))
+                .map_err(|it| failure(it.into()));
+        }
+        store.builder = Some(view.database);
         let (action, memory) = (Arc::clone(&command.action), self.databases.settings.memory);
         spawn(move |is_cancelled| {
             let environment = store.transaction.rdf_environment(memory, is_cancelled)?;
@@ -173,9 +204,25 @@ impl Connection {
             (name, Some(text)) => (name, Some(session.moment(text).await?)),
             (name, None) => (name, None),
         };
-        let store = view.quad_reader(name, moment, rights).await?;
+        let mut store = view.quad_reader(name, moment, rights).await?;
+        // A command usually ends before it could use an image.
+        store.builder = (self.interface == Interface::Server).then(|| Arc::clone(&view.database));
         store.provider(call, self.databases.settings.memory)
     }
+}
+
+/// Returns the media type and the result of a query, unless it fails under small limits.
+fn try_small_query(
+    (request, accepted): (&Request, &[String]),
+    store: &QuadReader,
+) -> Option<[Vec<u8>; 2]> {
+    let environment =
+        store.transaction.rdf_environment(SMALL_QUERY_MEMORY_BYTES, Arc::default()).ok()?;
+    let environment = Environment { steps: SMALL_QUERY_STEPS_MAX, ..environment };
+    let (mut media_type, mut body) = (Vec::new(), SmallResult(Vec::new()));
+    let begin = |it: &str| Ok(media_type.write_all(it.as_bytes())?);
+    pyralog_rdf::write_result(request, store, environment, (accepted, begin), &mut body).ok()?;
+    Some([media_type, body.0])
 }
 
 impl View {
@@ -189,11 +236,11 @@ impl View {
         if let Some(moment) = moment {
             let earlier = self.earlier(name, &moment, rights).await?;
             let (transaction, table) = earlier.ok_or_else(|| missing_store(name))?;
-            return Ok(QuadReader { transaction, table: checked_store(table)? });
+            return QuadReader::open(&self.database, transaction, checked_store(table)?);
         }
         let table = self.transaction.rdf_store(name)?;
         self.database.authorize(rights, &table, &[Privilege::Select])?;
-        Ok(QuadReader { transaction: self.transaction.clone(), table })
+        QuadReader::open(&self.database, self.transaction.clone(), table)
     }
 
     /// Runs `change` on another thread, and returns its count.
@@ -210,9 +257,10 @@ impl View {
         let count;
         (count, *self) = spawn(move |is_cancelled| {
             let environment = view.transaction.rdf_environment(memory, is_cancelled)?;
-            // No foreign key involves a store, so the writer has nothing to finish.
             let writer = Writer::new(&mut view.transaction, &view.database.storage, &planner);
-            let count = change(&mut QuadWriter { writer, table }, environment).map_err(failure)?;
+            let mut store = QuadWriter { writer, table };
+            let count = change(&mut store, environment).map_err(failure)?;
+            store.writer.finish()?;
             Ok((count, view))
         })
         .await?;
@@ -237,7 +285,7 @@ impl View {
         let pieces = Pieces { receiver, current: io::Cursor::default(), has_ended: false };
         // A load streams, so it needs no memory for intermediate results.
         let load = self.change_quads(table, (planner, 0), move |store, environment| {
-            pyralog_rdf::load(pieces, &options, store, environment)
+            QuadLoader::load(store, (pieces, &options), environment)
         });
         // After an error in the data, the rest of the input is not read. A read must not be interrupted within a message.
         let feed = async move {

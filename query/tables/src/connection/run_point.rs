@@ -18,10 +18,8 @@ use crate::shared_read::Arrival;
 use crate::storage::Isolation;
 use crate::writer::Writer;
 
-/// A statement that may be a point statement.
+/// The inputs of a statement that may be a point statement.
 pub struct PointRequest<'a> {
-    /// The statement.
-    pub shape: &'a Shape,
     /// The values of its own parameters.
     pub parameters: &'a [ScalarValue],
     /// The time zone of the connection.
@@ -85,15 +83,10 @@ impl Connection {
 
     /// Requests the snapshot for a point read at the same time as `rights`, so that the read waits for one round trip. Concurrent
     /// reads share both requests. The caller must still obtain both results, which then usually needs no request.
-    pub async fn prefetch<F: Future>(
-        &self,
-        shape: &Shape,
-        arrival: Arrival,
-        rights: impl FnOnce() -> F,
-    ) {
+    pub async fn prefetch<F: Future>(&self, arrival: Arrival, rights: impl FnOnce() -> F) {
         let state = self.state.lock().await;
         let has_snapshot = state.open.as_ref().is_some_and(|open| open.view.is_some());
-        let name = state.database.as_ref().filter(|_| !has_snapshot && !shape.is_change());
+        let name = state.database.as_ref().filter(|_| !has_snapshot);
         let Some(database) = name.and_then(|name| self.databases.opened(name)) else { return };
         let both =
             || async { tokio::join!(rights(), database.storage.follower.snapshot()).1.map(drop) };
@@ -104,8 +97,12 @@ impl Connection {
     ///
     /// # Errors
     /// Fails like [`Connection::run`].
-    pub async fn run_point(&self, request: PointRequest<'_>) -> Result<Option<Outcome>> {
-        let PointRequest { shape, parameters, time_zone, rights, arrival } = request;
+    pub async fn run_point(
+        &self,
+        shape: &Shape,
+        request: PointRequest<'_>,
+    ) -> Result<Option<Outcome>> {
+        let PointRequest { parameters, time_zone, rights, arrival } = request;
         let state = &mut *self.state.lock().await;
         if self.known_table(state, &shape.table).is_none() {
             return Ok(None);

@@ -56,14 +56,13 @@ impl Connection {
     /// Fails so that [`is_not_short`] holds if it cannot.
     pub async fn check_short(&self, statement: &Statement) -> Result<()> {
         let is_short = match (statement, statement.standard()) {
-            (Statement::Command(command), _) => !matches!(
-                **command,
-                Command::Copy(_)
-                    | Command::Vacuum
-                    | Command::Schema(_)
-                    | Command::Rdf(_)
-                    | Command::Graph(_)
-            ),
+            (Statement::Command(command), _) => match &**command {
+                Command::Rdf(command) => command.small_query().is_some(),
+                Command::Copy(_) | Command::Vacuum | Command::Schema(_) | Command::Graph(_) => {
+                    false
+                }
+                _ => true,
+            },
             // `EXPLAIN` would show the failure of a scan as its result.
             (Statement::Sql(EngineStatement::Explain(_)), _)
             | (_, Some(Sql::Explain { .. } | Sql::Analyze(_))) => false,

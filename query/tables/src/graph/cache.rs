@@ -1,52 +1,61 @@
-//! The adjacency indexes of the native graphs of a database.
+//! The [images](crate::images) of graphs, which are their adjacency indexes.
 //!
-//! An index is an image of a graph at one offset. Each statement adds the ids that have changed since then, which the store's list
-//! of changes provides, and those that its own transaction has changed. When these become many, the image is dropped, and the
-//! next statement that reads much of the graph builds another.
+//! That of a native graph is built by the first statement that reads much of it. That of a mapped graph serves until one of its
+//! tables changes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::common::DataFusionError;
-use pyralog_engine::bridge::SharedCell;
 use pyralog_graph::{Budget, Changes, Error, ErrorClass, Image, ImageBuilder, Overlay};
 
-use super::failure;
+use super::mapped::MappedGraph;
 use super::native::{decode_edge, decode_node, integer};
 use super::schema::GraphTables;
-use crate::cell::{Bytes, StorageId};
+use super::{Graph, failure};
+use crate::catalog::{Catalog, Model, Table};
+use crate::cell::StorageId;
 use crate::error::Result;
-use crate::limits::{GRAPH_CHANGES_DIVISOR, GRAPH_CHANGES_MIN};
+use crate::images::{Entries, ImageCache, Images, TableImage, is_defined};
 use crate::storage::{Snapshot, Transaction};
 
 /// The ids of the nodes, of the edges and of the edges' two indexes.
 type GraphIds = [StorageId; 4];
 
-/// The images of one database, which its statements share.
-pub(crate) struct GraphCache {
-    entries: SharedCell<BTreeMap<GraphIds, Entry>>,
-    bytes_max: usize,
-}
-
 #[derive(Clone)]
-struct Entry {
-    /// The incarnation of the local store that the offsets refer to.
-    generation: String,
-    /// `None` if the graph has exceeded the memory limit. It is not tried again until it has changed much.
-    image: Option<Arc<Image>>,
-    image_offset: u64,
-    /// The changes between `image_offset` and `offset`.
-    changes: Arc<Changes>,
+pub(crate) struct MappedEntry {
+    pub(crate) graph: MappedGraph,
+    /// The definitions of the tables. A rebuilt store has another catalog.
+    catalog: Arc<Catalog>,
+    /// An offset at which the tables have the content of `graph`.
     offset: u64,
 }
 
-impl GraphCache {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { entries: SharedCell::default(), bytes_max }
+impl TableImage for Image {
+    type Changes = Changes;
+
+    fn entries(images: &mut Images) -> &mut Entries<Self> {
+        &mut images.graphs
     }
 
+    fn size(&self) -> (usize, usize) {
+        (self.entities(), self.bytes())
+    }
+
+    fn record(changes: &mut Changes, position: usize, key: &[u8]) -> Result<usize> {
+        let set = match position {
+            0 => &mut changes.nodes,
+            1 => &mut changes.edges,
+            _ => &mut changes.adjacent,
+        };
+        // Every key begins with the id of its row, or with that of the node whose relationship it is.
+        set.insert(integer(key, 1).map_err(failure)?);
+        Ok(set.len())
+    }
+}
+
+impl ImageCache {
     /// Returns the overlay for the states of the nodes and the edges, which have one snapshot. With a budget, it builds a
-    /// missing image.
+    /// missing image. One that has exceeded the memory limit is not tried again until the graph has changed much.
     pub(super) fn overlay(
         &self,
         [nodes, edges]: [&Transaction; 2],
@@ -57,100 +66,72 @@ impl GraphCache {
         let ids =
             [tables.nodes.primary(), tables.edges.primary(), outgoing, incoming].map(|it| it.id);
         let snapshot = &*nodes.snapshot;
-        let mut entry = match (self.find(ids, snapshot)?, budget) {
+        let entry = match (self.find(&ids, snapshot)?, budget) {
             (Some(entry), _) => entry,
-            (None, Some(budget)) if is_defined(ids, snapshot) => {
-                self.build(ids, snapshot, budget)?
+            (None, Some(budget)) if is_defined(&ids, snapshot) => {
+                let image = match read_image(ids, snapshot, budget) {
+                    Err(error) if is_too_large(&error) => None,
+                    image => Some(image.map_err(failure)?),
+                };
+                self.add(&ids, snapshot, image)
             }
             (None, _) => return Ok(None),
         };
         let own = |id| if id == ids[0] { nodes } else { edges }.changes(id).map(|it| Ok(it?.0));
-        let is_usable = entry.add_changes(ids, own)?;
-        Ok(entry.image.filter(|_| is_usable).map(|image| Overlay { image, changes: entry.changes }))
+        Ok(entry.with_changes(&ids, own)?.map(|(image, changes)| Overlay { image, changes }))
     }
 
-    /// Returns an entry that has at least the changes up to a snapshot.
-    fn find(&self, ids: GraphIds, snapshot: &Snapshot) -> Result<Option<Entry>> {
-        let entry = self.entries.read(|all| all.get(&ids).cloned()).filter(|it| {
-            it.generation == snapshot.generation()
-                && it.image_offset <= snapshot.offset
-                && it.offset >= snapshot.horizon
-        });
-        let Some(mut entry) = entry else { return Ok(None) };
-        let from = entry.offset;
-        if from >= snapshot.offset {
-            return Ok(Some(entry));
-        }
-        entry.offset = snapshot.offset;
-        let is_usable = entry.add_changes(ids, |id| snapshot.changes(id, from))?;
-        self.entries.change(|all| {
-            if all
-                .get(&ids)
-                .is_some_and(|it| it.image_offset == entry.image_offset && it.offset < entry.offset)
-            {
-                all.remove(&ids);
-                all.extend(is_usable.then(|| (ids, entry.clone())));
-            }
-        });
-        Ok(is_usable.then_some(entry))
+    /// Returns a mapped graph as a transaction sees it, if the cache has that state. `tables` is from [`shared_tables`].
+    pub(crate) fn mapped(
+        &self,
+        (name, time_zone): (&str, &Arc<str>),
+        tables: &[Arc<Table>],
+        Transaction { snapshot, .. }: &Transaction,
+    ) -> Option<MappedGraph> {
+        let name = (name.to_owned(), Arc::clone(time_zone));
+        let entry = self.images.read(|all| all.mapped.get(&name).cloned())?;
+        let is_unchanged =
+            |table: &Arc<Table>| snapshot.undo(table.primary().id, entry.offset).next().is_none();
+        let is_current = Arc::ptr_eq(&entry.catalog, &snapshot.catalog)
+            && (snapshot.horizon..=snapshot.offset).contains(&entry.offset)
+            && (entry.offset == snapshot.offset || tables.iter().all(is_unchanged));
+        is_current.then_some(entry.graph)
     }
 
-    fn build(&self, ids: GraphIds, snapshot: &Snapshot, budget: &Budget) -> Result<Entry> {
-        let image = match read_image(ids, snapshot, budget) {
-            Err(error) if is_too_large(&error) => None,
-            image => Some(Arc::new(image.map_err(failure)?)),
-        };
-        let (generation, offset) = (snapshot.generation().to_owned(), snapshot.offset);
-        let entry =
-            Entry { generation, image, image_offset: offset, changes: Arc::default(), offset };
-        self.entries.change(|all| {
-            // An old transaction does not replace a later image.
-            all.retain(|key, it| {
-                it.generation == entry.generation
-                    && (it.image_offset > offset || *key != ids && is_defined(*key, snapshot))
+    /// Stores a mapped graph that has been loaded in a transaction for which [`shared_tables`] has a result.
+    pub(crate) fn keep(
+        &self,
+        graph: MappedGraph,
+        time_zone: &Arc<str>,
+        Transaction { snapshot, .. }: &Transaction,
+    ) {
+        let name = (graph.definition.name.clone(), Arc::clone(time_zone));
+        let catalog = Arc::clone(&snapshot.catalog);
+        self.images.change(|all| {
+            all.mapped.retain(|key, it| {
+                Arc::ptr_eq(&it.catalog, &catalog) && (*key != name || it.offset > snapshot.offset)
             });
-            let bytes = all
-                .values()
-                .chain([&entry])
-                .filter_map(|it| it.image.as_ref())
-                .map(|it| it.bytes());
-            if bytes.sum::<usize>() > self.bytes_max {
-                all.clear();
-            }
-            all.entry(ids).or_insert_with(|| entry.clone());
+            all.make_room(graph.bytes(), self.bytes_max);
+            all.mapped.entry(name).or_insert(MappedEntry {
+                graph,
+                catalog,
+                offset: snapshot.offset,
+            });
         });
-        Ok(entry)
     }
 }
 
-impl Entry {
-    /// Adds the keys that `changed` returns for each id. Returns `false` if the changes are too many.
-    fn add_changes<I: Iterator<Item = Result<Bytes>>>(
-        &mut self,
-        ids: GraphIds,
-        changed: impl Fn(StorageId) -> I,
-    ) -> Result<bool> {
-        let sets: [fn(&mut Changes) -> &mut BTreeSet<i64>; 4] =
-            [|it| &mut it.nodes, |it| &mut it.edges, |it| &mut it.adjacent, |it| &mut it.adjacent];
-        let limit = GRAPH_CHANGES_MIN
-            + self.image.as_ref().map_or(0, |it| it.entities()) / GRAPH_CHANGES_DIVISOR;
-        for (id, set) in ids.into_iter().zip(sets) {
-            for key in changed(id) {
-                let set = set(Arc::make_mut(&mut self.changes));
-                // Every key begins with the id of its row, or with that of the node whose relationship it is.
-                set.insert(integer(&key?, 1).map_err(failure)?);
-                if set.len() > limit {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(true)
-    }
-}
-
-/// Returns whether the tables and indexes exist in a snapshot. The rows of others are incomplete.
-fn is_defined(ids: GraphIds, snapshot: &Snapshot) -> bool {
-    snapshot.catalog.storage_ids().filter(|it| ids.contains(it)).count() == ids.len()
+/// Returns the tables of a mapped graph, if their content depends only on the snapshot of a transaction. That is not so for logs,
+/// for keys that expire, and after the transaction's own changes.
+pub(crate) fn shared_tables(graph: &Graph, transaction: &Transaction) -> Option<Vec<Arc<Table>>> {
+    let elements = graph.vertices.iter().map(|it| &it.element);
+    let tables = elements.chain(graph.edges.iter().map(|it| &it.element)).map(|element| {
+        let table = transaction.table(&element.table).ok()?;
+        (table.model != Model::Keyspace && !transaction.has_changed(table.primary().id))
+            .then_some(table)
+    });
+    let has_own_definitions = !Arc::ptr_eq(&transaction.catalog, &transaction.snapshot.catalog);
+    if has_own_definitions { None } else { tables.collect() }
 }
 
 fn read_image(

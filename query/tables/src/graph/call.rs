@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::{ScalarValue, TableReference};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -13,7 +13,7 @@ use datafusion::physical_plan::streaming::PartitionStream;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Statement as Sql, TableAlias,
-    TableFactor, Value as SqlValue, VisitorMut,
+    TableFactor, VisitorMut,
 };
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -90,11 +90,15 @@ pub(crate) fn statement_arguments(sql: &Sql) -> Option<&[FunctionArg]> {
     }
 }
 
-/// Returns the graph and the query of the statement `CYPHER`, if it is valid and changes something.
-pub(crate) fn change_in(sql: &Sql) -> Option<(String, Query)> {
+/// Returns the graph and the query of the statement `CYPHER`, if it is valid.
+pub(crate) fn query_in(sql: &Sql) -> Option<(String, Query)> {
     let [graph, text, ..] = statement_arguments(sql)? else { return None };
-    let query = Query::parse(&string(text)?).ok().filter(Query::is_write)?;
-    Some((graph_name(graph)?, query))
+    Some((graph_name(graph)?, Query::parse(&string(text)?).ok()?))
+}
+
+/// Returns the result of [`query_in`], if the query changes something.
+pub(crate) fn change_in(sql: &Sql) -> Option<(String, Query)> {
+    query_in(sql).filter(|it| it.1.is_write())
 }
 
 fn graph_name(argument: &FunctionArg) -> Option<String> {
@@ -250,11 +254,20 @@ impl Arguments<'_> {
     }
 
     fn value(self, expr: &Expr) -> Result<Value> {
-        let is_placeholder = |it: &Expr| matches!(it, Expr::Value(it) if matches!(it.value, SqlValue::Placeholder(_)));
-        if self.placeholders.is_none() && dialect::contains(expr, is_placeholder) {
+        if self.placeholders.is_none()
+            && dialect::contains(expr, |it| dialect::parameter(it).is_some())
+        {
             return Ok(Value::Null);
         }
         let parameters = self.placeholders.unwrap_or_default();
+        // Planning would take longer than a lookup by this value.
+        if let Some(value) = dialect::parameter(expr).and_then(|it| parameters.get(it))
+            && (value.data_type().is_integer() || value.data_type() == DataType::Utf8)
+        {
+            return Ok(from_sql(&Field::new("", value.data_type(), true), &value.to_array()?)?
+                .0
+                .swap_remove(0));
+        }
         let types: Vec<_> = parameters.iter().map(ScalarValue::data_type).collect();
         let planned =
             Scope { planner: self.planner, tables: &[], parameters: &types }.value(expr)?;

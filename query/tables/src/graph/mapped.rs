@@ -1,13 +1,16 @@
-//! Builds the image on which Cypher reads a mapped graph. It lasts for one statement.
+//! Builds the image on which Cypher reads a mapped graph.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::HashMap;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use pyralog_engine::session::Sink;
-use pyralog_graph::{Budget, Edge, Image, ImageBuilder, Name, Node, Properties, Type, Value};
+use pyralog_graph::{
+    Budget, Edge, IdMap, ImageBuilder, Name, Node, Overlay, Properties, Store, Type, Value,
+};
 
 use super::schema::identifier;
 use super::values::from_sql;
@@ -29,10 +32,27 @@ pub(crate) struct ElementRows {
     memory: MemoryReservation,
 }
 
+/// One state of a mapped graph. Clones share it.
+#[derive(Clone)]
+pub(crate) struct MappedGraph {
+    pub(super) definition: Arc<Graph>,
+    overlay: Overlay,
+    keys: Arc<[NodeKeys]>,
+    pub(crate) property_types: Arc<BTreeMap<Name, Type>>,
+}
+
+/// The key of a node. A single integer needs no text.
+enum Key {
+    Integer(i64),
+    Text(String),
+}
+
 /// The ids of the nodes of a vertex table by their keys, and the types of the key's columns.
 #[derive(Default)]
 struct NodeKeys {
-    ids: HashMap<String, i64>,
+    by_integer: IdMap,
+    by_text: HashMap<String, i64>,
+    bytes: usize,
     types: Vec<Type>,
     time_types: Vec<ColumnType>,
 }
@@ -96,12 +116,12 @@ impl Graph {
         queries.collect()
     }
 
-    /// Builds the image from the results of [`Self::queries`], and returns it with the types of the properties.
-    pub(crate) fn image(
-        &self,
+    /// Builds the graph from the results of [`Self::queries`].
+    pub(crate) fn load(
+        self: &Arc<Self>,
         tables: Vec<ElementRows>,
         budget: &Budget,
-    ) -> Result<(Image, BTreeMap<Name, Type>)> {
+    ) -> Result<MappedGraph> {
         let (mut builder, mut types) =
             (ImageBuilder::new(budget).map_err(failure)?, BTreeMap::new());
         let (mut tables, mut vertices, mut count) = (tables.into_iter(), Vec::new(), 0);
@@ -128,8 +148,12 @@ impl Graph {
                         }
                         _ => count,
                     };
-                    rows.memory.try_grow(KEY_ENTRY_BYTES + key.len())?;
-                    if keys.ids.insert(key.clone(), id).is_some() {
+                    let bytes =
+                        KEY_ENTRY_BYTES + if let Key::Text(it) = &key { it.len() } else { 0 };
+                    rows.memory.try_grow(bytes)?;
+                    keys.bytes += bytes;
+                    if !keys.add(key, id) {
+                        let key = key_text(columns.keys.iter().map(|it| &it.0[row]));
                         return Err(fail(
                             "23505",
                             format!("the key {key} of `{table}` is not unique"),
@@ -141,13 +165,30 @@ impl Graph {
             }
             vertices.push(keys);
         }
-        count = 0;
+        self.add_edges(tables, &vertices, &mut builder, &mut types)?;
+        Ok(MappedGraph {
+            definition: Arc::clone(self),
+            overlay: builder.finish().map_err(failure)?.into(),
+            keys: vertices.into(),
+            property_types: Arc::new(types),
+        })
+    }
+
+    fn add_edges(
+        &self,
+        tables: impl Iterator<Item = ElementRows>,
+        vertices: &[NodeKeys],
+        builder: &mut ImageBuilder<'_>,
+        types: &mut BTreeMap<Name, Type>,
+    ) -> Result<()> {
+        let mut count = 0;
         for (edge, rows) in self.edges.iter().zip(tables) {
             let [sources, targets] = edge.ends.each_ref().map(|it| &vertices[it.vertex]);
-            let kind = Name::from(edge.element.labels[0].as_str());
+            let kind = edge.element.labels[0].as_str().into();
+            let mut next = Edge { kind, source: 0, target: 0, properties: Properties::new() };
             for batch in &rows.batches {
                 let columns =
-                    Columns::read(batch, sources.types.len() + targets.types.len(), &mut types)?;
+                    Columns::read(batch, sources.types.len() + targets.types.len(), types)?;
                 let (source_keys, target_keys) = columns.keys.split_at(sources.types.len());
                 if !columns.can_refer_to([sources, targets]) {
                     let text = format!(
@@ -162,24 +203,79 @@ impl Graph {
                         sources.find(source_keys, row).zip(targets.find(target_keys, row))
                     {
                         count += 1;
-                        let edge = Edge {
-                            kind: Name::clone(&kind),
-                            source,
-                            target,
-                            properties: columns.properties(row),
-                        };
-                        builder.add_edge(count, &edge).map_err(failure)?;
+                        (next.source, next.target) = (source, target);
+                        next.properties = columns.properties(row);
+                        builder.add_edge(count, &next).map_err(failure)?;
                     }
                 }
             }
         }
-        Ok((builder.finish().map_err(failure)?, types))
+        Ok(())
+    }
+}
+
+impl MappedGraph {
+    /// Returns the size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.overlay.image.bytes() + self.keys.iter().map(|it| it.bytes).sum::<usize>()
+    }
+}
+
+impl Store for MappedGraph {
+    /// The keys of the vertex tables serve as indexes.
+    fn seek(
+        &self,
+        label: &str,
+        key: &str,
+        values: &[Value],
+    ) -> pyralog_graph::Result<Option<Vec<i64>>> {
+        let (mut found, tables) = (Vec::new(), self.definition.vertices.iter().zip(&*self.keys));
+        for (vertex, keys) in tables.filter(|it| it.0.element.labels.iter().any(|it| it == label)) {
+            if vertex.key != [key] {
+                return Ok(None);
+            }
+            found.extend(values.iter().filter_map(|it| keys.get(&Key::of(it))));
+        }
+        Ok(Some(found))
+    }
+
+    fn overlay(&self) -> Option<&Overlay> {
+        Some(&self.overlay)
+    }
+}
+
+impl Key {
+    fn of(value: &Value) -> Self {
+        if let Value::Integer(number) = value {
+            return Self::Integer(*number);
+        }
+        // The text of a float can be that of an equal integer.
+        let text = value.index_key();
+        text.parse().map_or(Self::Text(text), Self::Integer)
     }
 }
 
 impl NodeKeys {
     fn find(&self, keys: &[(Vec<Value>, Type)], row: usize) -> Option<i64> {
-        self.ids.get(&key(keys, row)?).copied()
+        self.get(&key(keys, row)?)
+    }
+
+    #[inline]
+    fn get(&self, key: &Key) -> Option<i64> {
+        match key {
+            Key::Integer(number) => self.by_integer.get(*number),
+            Key::Text(text) => self.by_text.get(text).copied(),
+        }
+    }
+
+    /// Returns whether the key is new.
+    fn add(&mut self, key: Key, id: i64) -> bool {
+        match key {
+            _ if self.get(&key).is_some() => return false,
+            Key::Integer(number) => self.by_integer.insert(number, id),
+            Key::Text(text) => _ = self.by_text.insert(text, id),
+        }
+        true
     }
 }
 
@@ -229,8 +325,16 @@ impl Columns {
     }
 }
 
-/// Returns the text of a key, unless it has a null.
-fn key(columns: &[(Vec<Value>, Type)], row: usize) -> Option<String> {
-    let values = columns.iter().map(|it| (it.0[row] != Value::Null).then(|| it.0[row].index_key()));
-    Some(values.collect::<Option<Vec<_>>>()?.join(", "))
+/// Returns the key of a row, unless it has a null.
+fn key(columns: &[(Vec<Value>, Type)], row: usize) -> Option<Key> {
+    let values = columns.iter().map(|it| &it.0[row]);
+    match columns {
+        _ if values.clone().any(|it| matches!(it, Value::Null)) => None,
+        [(only, _)] => Some(Key::of(&only[row])),
+        _ => Some(Key::Text(key_text(values))),
+    }
+}
+
+fn key_text<'a>(values: impl Iterator<Item = &'a Value>) -> String {
+    values.map(Value::index_key).collect::<Vec<_>>().join(", ")
 }

@@ -3,6 +3,7 @@
 //! Changes go through the writer of tables. The foreign keys of the edges therefore make a new relationship conflict with the
 //! concurrent deletion of its node, at every isolation level.
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use pyralog_client::Rights;
@@ -72,7 +73,7 @@ impl NativeGraph {
     fn load_overlay(&self, budget: Option<&Budget>) -> Result<()> {
         let (transaction, tables) = (&self.view.transaction, &self.tables);
         let found =
-            self.view.database.graphs.overlay([transaction, self.edge_state()], tables, budget)?;
+            self.view.database.images.overlay([transaction, self.edge_state()], tables, budget)?;
         if let Some(overlay) = found {
             if transaction.isolation == Isolation::Serializable {
                 Access::all(&tables.nodes).guard(transaction);
@@ -251,8 +252,7 @@ pub(super) fn integer(cells: &[u8], position: usize) -> GraphResult<i64> {
     value.ok_or_else(|| Error::external(storage("an id in a graph is not an integer")))
 }
 
-fn text(cells: &[u8], position: usize) -> GraphResult<String> {
-    let text =
-        cell::bytes(cell::cell(cells, position)).and_then(|it| String::from_utf8(it.into()).ok());
+fn text(cells: &[u8], position: usize) -> GraphResult<Cow<'_, str>> {
+    let text = cell::text(cell::cell(cells, position));
     text.ok_or_else(|| Error::external(storage("a column of a graph is not text")))
 }

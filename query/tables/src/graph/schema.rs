@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, StringArray};
+use datafusion::arrow::array::{Array as _, ArrayRef, AsArray, StringBuilder};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::ScalarUDF;
@@ -214,13 +214,18 @@ fn function<const LEN: usize>(
         let columns = columns.collect::<datafusion::common::Result<Vec<ArrayRef>>>()?;
         let columns = <[_; LEN]>::try_from(columns)
             .map_err(|_| fail("42883", format!("{name} takes {LEN} arguments")))?;
-        let results = (0..call.number_rows).map(|row| {
-            match columns.each_ref().map(|it| it.as_string::<i32>().value(row)) {
-                _ if columns.iter().any(|it| it.is_null(row)) => Ok(None),
-                texts => body(texts).map_err(failure),
+        let columns = columns.each_ref().map(AsArray::as_string::<i32>);
+        // The relationships of a load often have the same properties.
+        let (mut results, mut last) = (StringBuilder::new(), (None, None));
+        for row in 0..call.number_rows {
+            let is_valid = columns.iter().all(|it| it.is_valid(row));
+            let texts = is_valid.then(|| columns.map(|it| it.value(row)));
+            if texts != last.0 {
+                last = (texts, texts.map_or(Ok(None), body).map_err(failure)?);
             }
-        });
-        cast(&results.collect::<Result<StringArray>>()?, call.return_type()).map_err(arrow)
+            results.append_option(last.1.as_deref());
+        }
+        cast(&results.finish(), call.return_type()).map_err(arrow)
     });
     function.into()
 }

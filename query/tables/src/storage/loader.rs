@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::run::{self, Run, RunWriter, SpillFile};
-use super::transaction::Transaction;
+use super::transaction::{Entries, Transaction};
 use super::write_set::check_size;
 use crate::cell::{Bytes, StorageId};
 use crate::error::Result;
@@ -24,7 +24,7 @@ pub(crate) struct Loader {
 
 struct Sorter {
     ascending: RunWriter,
-    /// A block of the other entries, and for each of them the start of its key and its position.
+    /// A block of the other entries, and for each of them a part of its key and its position.
     unsorted: Vec<u8>,
     order: Vec<(u128, usize)>,
     runs: Vec<Run>,
@@ -48,9 +48,7 @@ impl Loader {
         if key > sorter.ascending.last() {
             return sorter.ascending.push(key, value);
         }
-        let (mut start, cells) = ([0; 16], &key[StorageId::BYTES..]);
-        start[..cells.len().min(16)].copy_from_slice(&cells[..cells.len().min(16)]);
-        sorter.order.push((u128::from_be_bytes(start), sorter.unsorted.len()));
+        sorter.order.push((0, sorter.unsorted.len()));
         run::push_entry(&mut sorter.unsorted, key, value);
         self.unsorted_bytes += run::size(key, value);
         // The buffers can be twice as large as their content.
@@ -69,13 +67,11 @@ impl Loader {
         id: StorageId,
         may_exist: bool,
     ) -> Result<Option<Bytes>> {
-        let Some(mut sorter) = self.sorters.remove(&id) else { return Ok(None) };
-        sorter.sort(&self.file)?;
-        let mut run = sorter.ascending.finish()?;
-        if !sorter.runs.is_empty() {
-            let sources = sorter.runs.into_iter().chain([run]);
+        let mut runs = self.runs(id)?;
+        let Some(mut run) = runs.pop() else { return Ok(None) };
+        if !runs.is_empty() {
             let mut merged = RunWriter::new(&self.file);
-            for entry in run::merge(sources.map(|it| Arc::new(it).scan(id.range())).collect()) {
+            for entry in run::merge(scans(runs.into_iter().chain([run]), id)) {
                 let (key, value) = entry?;
                 if *key == *merged.last() {
                     return Ok(Some(key));
@@ -98,6 +94,19 @@ impl Loader {
         transaction.writes.put_run(id, Arc::unwrap_or_clone(run), &snapshot.version.tree)?;
         Ok(None)
     }
+
+    /// Returns the distinct entries of an index in order, instead of adding them to a transaction.
+    pub(crate) fn into_entries(mut self, id: StorageId) -> Result<Entries> {
+        Ok(run::overlay(scans(self.runs(id)?.into_iter(), id)))
+    }
+
+    /// Removes the entries of an index. Only if there are several runs can they have a key twice.
+    fn runs(&mut self, id: StorageId) -> Result<Vec<Run>> {
+        let Some(mut sorter) = self.sorters.remove(&id) else { return Ok(Vec::new()) };
+        sorter.sort(&self.file)?;
+        sorter.runs.push(sorter.ascending.finish()?);
+        Ok(sorter.runs)
+    }
 }
 
 impl Sorter {
@@ -106,10 +115,49 @@ impl Sorter {
         let (block, mut order) =
             (std::mem::take(&mut self.unsorted), std::mem::take(&mut self.order));
         let entry = |position: usize| run::entries(&block[position..]).next().unwrap_or_default();
-        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| entry(a.1).0.cmp(entry(b.1).0)));
+        sort_keys(&mut order, StorageId::BYTES, &|position| entry(position).0);
         let mut run = RunWriter::new(file);
         order.iter().map(|it| entry(it.1)).try_for_each(|(key, value)| run.push(key, value))?;
         self.runs.extend(Some(run.finish()?).filter(|run| !run.is_empty()));
         Ok(())
+    }
+}
+
+fn scans(runs: impl Iterator<Item = Run>, id: StorageId) -> Vec<Entries> {
+    runs.map(|it| Arc::new(it).scan(id.range())).collect()
+}
+
+/// Sorts the positions of keys whose first `depth` bytes are equal. It compares 16 bytes at a time as a number, so a long common
+/// prefix, such as that of IRIs, is read once for each key.
+fn sort_keys<'a>(order: &mut [(u128, usize)], depth: usize, key: &impl Fn(usize) -> &'a [u8]) {
+    const FEW: usize = 4;
+    let mut has_more = false;
+    for (part, position) in &mut *order {
+        let (mut bytes, rest) = ([0; 16], key(*position).get(depth..).unwrap_or_default());
+        bytes[..rest.len().min(16)].copy_from_slice(&rest[..rest.len().min(16)]);
+        (*part, has_more) = (u128::from_be_bytes(bytes), has_more || rest.len() > 16);
+    }
+    order.sort_unstable_by_key(|it| it.0);
+    for ties in order.chunk_by_mut(|a, b| a.0 == b.0) {
+        if has_more && ties.len() > FEW {
+            sort_keys(ties, depth + 16, key);
+        } else {
+            ties.sort_unstable_by_key(|it| key(it.1));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    quickcheck::quickcheck! {
+        fn keys_with_long_common_parts_are_sorted(parts: Vec<Vec<bool>>) -> bool {
+            let key = |parts: &Vec<bool>| parts.iter().take(6).flat_map(|it| [u8::from(*it); 11]).collect();
+            let keys: Vec<Vec<u8>> = parts.iter().map(key).collect();
+            let mut order: Vec<_> = (0..keys.len()).map(|it| (0, it)).collect();
+            sort_keys(&mut order, 0, &|it| &keys[it]);
+            order.iter().map(|it| &keys[it.1]).is_sorted()
+        }
     }
 }

@@ -6,7 +6,8 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_tables::{
-    Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, PointRequest, Shape, Statement,
+    Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, PointCypher, PointRequest, Shape,
+    Statement,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::time::Instant;
@@ -21,10 +22,11 @@ use crate::output::postgres::{
 use crate::output::{Format, Printer};
 use crate::server::session::Variables;
 
-/// A statement that may reach its rows through an index, without a query plan.
-pub(super) struct PointStatement {
-    shape: Shape,
-    columns: Vec<Option<StatedColumn>>,
+/// A statement that may run without a query plan of the engine.
+pub(super) enum PointStatement {
+    /// It reaches its rows through an index.
+    Table(Box<Shape>, Vec<Option<StatedColumn>>),
+    Graph(PointCypher),
 }
 
 impl PointStatement {
@@ -36,7 +38,8 @@ impl PointStatement {
         let columns = stated_columns(&statement, types);
         translate(&mut statement, types);
         let EngineStatement::Statement(sql) = statement else { return None };
-        Some(Self { shape: Shape::of(*sql, types.len())?, columns })
+        let graph = PointCypher::of(&sql).map(Self::Graph);
+        graph.or_else(|| Some(Self::Table(Shape::of(*sql, types.len())?.into(), columns)))
     }
 }
 
@@ -153,9 +156,9 @@ impl Connection {
     }
 
     /// Returns whether a statement may be a point statement on a table of the connection's database.
-    async fn is_point(&self, point: &PointStatement) -> bool {
+    async fn is_point(&self, shape: &Shape) -> bool {
         // A view may hide the table.
-        self.tables().has_table(&point.shape).await && !self.session.has_views().await
+        self.tables().has_table(shape).await && !self.session.has_views().await
     }
 
     /// Gives each untyped parameter of a point statement the type of its column. Returns `None` if that leaves any without a type.
@@ -164,8 +167,10 @@ impl Connection {
         prepared: &Prepared,
         types: &[u32],
     ) -> Result<Option<Vec<u32>>, Failure> {
-        let Some(point) = PointStatement::of(prepared, types) else { return Ok(None) };
-        if !self.is_point(&point).await {
+        let Some(PointStatement::Table(shape, _)) = PointStatement::of(prepared, types) else {
+            return Ok(None);
+        };
+        if !self.is_point(&shape).await {
             return Ok(None);
         }
         self.check_rights(Arrival::now()).await?;
@@ -175,7 +180,7 @@ impl Connection {
         });
         let columns = self
             .tables()
-            .point_parameters(&point.shape, known.collect(), &time_zone, &self.user.rights)
+            .point_parameters(&shape, known.collect(), &time_zone, &self.user.rights)
             .await;
         let resolve =
             |(&oid, column): (&u32, Option<Field>)| match column.as_ref().map(parameter_type) {
@@ -197,21 +202,24 @@ impl Connection {
         let Some(point) = prepared.point.get_or_init(|| PointStatement::of(prepared, types)) else {
             return Ok(None);
         };
-        if !self.is_point(point).await {
-            return Ok(None);
-        }
+        let (is_change, columns) = match point {
+            PointStatement::Table(shape, _) if !self.is_point(shape).await => return Ok(None),
+            PointStatement::Table(shape, columns) => (shape.is_change(), &columns[..]),
+            PointStatement::Graph(_) => (false, &[][..]),
+        };
         let (arrival, user) = (Arrival::now(), &self.user);
-        self.tables().prefetch(&point.shape, arrival, || user.again()).await;
+        if !is_change {
+            self.tables().prefetch(arrival, || user.again()).await;
+        }
         self.check_rights(arrival).await?;
-        let forms = self.forms(codes.to_vec(), &point.columns);
-        let run = self.tables().run_point(PointRequest {
-            shape: &point.shape,
-            parameters: values,
-            time_zone: &forms.time_zone,
-            rights: &self.user.rights,
-            arrival,
-        });
-        let Some(outcome) = Box::pin(run).await? else { return Ok(None) };
+        let (forms, tables) = (self.forms(codes.to_vec(), columns), self.tables());
+        let (time_zone, rights) = (&forms.time_zone, &self.user.rights);
+        let request = PointRequest { parameters: values, time_zone, rights, arrival };
+        let outcome = match point {
+            PointStatement::Table(shape, _) => Box::pin(tables.run_point(shape, request)).await?,
+            PointStatement::Graph(query) => Box::pin(tables.run_point_cypher(query, request)).await,
+        };
+        let Some(outcome) = outcome else { return Ok(None) };
         let (mut encoded, forms) = (Vec::new(), Forms { tag: outcome.tag(), ..forms });
         let rows_max = self.user.shared.settings.rows;
         outcome.write(

@@ -1,0 +1,97 @@
+//! Runs the Cypher queries that read little, without a session of the engine and outside the queue.
+//!
+//! The work of a query is unknown in advance, so it is tried under small limits. After any failure it runs again in the usual way,
+//! which also reports its errors.
+
+use std::sync::Arc;
+
+use datafusion::execution::TaskContext;
+use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::physical_plan::streaming::PartitionStream as _;
+use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
+use futures_util::TryStreamExt as _;
+use pyralog_engine::statement::CYPHER_STATEMENT;
+use pyralog_graph::{Execution, Plan};
+
+use super::{Connection, PointRequest, View};
+use crate::error::Result;
+use crate::execution::Outcome;
+use crate::graph::call::{Arguments, query_in, statement_arguments};
+use crate::graph::failure;
+use crate::limits::{SMALL_QUERY_BYTES_MAX, SMALL_QUERY_MEMORY_BYTES, SMALL_QUERY_STEPS_MAX};
+
+// The attempt ends before it would build an adjacency index.
+const _: () = assert!(SMALL_QUERY_STEPS_MAX <= pyralog_graph::limits::STORE_READS_MAX);
+
+/// A statement `CYPHER` with a short text that changes nothing.
+pub struct PointCypher {
+    arguments: Vec<FunctionArg>,
+}
+
+impl PointCypher {
+    /// Returns `None` for any other statement.
+    #[must_use]
+    pub fn of(sql: &Sql) -> Option<Self> {
+        let arguments = statement_arguments(sql)?.to_vec();
+        (sql.to_string().len() <= SMALL_QUERY_BYTES_MAX && !query_in(sql)?.1.is_write())
+            .then_some(Self { arguments })
+    }
+}
+
+impl Connection {
+    /// Runs a query, or returns `None` if it must run in the usual way.
+    pub async fn run_point_cypher(
+        &self,
+        statement: &PointCypher,
+        request: PointRequest<'_>,
+    ) -> Option<Outcome> {
+        let state = &mut *self.state.lock().await;
+        self.databases.opened(state.database.as_ref()?)?;
+        let mut view = self.view_after(state, request.arrival).await.ok()??;
+        view.transaction.isolation = state.read_isolation(false);
+        self.try_cypher(statement, &request, &view).await.ok()?
+    }
+
+    async fn try_cypher(
+        &self,
+        statement: &PointCypher,
+        &PointRequest { parameters, time_zone, rights, .. }: &PointRequest<'_>,
+        view: &View,
+    ) -> Result<Option<Outcome>> {
+        let (planner, time_us) = (&*self.databases.planner(time_zone)?, view.transaction.time_us);
+        let call = Arguments { planner, placeholders: Some(parameters), time_us }
+            .evaluate(CYPHER_STATEMENT, &statement.arguments)?;
+        // A name with `AS OF` is not that of a graph.
+        let (graph, (query, mut environment)) =
+            (view.transaction.graph(&call.graph)?, call.prepare(time_us)?);
+        let Some(store) = view.ready_graph(&graph, (rights, time_zone), &mut environment)? else {
+            return Ok(None);
+        };
+        environment.steps_max = Some(SMALL_QUERY_STEPS_MAX);
+        let plan = Plan::new(&query, &environment).map_err(failure)?;
+        let rows = call.rows(Execution::new(plan, store), time_zone)?;
+        let (mut stream, mut batches, mut bytes) = (rows.start(small_context()?), Vec::new(), 0);
+        while let Some(batch) = stream.try_next().await? {
+            bytes += batches.push_mut(batch).get_array_memory_size();
+            if bytes > SMALL_QUERY_MEMORY_BYTES {
+                return Ok(None);
+            }
+        }
+        let count = Some(batches.iter().map(|it| it.num_rows() as u64).sum());
+        Ok(Some(Outcome {
+            command: "SELECT",
+            count,
+            rows: Some((Arc::clone(rows.schema()), batches)),
+        }))
+    }
+}
+
+/// Returns a context with little memory and no temporary files.
+fn small_context() -> Result<Arc<TaskContext>> {
+    let files = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
+    let runtime = RuntimeEnvBuilder::new()
+        .with_memory_limit(SMALL_QUERY_MEMORY_BYTES, 1.0)
+        .with_disk_manager_builder(files);
+    Ok(Arc::new(TaskContext::default().with_runtime(runtime.build_arc()?)))
+}
