@@ -242,6 +242,9 @@ pub const SMALL_QUERY_BYTES_MAX: usize = 4 << 10;
 /// Steps of that attempt, or of each of its pipelines. They take a few milliseconds.
 pub const SMALL_QUERY_STEPS_MAX: usize = 20_000;
 
+/// The time after which that attempt ends in any case. A step takes milliseconds if its values are large.
+pub const SMALL_QUERY_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// Bytes of memory for that attempt, and of its result.
 pub const SMALL_QUERY_MEMORY_BYTES: usize = 4 << 20;
 

@@ -1,7 +1,7 @@
 //! Runs the Cypher queries that read little, without a session of the engine and outside the queue.
 //!
-//! The work of a query is unknown in advance, so it is tried under small limits. After any failure it runs again in the usual way,
-//! which also reports its errors.
+//! The work of a query is unknown in advance, so it is tried under small limits. After any failure it runs again in the usual way.
+//! Only that run reports errors.
 
 use std::sync::Arc;
 
@@ -13,13 +13,16 @@ use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
 use futures_util::TryStreamExt as _;
 use pyralog_engine::statement::CYPHER_STATEMENT;
 use pyralog_graph::{Execution, Plan};
+use tokio::time::timeout;
 
 use super::{Connection, PointRequest, View};
 use crate::error::Result;
 use crate::execution::Outcome;
 use crate::graph::call::{Arguments, query_in, statement_arguments};
 use crate::graph::failure;
-use crate::limits::{SMALL_QUERY_BYTES_MAX, SMALL_QUERY_MEMORY_BYTES, SMALL_QUERY_STEPS_MAX};
+use crate::limits::{
+    SMALL_QUERY_BYTES_MAX, SMALL_QUERY_MEMORY_BYTES, SMALL_QUERY_STEPS_MAX, SMALL_QUERY_TIME_MAX,
+};
 
 // The attempt ends before it would build an adjacency index.
 const _: () = assert!(SMALL_QUERY_STEPS_MAX <= pyralog_graph::limits::STORE_READS_MAX);
@@ -50,7 +53,10 @@ impl Connection {
         self.databases.opened(state.database.as_ref()?)?;
         let mut view = self.view_after(state, request.arrival).await.ok()??;
         view.transaction.isolation = state.read_isolation(false);
-        self.try_cypher(statement, &request, &view).await.ok()?
+        timeout(SMALL_QUERY_TIME_MAX, self.try_cypher(statement, &request, &view))
+            .await
+            .ok()?
+            .ok()?
     }
 
     async fn try_cypher(

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use datafusion::catalog::streaming::StreamingTable;
 use pyralog_client::Rights;
@@ -117,8 +118,11 @@ impl Connection {
         let view = view.ok_or_else(|| self.missing_database())?;
         let mut store = view.quad_reader(&command.store, moment, rights).await?;
         store.transaction.isolation = Isolation::Snapshot;
-        if let Some(query) = command.small_query().filter(|_| is_short) {
-            let parts = try_small_query(query, &store).ok_or_else(not_short)?;
+        if is_short {
+            let command = command.clone();
+            let parts =
+                spawn(move |it| try_small_query(&command, &store, it).ok_or_else(not_short))
+                    .await?;
             return parts
                 .iter()
                 .try_for_each(|it| out.write_all(it))
@@ -213,11 +217,13 @@ impl Connection {
 
 /// Returns the media type and the result of a query, unless it fails under small limits.
 fn try_small_query(
-    (request, accepted): (&Request, &[String]),
+    command: &RdfCommand,
     store: &QuadReader,
+    is_cancelled: Arc<AtomicBool>,
 ) -> Option<[Vec<u8>; 2]> {
+    let (request, accepted) = command.small_query()?;
     let environment =
-        store.transaction.rdf_environment(SMALL_QUERY_MEMORY_BYTES, Arc::default()).ok()?;
+        store.transaction.rdf_environment(SMALL_QUERY_MEMORY_BYTES, is_cancelled).ok()?;
     let environment = Environment { steps: SMALL_QUERY_STEPS_MAX, ..environment };
     let (mut media_type, mut body) = (Vec::new(), SmallResult(Vec::new()));
     let begin = |it: &str| Ok(media_type.write_all(it.as_bytes())?);

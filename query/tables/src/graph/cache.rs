@@ -1,6 +1,6 @@
 //! The [images](crate::images) of graphs, which are their adjacency indexes.
 //!
-//! That of a native graph is built by the first statement that reads much of it. That of a mapped graph serves until one of its
+//! The first statement that reads much of a native graph builds its image. The image of a mapped graph serves until one of its
 //! tables changes.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The [images](crate::images) of RDF stores.
 //!
-//! An image answers a pattern whose subject, predicate or object occurs in no changed quad. It is built in the background, once
+//! An image serves a pattern whose subject, predicate or object occurs in no changed quad. It is built in the background, once
 //! queries have read enough from the table to pay for that.
 
 use std::collections::{BTreeMap, BTreeSet};
