@@ -87,12 +87,12 @@ pub const SUMMAND_PRECISION: u8 = 66;
 /// The number of those digits that follow the decimal point. They hold all 17 digits of a double of at least 10^-20.
 pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
 
-/// The least number of places of a quotient of decimals within an expression. `PostgreSQL` gives a quotient below 1 as many.
+/// The least number of places of a quotient by a decimal of 38 digits. `PostgreSQL` gives a quotient below 1 as many.
 pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
 
-/// The least number of places that such a quotient has beyond those of its type. Two factors get twice as many, which is well
-/// within the 38 digits that the widest decimal adds.
-pub const QUOTIENT_GUARD_DIGITS: i8 = 8;
+/// The least number of places of a quotient of decimals that is compared, cast or chosen. The widest decimal has as many more
+/// before the point.
+pub const INTERMEDIATE_FRACTION_DIGITS: i8 = 38;
 
 /// The places to which factors are rounded if their product has too many. That leaves 20 of 76 digits before the point.
 pub const FACTOR_FRACTION_DIGITS: i8 = 28;

@@ -22,6 +22,7 @@ mod physical;
 mod precision;
 mod qualifiers;
 mod quotients;
+mod rational;
 mod rounding;
 mod rows;
 mod selects;

@@ -1,30 +1,26 @@
 //! Rounds an expression with a quotient of decimals once, at its end.
 //!
-//! Arrow truncates a quotient four places after those of the dividend. The result keeps that type, but is computed with more
-//! places and then rounded. An operation on such a result uses the unrounded value, so `1.00 / 3 * 3` is 1.
+//! Arrow truncates a quotient four places after those of the dividend. The result keeps that type, but the quotient and the
+//! arithmetic on it become one exact [`Formula`], so `1.00 / 3 * 3` is 1.
 
-use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
-    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE,
-    DECIMAL256_MAX_PRECISION, DataType,
+    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION,
+    DECIMAL256_MAX_SCALE, DataType,
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, binary_expr, cast,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast,
 };
 
 use super::arithmetic::Step;
+use super::rational::Formula;
 use super::{compared_operands, rewrite_expressions};
-use crate::function::conversion;
-use crate::limits::{QUOTIENT_FRACTION_DIGITS, QUOTIENT_GUARD_DIGITS};
+use crate::limits::{INTERMEDIATE_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 
 /// The places that Arrow adds to those of a dividend.
 const ADDED_PLACES: i8 = 4;
-
-/// The name of the function that rounds a value to the type of the expression that it replaces.
-const ROUNDED: &str = "round_quotient";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -38,102 +34,98 @@ impl Quotients<'_> {
         use Operator::{Divide, Minus, Modulo, Multiply, Plus};
         if let Some(value) = Step::Precise.argument(&expr) {
             return match value {
-                Expr::BinaryExpr(it) if it.op == Divide => self.compute(value, it),
-                _ => Ok(unrounded(value).unwrap_or(value).clone()),
+                Expr::BinaryExpr(it) if it.op == Divide => self.combine(value, it),
+                // It is the argument of an explicit cast, whose rounding later operations must see.
+                _ => Ok(self.intermediate(value).unwrap_or_else(|| value.clone())),
             };
         }
-        let (operand, rounds) = match &expr {
+        match &mut expr {
             Expr::BinaryExpr(it)
                 if matches!(it.op, Plus | Minus | Multiply | Modulo)
-                    && unrounded(&it.left).or(unrounded(&it.right)).is_some() =>
+                    && Formula::of(&it.left).or_else(|| Formula::of(&it.right)).is_some() =>
             {
-                return self.compute(&expr, it);
+                return self.combine(&Expr::BinaryExpr(it.clone()), it);
             }
-            Expr::Negative(value) => (unrounded(value).map(|it| -it.clone()), false),
-            // The argument of an explicit cast to a decimal has already been replaced.
-            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
-                if field.data_type().is_integer() =>
-            {
-                (self.settled(expr), true)
+            Expr::Negative(value) if let Some(formula) = Formula::of(value) => {
+                return Ok(formula.negative().rounded(value.get_type(self.0)?));
             }
-            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
-                if field.data_type().is_numeric() =>
+            Expr::Cast(Cast { expr: value, field })
+                if let Some(formula) = Formula::of(value)
+                    && let to = field.data_type()
+                    && (to.is_decimal() || *to == DataType::Float64) =>
             {
-                (unrounded(expr).cloned(), !field.data_type().is_decimal())
+                return Ok(formula.rounded(to.clone()));
+            }
+            Expr::Cast(Cast { expr: value, field })
+            | Expr::TryCast(TryCast { expr: value, field })
+                if field.data_type().is_numeric()
+                    && let Some(exact) = self.intermediate(value) =>
+            {
+                **value = exact;
             }
             Expr::ScalarFunction(call)
-                if matches!(call.name(), "round" | "trunc" | "floor" | "ceil") =>
+                if matches!(call.name(), "round" | "trunc" | "floor" | "ceil")
+                    && let Some(value) = self.intermediate(&call.args[0]) =>
             {
-                let Some(value) = self.settled(&call.args[0]) else { return Ok(expr) };
                 let call_with = |it| call.func.call([&[it], &call.args[1..]].concat());
                 // The outer call only restores the result type, which can depend on a constant argument.
                 return Ok(call_with(cast(call_with(value), call.args[0].get_type(self.0)?)));
             }
-            _ => (None, false),
-        };
-        match (operand, &mut expr) {
-            (Some(value), Expr::TryCast(it)) => *it.expr = value,
-            (Some(value), expr) if rounds => return Ok(cast(value, expr.get_type(self.0)?)),
-            (Some(value), expr) => return self.rounded(value, expr.get_type(self.0)?),
-            (None, expr) => self.compare(expr),
+            other => {
+                if chosen(other).iter().any(|it| Formula::of(it).is_some()) {
+                    let result = other.get_type(self.0)?;
+                    self.widen(chosen(other));
+                    return Ok(Formula::operand(expr).rounded(result));
+                }
+                self.compare(compared_operands(other));
+            }
         }
         Ok(expr)
     }
 
-    /// Computes `expr`, which is `operation`, with more places than its type has.
-    fn compute(&self, expr: &Expr, operation: &BinaryExpr) -> Result<Expr> {
-        let Some(scale) = self.scale(expr).filter(|it| *it <= DECIMAL128_MAX_SCALE) else {
+    /// Makes one formula of `expr`, which is `operation`, and of the formulas among its operands.
+    fn combine(&self, expr: &Expr, operation: &BinaryExpr) -> Result<Expr> {
+        if self.scale(expr).is_none() {
             return Ok(expr.clone());
-        };
-        let places = QUOTIENT_FRACTION_DIGITS.max(scale + QUOTIENT_GUARD_DIGITS);
-        let widen = |operand: &Expr, least: i8| {
-            let operand = unrounded(operand).unwrap_or_else(|| self.uncoerced(operand));
-            cast(operand.clone(), wide_decimal(self.scale(operand).unwrap_or(0).max(least)))
-        };
-        // The quotient gets one place more than is kept.
-        let least = if operation.op == Operator::Divide { places + 1 - ADDED_PLACES } else { 0 };
-        let (left, right) = (widen(&operation.left, least), widen(&operation.right, 0));
-        let value = cast(binary_expr(left, operation.op, right), wide_decimal(places));
-        self.rounded(value, expr.get_type(self.0)?)
+        }
+        let [left, right] = [&operation.left, &operation.right].map(|it| {
+            Formula::of(it).unwrap_or_else(|| Formula::operand(self.uncoerced(it).clone()))
+        });
+        Ok(left.binary(operation.op, right).rounded(expr.get_type(self.0)?))
     }
 
     /// Makes a comparison use the unrounded values of its operands, unless a column or subquery may be a rounded copy of one.
-    fn compare(&self, expr: &mut Expr) {
-        let operands = compared_operands(expr);
-        let scales = operands.iter().filter_map(|it| self.scale(unrounded(it)?));
-        let Some((scale, common)) =
-            scales.max().zip(operands.first().and_then(|it| self.scale(it)))
-        else {
-            return;
-        };
+    fn compare(&self, operands: Vec<&mut Expr>) {
+        let Some(quotient) = operands.iter().find(|it| Formula::of(it).is_some()) else { return };
+        let scale = self.scale(quotient);
         let may_be_copy = |it: &Expr| {
-            unrounded(it).is_none()
-                && self.scale(self.uncoerced(it)) == Some(common)
+            Formula::of(it).is_none()
+                && self.scale(self.uncoerced(it)) == scale
                 && it.exists(|it| Ok(is_variable(it))).unwrap_or(false)
         };
-        if operands.iter().any(|it| may_be_copy(it)) {
-            return;
-        }
-        for operand in operands {
-            let value = self.settled(operand).unwrap_or_else(|| operand.clone());
-            *operand = cast(value, wide_decimal(scale.max(common)));
+        if !operands.iter().any(|it| may_be_copy(it)) {
+            self.widen(operands);
         }
     }
 
-    /// Returns the unrounded value of an expression for a step that a tiny error would change. The result of an operation on a
-    /// quotient loses its last places, which hold such an error.
-    fn settled(&self, expr: &Expr) -> Option<Expr> {
-        let value = unrounded(expr)?.clone();
-        let is_quotient =
-            |it: &Expr| matches!(it, Expr::BinaryExpr(it) if it.op == Operator::Divide);
-        if let Expr::Cast(Cast { expr, .. }) = &value
-            && let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) = &**expr
-            && ![left, right].iter().any(|it| it.exists(|it| Ok(is_quotient(it))).unwrap_or(true))
-        {
-            return Some(value);
+    /// Gives decimals of one type the places of an intermediate result.
+    fn widen(&self, values: Vec<&mut Expr>) {
+        for value in values {
+            let wide = wide_decimal(self.intermediate_places(value));
+            *value = match Formula::of(value) {
+                Some(formula) => formula.rounded(wide),
+                None => cast(value.clone(), wide),
+            };
         }
-        let places = self.scale(&value)? - QUOTIENT_GUARD_DIGITS / 2;
-        Some(cast(value, wide_decimal(places)))
+    }
+
+    fn intermediate(&self, expr: &Expr) -> Option<Expr> {
+        Some(Formula::of(expr)?.intermediate(self.intermediate_places(expr)))
+    }
+
+    fn intermediate_places(&self, expr: &Expr) -> i8 {
+        (self.scale(expr).unwrap_or(0) + 1)
+            .clamp(INTERMEDIATE_FRACTION_DIGITS, DECIMAL256_MAX_SCALE)
     }
 
     /// Removes a cast that only adds places, as the coercion of operands does.
@@ -142,14 +134,6 @@ impl Quotients<'_> {
         let is_integer = inner.get_type(self.0).is_ok_and(|it| it.is_integer());
         let places = if is_integer { Some(0) } else { self.scale(inner) };
         if places.is_some() && places <= self.scale(expr) { inner } else { expr }
-    }
-
-    fn rounded(&self, value: Expr, to: DataType) -> Result<Expr> {
-        let function = conversion(ROUNDED, [value.get_type(self.0)?, to.clone()], move |values| {
-            let options = CastOptions { safe: false, ..CastOptions::default() };
-            Ok(cast_with_options(values, &to, &options)?)
-        });
-        Ok(function.call(vec![value]))
     }
 
     fn scale(&self, expr: &Expr) -> Option<i8> {
@@ -184,10 +168,19 @@ fn is_variable(expr: &Expr) -> bool {
     matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_))
 }
 
-fn unrounded(expr: &Expr) -> Option<&Expr> {
+/// Returns the operands of which an expression returns one, apart from its sign.
+fn chosen(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
-        Expr::ScalarFunction(call) if call.name() == ROUNDED => call.args.first(),
-        _ => None,
+        Expr::Case(it) => {
+            let results = it.when_then_expr.iter_mut().map(|it| &mut *it.1);
+            results.chain(it.else_expr.as_deref_mut()).collect()
+        }
+        Expr::ScalarFunction(call)
+            if ["abs", "coalesce", "greatest", "least", "nullif", "nvl"].contains(&call.name()) =>
+        {
+            call.args.iter_mut().collect()
+        }
+        _ => Vec::new(),
     }
 }
 
