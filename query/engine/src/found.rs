@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
+use datafusion::datasource::listing::ListingTable;
 use datafusion::logical_expr::LogicalPlan;
 
 use crate::file::Files;
 use crate::log::Log;
 use crate::materialized::View;
+use crate::materialized::ViewResult;
 use crate::schema::RecordSchema;
 use crate::table::RecordTable;
 
@@ -59,6 +61,11 @@ impl ResolvedTable {
             Self::View(_) => return None,
         })
     }
+}
+
+/// Returns whether a table is a log, a materialized view of logs, or a file.
+pub fn is_log_or_file(table: &dyn TableProvider) -> bool {
+    table.is::<RecordTable>() || table.is::<ViewResult>() || table.is::<ListingTable>()
 }
 
 /// The tables that are registered for the duration of one statement.

@@ -63,6 +63,7 @@ mod views;
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
 pub use file::format_extension;
+pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
 pub use interval::{canonical_interval, interval_length, interval_of_length};
 pub use json::JsonEncoders;

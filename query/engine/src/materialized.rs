@@ -394,7 +394,7 @@ fn volatile_part(query: &LogicalPlan) -> Planned<Option<String>> {
 
 /// A table that returns the result of a view's physical plan.
 #[derive(Debug)]
-struct ViewResult(Arc<dyn ExecutionPlan>);
+pub(crate) struct ViewResult(Arc<dyn ExecutionPlan>);
 
 #[async_trait]
 impl TableProvider for ViewResult {

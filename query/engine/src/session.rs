@@ -50,7 +50,7 @@ use crate::stores::Stores;
 pub use crate::syntax::{parse, parse_statement, parse_with};
 use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
-pub use embedding::{SchemaProbe, StatementRewrite};
+pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
 pub use rights::{ServerAccount, rights};
 
@@ -62,6 +62,9 @@ const SCHEMA: &str = "logs";
 
 /// A receiver of query results.
 pub trait Sink {
+    /// Receives the plan of the next result.
+    fn planned(&mut self, _plan: &LogicalPlan) {}
+
     /// Starts a result with these columns.
     ///
     /// # Errors
@@ -420,6 +423,7 @@ impl Session {
         if !inspect(&plan)? {
             return Ok(0);
         }
+        sink.planned(&plan);
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();

@@ -4,17 +4,19 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt64Array};
+use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::ScalarValue;
+use datafusion::logical_expr::LogicalPlan;
 use pyralog_engine::session::Sink;
 
 use crate::catalog::Fill;
 use crate::cell::Bytes;
 use crate::change::{Action, Change, Upsert, Value, check_width, check_writable};
-use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, fail, storage, too_large};
 use crate::expression::Inputs;
 use crate::limits::{PENDING_REFERENCES_MAX, RETURNED_BYTES_MAX};
+use crate::typing::origin;
 use crate::writer::Writer;
 
 /// The result of a statement that has not been written to a sink.
@@ -35,8 +37,8 @@ pub(crate) struct Execution<'a> {
     parameters: &'a [ScalarValue],
     /// Whether the statement lists the inserted columns.
     pub(crate) has_column_list: bool,
-    /// Whether the query reads a log or a file.
-    pub(crate) reads_logs: bool,
+    /// For each column of the query, whether it is computed from a log or a file.
+    are_from_logs: Vec<bool>,
     /// The keys of the changed rows, if the statement can reach a row twice.
     pub(crate) seen: Option<HashSet<Bytes>>,
     count: u64,
@@ -105,7 +107,7 @@ impl<'a> Execution<'a> {
             writer,
             parameters,
             has_column_list: false,
-            reads_logs: false,
+            are_from_logs: Vec::new(),
             seen,
             count: 0,
             returned: Default::default(),
@@ -131,16 +133,25 @@ impl<'a> Execution<'a> {
                 self.writer.defaults(table, slot, inputs.rows[0].len()).map(|it| (slot, it))
             }
             Value::Planned(expression) => expression.evaluate(inputs).map(|it| (slot, it)),
-            Value::Queried(position) => self.queried(slot, &queried[*position]),
+            Value::Queried(position) => self.queried(slot, queried, *position),
         };
         assignments.map(evaluate).collect()
     }
 
     /// Prepares values of the query for a column. The doubles of a log keep all their digits, as in a cast.
-    fn queried(&self, slot: usize, values: &ArrayRef) -> Result<(usize, ArrayRef)> {
-        let is_decimal = self.change.table.columns[slot].column_type.is_decimal();
-        if self.reads_logs && is_decimal && *values.data_type() == DataType::Float64 {
-            return Ok((slot, ColumnType::Text.convert(values, &self.writer.planner.time_zone)?));
+    fn queried(
+        &self,
+        slot: usize,
+        columns: &[ArrayRef],
+        position: usize,
+    ) -> Result<(usize, ArrayRef)> {
+        let (values, column_type) =
+            (&columns[position], self.change.table.columns[slot].column_type);
+        if self.are_from_logs.get(position) == Some(&true)
+            && column_type.is_decimal()
+            && values.data_type().is_floating()
+        {
+            return Ok((slot, cast(values, &DataType::Utf8).map_err(arrow)?));
         }
         Ok((slot, Arc::clone(values)))
     }
@@ -159,7 +170,8 @@ impl<'a> Execution<'a> {
     /// Inserts rows that have these values in the first of the listed columns.
     pub(crate) fn insert_columns(&mut self, columns: &[ArrayRef], count: usize) -> Result<()> {
         let Action::Insert(slots, _) = &self.change.action else { return Ok(()) };
-        let values = slots.iter().zip(columns).map(|(slot, values)| self.queried(*slot, values));
+        let values =
+            slots.iter().zip(0..columns.len()).map(|(slot, it)| self.queried(*slot, columns, it));
         let values = values.collect::<Result<_>>()?;
         self.insert(self.writer.new_rows(&self.change.table, values, count)?)
     }
@@ -295,6 +307,10 @@ impl<'a> Execution<'a> {
 }
 
 impl Sink for Execution<'_> {
+    fn planned(&mut self, plan: &LogicalPlan) {
+        self.are_from_logs = origin::are_from_logs(plan);
+    }
+
     fn begin(&mut self, schema: &SchemaRef) -> Result<()> {
         let Action::Insert(slots, _) = &self.change.action else { return Ok(()) };
         check_width(slots, self.has_column_list, schema.fields().len())?;

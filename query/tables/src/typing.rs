@@ -10,6 +10,7 @@ mod arrays;
 mod coercion;
 mod functions;
 mod operators;
+pub(crate) mod origin;
 mod padding;
 mod relations;
 pub(crate) mod series;
@@ -32,7 +33,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
-use pyralog_engine::session::{Session, StatementRewrite};
+use pyralog_engine::session::{Rewrites, Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
 use serde::{Deserialize, Serialize};
 
@@ -46,19 +47,14 @@ pub use series::has_no_tables;
 
 /// Makes a session plan its statements with the types of `PostgreSQL`.
 pub const POSTGRES_TYPES: StatementRewrite =
-    StatementRewrite(Some(|session, statement| rewrite(session, statement, false)));
+    StatementRewrite(Some(Rewrites { statement: rewrite, plan: origin::keep_digits }));
 
-/// Like [`POSTGRES_TYPES`], for statements that also read logs or files. Their doubles are numbers that someone wrote, so a cast to
-/// `numeric` keeps all digits instead of 15.
-pub(crate) const POSTGRES_TYPES_WITH_LOGS: StatementRewrite =
-    StatementRewrite(Some(|session, statement| rewrite(session, statement, true)));
-
-fn rewrite(session: &Session, statement: &mut Statement, reads_logs: bool) {
+fn rewrite(session: &Session, statement: &mut Statement) {
     series::name_columns(statement);
     visit(statement, &mut ExpandRowTests);
     visit(statement, &mut ExpandRowComparisons::ByValue);
     let (time_zone, now) = (session.time_zone().into(), call("now", Vec::new()));
-    visit(statement, &mut Marker { reads_logs, ..mark(&time_zone, session.parameters(), now) });
+    visit(statement, &mut mark(&time_zone, session.parameters(), now));
 }
 
 /// The work that a custom operator requests. Its right operand is the time zone.
@@ -72,8 +68,6 @@ enum Request {
     Cast(ColumnType),
     /// Casts to an array of this type.
     ArrayCast(ColumnType),
-    /// Replaces a double, or an array of doubles, with its shortest text.
-    Digits,
     Extract,
     /// Applies `AT TIME ZONE` to the operands of an equality.
     AtTimeZone,
@@ -105,7 +99,6 @@ pub(crate) struct Marker<'a> {
     now: Expr,
     /// The number of enclosing calls of table functions that need the engine's types.
     table_functions: usize,
-    reads_logs: bool,
 }
 
 /// Returns a visitor that wraps expressions in the operators of [`TypingPlanner`].
@@ -114,7 +107,7 @@ pub(crate) fn mark<'a>(
     parameters: &'a [ScalarValue],
     now: Expr,
 ) -> Marker<'a> {
-    Marker { time_zone, parameters, now, table_functions: 0, reads_logs: false }
+    Marker { time_zone, parameters, now, table_functions: 0 }
 }
 
 impl VisitorMut for Marker<'_> {
@@ -207,7 +200,7 @@ impl Marker<'_> {
                 data_type,
                 array: false,
                 format: None,
-            } if let Some(request) = cast_request(data_type) => self.cast(request, operand),
+            } if let Some(request) = cast_request(data_type) => (request, take(operand)),
             Expr::TypedString(it) => (
                 Request::Cast(ColumnType::from_sql(&it.data_type).ok()?),
                 Expr::Value(it.value.clone()),
@@ -252,15 +245,6 @@ impl Marker<'_> {
         };
         *expr = operand;
         Some(request)
-    }
-
-    fn cast(&self, request: Request, operand: &mut Expr) -> (Request, Expr) {
-        if self.reads_logs
-            && matches!(request, Request::Cast(to) | Request::ArrayCast(to) if to.is_decimal())
-        {
-            self.wrap(operand, &Request::Digits);
-        }
-        (request, take(operand))
     }
 
     /// Returns the request and the operand that replace a function that the engine lacks.
@@ -418,15 +402,6 @@ impl Typer<'_> {
                 Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
             }
             (Request::Cast(to), value) => self.cast(value, to),
-            (Request::Digits, value) => {
-                Ok(match self.field(&value).as_deref().map(Field::data_type) {
-                    Some(DataType::Float64) => self.conversion(value, ColumnType::Text),
-                    Some(DataType::List(item)) if *item.data_type() == DataType::Float64 => {
-                        self.cast_array(value, ColumnType::Text)
-                    }
-                    _ => value,
-                })
-            }
             (Request::Comparable, value) => self.comparable(value),
             (Request::Quantified, test) => self.operands(self.widen_searched(test)?),
             (Request::ArrayCast(to), value) => Ok(self.cast_array(value, to)),

@@ -6,6 +6,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{MemoryCatalogProvider, MemorySchemaProvider};
 use datafusion::common::{ScalarValue, TableReference};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use pyralog_client::{Permission, Space};
@@ -13,9 +14,16 @@ use pyralog_client::{Permission, Space};
 use super::{CATALOG, Description, Session, Sink};
 use crate::failure::{Failure, Status, refused};
 
-/// The last change to a statement before it is planned, when its views have been expanded. It does not apply to the queries
-/// of materialized views.
-pub struct StatementRewrite(pub Option<fn(&Session, &mut Statement)>);
+/// The changes that give statements the semantics of a data model. They do not apply to the queries of materialized views.
+pub struct StatementRewrite(pub Option<Rewrites>);
+
+/// The changes before and after planning.
+pub struct Rewrites {
+    /// The last change to a statement, when its views have been expanded.
+    pub statement: fn(&Session, &mut Statement),
+    /// The first change to its plan.
+    pub plan: fn(LogicalPlan) -> datafusion::common::Result<LogicalPlan>,
+}
 
 impl StatementRewrite {
     /// Applies this rewrite to the following statements of the session that has this context.

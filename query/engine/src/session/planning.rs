@@ -85,20 +85,24 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
+        let rewrites = rewrite.and_then(|it| it.0.as_ref());
         rules::separate_items(&mut statement);
         if let Some(mut zoned) = rules::ZonedStrings::new(state.config_options()) {
             visit(&mut statement, &mut zoned);
             state.register_expr_planner(Arc::new(zoned))?;
         }
-        if let Some(StatementRewrite(Some(rewrite))) = rewrite {
-            rewrite(self, &mut statement);
+        if let Some(rewrites) = rewrites {
+            (rewrites.statement)(self, &mut statement);
         } else {
             visit(&mut statement, &mut rules::MarkExactCasts);
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
-        Box::pin(resolve_names(&state, statement, is_on_tables)).await
+        let plan = Box::pin(resolve_names(&state, statement, rewrites.is_some())).await?;
+        match rewrites {
+            Some(rewrites) => (rewrites.plan)(plan),
+            None => Ok(plan),
+        }
     }
 }
 

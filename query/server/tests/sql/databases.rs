@@ -247,6 +247,38 @@ fn the_numbers_of_a_log_keep_their_digits_in_a_numeric() {
 }
 
 #[test]
+fn the_digits_of_a_double_depend_on_its_origin_and_not_on_the_statement() {
+    let shop = Shop::new(
+        "CREATE TABLE m (id INT, d FLOAT8, p NUMERIC, q NUMERIC); INSERT INTO m VALUES (1, 1700000000.123456)",
+    );
+    shop.served.fill(
+        "n",
+        1,
+        [r#"{"id":1,"t":1700000000.123456,"o":{"t":1700000000.123456},"l":[1700000000.123456]}"#],
+    );
+    for query in [
+        "SELECT {}::numeric FROM m, n",
+        "SELECT {}::numeric FROM m LEFT JOIN n USING (id) WHERE id IN (SELECT id FROM n)",
+        "SELECT (CASE WHEN t > d - 1 THEN {} END)::numeric FROM m, n",
+        "SELECT (max({}) FILTER (WHERE t > 0))::numeric FROM m, n GROUP BY n.id",
+        "SELECT x::numeric FROM (SELECT t AS y, first_value({}) OVER (ORDER BY t) AS x FROM m, n) s",
+        "SELECT x::numeric FROM (SELECT DISTINCT ON (t) {} * 1 AS x FROM m, n UNION SELECT d FROM m WHERE false) s",
+        "SELECT x::numeric FROM (SELECT unnest(ARRAY[{}]) AS x FROM m, n) s",
+        "SELECT (SELECT max({}) FROM m, n)::numeric FROM m",
+        "SELECT (SELECT max({}::numeric) FROM m, n) FROM n",
+        "WITH RECURSIVE r (i, x, y) AS (SELECT 0, {}, 0::numeric(30, 6) FROM m, n
+            UNION ALL SELECT i + 1, x, x::numeric(30, 6) FROM r WHERE i = 0) SELECT y FROM r WHERE i = 1",
+        "WITH r AS (INSERT INTO m (p, q) SELECT t, {} FROM m, n WHERE m.id = 1 RETURNING q) SELECT q FROM r",
+    ] {
+        for (column, digits) in [("d", "1700000000.12346"), ("t", "1700000000.123456"), ("o.t", "1700000000.123456")] {
+            let query = query.replace("{}", column);
+            let rows = shop.run(&query).unwrap();
+            assert_eq!(rows.lines().last().unwrap().trim_end_matches('0'), digits, "{query}");
+        }
+    }
+}
+
+#[test]
 fn a_type_changes_with_using_and_booleans_compare_with_strings() {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0), (2, 5)",

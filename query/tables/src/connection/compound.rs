@@ -257,7 +257,6 @@ impl Connection {
         let parameters = session.parameters().to_vec();
         let writer = Writer::new(&mut view.transaction, &view.database.storage, planner);
         let mut execution = Execution::new(change, writer, &parameters);
-        execution.reads_logs = attached.as_ref().is_some_and(|it| it.reads_logs);
         match sql {
             Sql::Insert(insert) => {
                 execution.has_column_list = crate::change::columns(insert).next().is_some();

@@ -1,6 +1,5 @@
 //! Makes the tables of a database available to the engine for the duration of one statement.
 
-use std::slice;
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
@@ -29,7 +28,7 @@ use crate::rdf::function::{is_rdf_call, rewrite_dump};
 use crate::space::SpaceScan;
 use crate::statement::Statement;
 use crate::storage::{Isolation, Transaction};
-use crate::typing::{POSTGRES_TYPES, POSTGRES_TYPES_WITH_LOGS, has_no_tables, series};
+use crate::typing::{POSTGRES_TYPES, has_no_tables, series};
 use crate::{clock, graph, json, names, select, temporary};
 
 /// The tables that are registered in a session. They are removed when this value is dropped.
@@ -40,8 +39,6 @@ pub(super) struct Attached {
     definitions: Definitions,
     /// Whether a table has a column of the type `json` or `jsonb`.
     has_json: bool,
-    /// Whether the statement reads a log or a file.
-    pub(super) reads_logs: bool,
     /// The session's state before functions were added.
     restored: Option<Box<SessionState>>,
     /// The statement as the engine must run it.
@@ -55,7 +52,6 @@ impl Attached {
             names: Vec::new(),
             definitions: Definitions::new(),
             has_json: false,
-            reads_logs: false,
             restored: None,
             statement: statement.clone(),
         }
@@ -112,8 +108,7 @@ impl Attached {
         if is_on_tables {
             visit(&mut self.statement, &mut ArrayLiterals);
             adapt(&mut self.statement, catalog);
-            if self.reads_logs { POSTGRES_TYPES_WITH_LOGS } else { POSTGRES_TYPES }
-                .enable(&self.context);
+            POSTGRES_TYPES.enable(&self.context);
         }
         Ok(())
     }
@@ -150,8 +145,6 @@ impl Attached {
         }
         let others: Vec<_> =
             references.iter().filter(|it| !self.names.contains(it)).cloned().collect();
-        self.reads_logs =
-            others.iter().any(|it| !session.has_table(it) && !has_no_tables(slice::from_ref(it)));
         let padded = temporary::padded_tables(session, &others).await;
         temporary::convert_assigned(&mut self.statement, &padded)?;
         for reference in references.into_iter().filter(|it| it.schema() == Some(KEYSPACE_SCHEMA)) {
