@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::budget::{Budget, Lease};
 use crate::error::{Error, Result};
 use crate::id_map::IdMap;
+use crate::reader::readable;
 use crate::store::{Edge, Hop, Node, Side, Store};
 use crate::value::encoding::{push_bytes, push_length, take_bytes, take_length, take_text};
 use crate::value::{Name, Properties, Value};
@@ -159,7 +160,7 @@ impl Image {
         for _ in 0..take_length(input)? {
             let (found, mut value) = (take_bytes(input)?, take_bytes(input)?);
             if found == key.as_bytes() {
-                return Value::decode(&mut value);
+                return Value::decode(&mut value).and_then(|it| readable(key, it));
             }
         }
         Ok(Value::Null)

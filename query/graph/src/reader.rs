@@ -126,8 +126,8 @@ impl<'a> GraphReader<'a> {
     /// Returns the properties of a node or relationship, or the entries of a map.
     pub(crate) fn properties(&self, value: &Value) -> Result<Properties> {
         match value {
-            Value::Node(id) => Ok(self.node(*id)?.properties.clone()),
-            Value::Relationship(id) => Ok(self.edge(*id)?.properties),
+            Value::Node(id) => all_readable(self.node(*id)?.properties.clone()),
+            Value::Relationship(id) => all_readable(self.edge(*id)?.properties),
             Value::Map(entries) => Ok(Properties::clone(entries)),
             other => Err(other.mismatch(Type::RECORD)),
         }
@@ -188,6 +188,24 @@ impl<'a> GraphReader<'a> {
         let keep = |hop: &Hop| self.has_labels(hop.node, labels).map(|it| it.then_some(*hop));
         hops.iter().map(keep).filter_map(Result::transpose).collect()
     }
+}
+
+/// Fails if a stored property stands for a number that a float would change.
+pub(crate) fn readable(key: &str, value: Value) -> Result<Value> {
+    if value.is_null() {
+        return Err(Error::out_of_range(format_args!(
+            "the property `{key}` has a number with more digits than a float: \
+             read it with GRAPH_TABLE or JOIN GRAPH, or leave it out of the graph's PROPERTIES"
+        )));
+    }
+    Ok(value)
+}
+
+pub(crate) fn all_readable(properties: Properties) -> Result<Properties> {
+    if let Some((key, value)) = properties.iter().find(|it| it.1.is_null()) {
+        readable(key, value.clone())?;
+    }
+    Ok(properties)
 }
 
 fn deleted(kind: &str, id: i64) -> Error {

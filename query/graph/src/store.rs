@@ -13,7 +13,7 @@ use crate::value::{Name, Properties, Value};
 pub struct Node {
     /// The labels, each once.
     pub labels: Vec<Name>,
-    /// The properties. None is null.
+    /// The properties. Null stands for a value with a number that a float would change, and reading it is an error.
     pub properties: Properties,
 }
 
@@ -26,7 +26,7 @@ pub struct Edge {
     pub source: i64,
     /// The id of the node at which it ends.
     pub target: i64,
-    /// The properties. None is null.
+    /// The properties, as those of a [`Node`].
     pub properties: Properties,
 }
 

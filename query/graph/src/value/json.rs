@@ -7,7 +7,7 @@ use serde_json::{Map, Number, Value as Json, json};
 
 use super::{Name, Properties, Value, to_float, truncate};
 use crate::error::{Error, Result};
-use crate::reader::GraphReader;
+use crate::reader::{GraphReader, all_readable};
 use crate::store::Node;
 
 /// The members that mark a temporal value. Without the `$`, each is the name of its constructor.
@@ -162,7 +162,7 @@ impl GraphReader<'_> {
                 members.push(("id", id.into()));
                 if let Some(node) = self.find_node(id)? {
                     let labels = Value::list(node.labels.iter().cloned().map(Value::String))?;
-                    let properties = Value::map(node.properties.clone())?;
+                    let properties = Value::map(all_readable(node.properties.clone())?)?;
                     members.extend([("labels", labels), ("properties", properties)]);
                 }
             }
@@ -173,7 +173,7 @@ impl GraphReader<'_> {
                         ("type", Value::String(edge.kind)),
                         ("src", edge.source.into()),
                         ("dst", edge.target.into()),
-                        ("properties", Value::map(edge.properties)?),
+                        ("properties", Value::map(all_readable(edge.properties)?)?),
                     ]);
                 }
             }

@@ -429,3 +429,34 @@ fn cypher_and_algorithms_read_tables_and_logs() {
     );
     assert_fails(&shop, "SELECT * FROM graph_bfs(phone, start => 1)", "no option `start`");
 }
+
+#[test]
+fn cypher_fails_to_read_a_number_that_a_float_would_change() {
+    let shop = Shop::new(
+        r#"CREATE TABLE t (id INT PRIMARY KEY, a NUMERIC(30, 2), j JSONB);
+        INSERT INTO t VALUES (1, 12345678901234567.89, '["\" 0.12345678901234567890", 9007199254740993, 1e300]'),
+            (2, 100000000000000100, '{"x": 12345678901234567890}'), (3, 0.1, NULL);
+        CREATE PROPERTY GRAPH g VERTEX TABLES (t)
+            EDGE TABLES (t SOURCE KEY (id) REFERENCES t DESTINATION KEY (id) REFERENCES t LABEL SELF);
+        CREATE PROPERTY GRAPH keyed VERTEX TABLES (t KEY (a))"#,
+    );
+    for query in [
+        "MATCH (n) RETURN count(DISTINCT n.a)",
+        "MATCH (n {id: 2}) RETURN n.a = 100000000000000100",
+        "MATCH (n {id: 2}) RETURN n.j",
+        "MATCH (n {id: 1}) RETURN n",
+        "MATCH (n {id: 1}) RETURN properties(n)",
+        "MATCH ({id: 1})-[r]->() RETURN r.a",
+        "MATCH ({id: 1})-[r]->() RETURN r",
+    ] {
+        assert_fails(&shop, &format!("CYPHER g $$ {query} $$"), "more digits than a float");
+    }
+    assert_fails(&shop, "CYPHER keyed $$ MATCH (n) RETURN count(*) $$", "more digits than a float");
+    let parameter = "SELECT * FROM CYPHER(g, 'RETURN $x', x => 12345678901234567.89)";
+    assert_fails(&shop, parameter, "more digits than a float");
+    shop.check("CYPHER g $$ MATCH (n {id: 3}) RETURN n.a AS a $$", "a\n0.1\n");
+    shop.check(
+        "CYPHER g $$ MATCH (n {id: 1})-[r]->() RETURN n.j[1] AS x, type(r) AS y $$",
+        "x,y\n9007199254740993,SELF\n",
+    );
+}

@@ -13,17 +13,14 @@ use pyralog_graph::{
 };
 
 use super::schema::identifier;
-use super::values::from_sql;
+use super::values::{from_sql, properties};
 use super::{ElementTable, Graph, failure};
 use crate::catalog::Catalog;
 use crate::column_type::ColumnType;
-use crate::error::{Result, fail, unsupported};
+use crate::error::{Result, fail};
 
 /// The memory of a node in the table of keys, apart from its key.
 const KEY_ENTRY_BYTES: usize = 64;
-
-/// The number from which floats no longer represent every integer.
-const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// The result of one of [`Graph::queries`].
 pub(crate) struct ElementRows {
@@ -62,7 +59,7 @@ struct Columns {
     keys: Vec<(Vec<Value>, Type)>,
     /// The SQL types of the temporal keys. In Cypher, values of different ones are never equal.
     time_types: Vec<ColumnType>,
-    properties: Vec<(Name, Vec<Value>)>,
+    properties: Vec<(Name, Vec<Option<Value>>)>,
 }
 
 impl ElementRows {
@@ -288,22 +285,14 @@ impl Columns {
     ) -> Result<Self> {
         let mut columns = Self { keys: Vec::new(), time_types: Vec::new(), properties: Vec::new() };
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
-            let (values, value_type) = from_sql(field, array)?;
             if columns.keys.len() < key_count {
-                // Rounding could give two nodes the same key.
-                if values
-                    .iter()
-                    .any(|it| matches!(it, Value::Float(it) if it.abs() >= EXACT_FLOAT_MAX))
-                {
-                    return Err(unsupported(
-                        "a key of more than 15 digits that is not an integer column",
-                    ));
-                }
+                let (values, value_type) = from_sql(field, array)?;
                 if value_type == Type::TEMPORAL {
                     columns.time_types.push(ColumnType::of_field(field)?.unrounded());
                 }
                 columns.keys.push((values, value_type));
             } else {
+                let (values, value_type) = properties(field, array)?;
                 let known = types.entry(field.name().as_str().into()).or_default();
                 *known = *known | value_type;
                 columns.properties.push((field.name().as_str().into(), values));
@@ -320,8 +309,8 @@ impl Columns {
     }
 
     fn properties(&self, row: usize) -> Properties {
-        let present = self.properties.iter().filter(|it| it.1[row] != Value::Null);
-        present.map(|(name, values)| (Name::clone(name), values[row].clone())).collect()
+        let columns = self.properties.iter();
+        columns.filter_map(|(name, it)| it[row].clone().map(|it| (Name::clone(name), it))).collect()
     }
 }
 

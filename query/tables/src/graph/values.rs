@@ -1,5 +1,6 @@
 //! Converts the values of SQL to those of Cypher, and Cypher's results to the columns of SQL.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringArray};
@@ -9,13 +10,45 @@ use datafusion::arrow::datatypes::{
 };
 use pyralog_engine::padded;
 use pyralog_graph::{Type, Value};
+use serde::de::IgnoredAny;
 
 use super::failure;
 use crate::column_type::ColumnType;
-use crate::error::{Result, arrow};
+use crate::error::{Result, arrow, fail};
 use crate::json::{self, JSONB};
 
-/// Returns the values of a column, and their type. A `numeric` becomes a float.
+/// The SQLSTATE of a number that a float would change.
+const INEXACT: &str = "22003";
+
+/// The number of significant digits that a float always keeps.
+const FLOAT_DIGITS: u8 = 15;
+
+/// The integers of 64 bits of which floats represent only some.
+const SPARSE_INTEGERS: RangeInclusive<f64> = 9_007_199_254_740_992.0..=9_223_372_036_854_775_808.0;
+
+/// Like [`from_sql`] for properties. A null is `None`, and a value with a number that a float would change is [`Value::Null`], so
+/// that only the queries that read it fail.
+pub(super) fn properties(field: &Field, array: &ArrayRef) -> Result<(Vec<Option<Value>>, Type)> {
+    match from_sql(field, array) {
+        Ok((values, value_type)) => {
+            let values = values.into_iter().map(|it| Some(it).filter(|it| *it != Value::Null));
+            Ok((values.collect(), value_type))
+        }
+        Err(failure) if failure.sqlstate() != Some(INEXACT) => Err(failure),
+        Err(_) => {
+            let mut values = Vec::new();
+            for row in 0..array.len() {
+                values.push(match from_sql(field, &array.slice(row, 1)) {
+                    Err(failure) if failure.sqlstate() == Some(INEXACT) => Some(Value::Null),
+                    other => other?.0.pop().filter(|it| *it != Value::Null),
+                });
+            }
+            Ok((values, from_sql(field, &array.slice(0, 0))?.1))
+        }
+    }
+}
+
+/// Returns the values of a column, and their type. A `numeric` becomes a float, and fails if that would change it.
 pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, Type)> {
     let zone = &Arc::from("UTC");
     if let Some(values) = nested(array)? {
@@ -31,9 +64,16 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
     };
     if pyralog_engine::is_mixed(field) {
         let is_number = |text: &str| text.parse::<serde_json::Number>().is_ok();
+        let texts = printed()?;
+        texts
+            .as_string::<i32>()
+            .iter()
+            .flatten()
+            .filter(|it| is_number(it))
+            .try_for_each(check_json)?;
         let parse =
             |text: &str| if is_number(text) { Value::from_json(text) } else { Ok(text.into()) };
-        return Ok((parsed(printed()?, &parse)?, Type::NUMBER | Type::STRING));
+        return Ok((parsed(texts, &parse)?, Type::NUMBER | Type::STRING));
     }
     Ok(match ColumnType::of_field(field)? {
         ColumnType::Boolean => {
@@ -44,6 +84,11 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
             (numbers.as_primitive::<Int64Type>().iter().map(Value::from).collect(), Type::INTEGER)
         }
         it if it.is_number() => {
+            let precision = ColumnType::of_values(array.data_type())?.digits().map(|it| it.0);
+            if precision > Some(FLOAT_DIGITS) {
+                let texts = ColumnType::Text.convert(array, zone)?;
+                texts.as_string::<i32>().iter().flatten().try_for_each(check_float)?;
+            }
             let numbers = ColumnType::Double.convert(array, zone)?;
             (numbers.as_primitive::<Float64Type>().iter().map(Value::from).collect(), Type::FLOAT)
         }
@@ -72,9 +117,50 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
                 Type::TEMPORAL,
             )
         }
-        ColumnType::Json | ColumnType::Jsonb => (parsed(printed()?, &Value::from_json)?, Type::ANY),
+        ColumnType::Json | ColumnType::Jsonb => {
+            let texts = printed()?;
+            texts.as_string::<i32>().iter().flatten().try_for_each(check_json)?;
+            (parsed(texts, &Value::from_json)?, Type::ANY)
+        }
         _ => (parsed(ColumnType::Text.convert(array, zone)?, &|it| Ok(it.into()))?, Type::STRING),
     })
+}
+
+/// Fails unless a number is the shortest text of a float and, if it is a large integer, also the value of that float.
+fn check_float(number: &str) -> Result<()> {
+    let significant = |text: &str| {
+        let digits = text.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "");
+        digits.trim_matches('0').to_owned()
+    };
+    let (digits, float) = (significant(number), number.parse::<f64>().unwrap_or(f64::NAN));
+    let may_be_integer = SPARSE_INTEGERS.contains(&float.abs());
+    if significant(&format!("{float:e}")) == digits
+        && !(may_be_integer && significant(&format!("{float:.0}")) != digits)
+    {
+        return Ok(());
+    }
+    let text = format!("the number {number:.100} has more digits than a float of Cypher");
+    Err(fail(INEXACT, text).hint("cast it to bigint, text or double precision"))
+}
+
+/// Applies [`check_float`] to the numbers in JSON that are not integers of 64 bits.
+fn check_json(mut json: &str) -> Result<()> {
+    while let Some(start) = json.find(|it: char| it == '"' || it == '-' || it.is_ascii_digit()) {
+        json = &json[start..];
+        let end = if json.starts_with('"') {
+            let mut strings = serde_json::Deserializer::from_str(json).into_iter::<IgnoredAny>();
+            strings.next();
+            strings.byte_offset().max(1)
+        } else {
+            let end = json.find(|it| !"+-.0123456789Ee".contains(it)).unwrap_or(json.len());
+            if json[..end].parse::<i64>().is_err() {
+                check_float(&json[..end])?;
+            }
+            end
+        };
+        json = &json[end..];
+    }
+    Ok(())
 }
 
 /// Returns the values of a column of lists, structs or maps, or `None` for any other column.
