@@ -1,8 +1,8 @@
 //! Property graphs: the query language Cypher, an adjacency index and graph algorithms.
 //!
 //! ```text
-//! syntax --> bind --> plan --> physical --> run --> reader --> image
-//!                                 |                        \-> store
+//! syntax --> bind --> plan --> logical --> physical --> run --> reader --> image
+//!                                 |                                    \-> store
 //!                                 \-> DataFusion's aggregation and sort
 //! ```
 //!
@@ -19,6 +19,7 @@ mod budget;
 mod error;
 mod id_map;
 mod image;
+mod logical;
 mod physical;
 mod plan;
 mod procedure;

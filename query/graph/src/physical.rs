@@ -1,28 +1,31 @@
-//! Runs a plan as a tree of `DataFusion`'s physical operators.
-//!
-//! Each pipeline is one operator. Between them stand `DataFusion`'s sort and aggregation, which spill to disk. No optimizer sees
-//! the tree: Cypher keeps the order of rows between clauses, and its expressions read a graph that its updates change.
+//! Runs a logical plan of Cypher. Each pipeline becomes one physical operator.
 
-mod aggregate;
-mod output;
+pub(crate) mod aggregate;
+pub(crate) mod output;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::compute::SortOptions;
 use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
 use datafusion::common::Result as PlanResult;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::expressions::col;
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalSortExpr};
+use datafusion::execution::{
+    SendableRecordBatchStream, SessionState, SessionStateBuilder, TaskContext,
+};
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{LogicalPlan, UserDefinedLogicalNode};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_optimizer::combine_partial_final_agg::CombinePartialFinalAggregate;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::{RecordBatchReceiverStream, RecordBatchStreamAdapter};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PhysicalExpr, PlanProperties,
 };
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use datafusion::prelude::SessionConfig;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::RwLock;
 use tokio::sync::mpsc::Sender;
@@ -30,12 +33,21 @@ use tokio::task::block_in_place;
 
 use crate::budget::Budget;
 use crate::error::Result;
-use crate::plan::{Output, Pipeline, Plan};
+use crate::logical::{PipelineNode, lower};
+use crate::plan::{Pipeline, Plan};
 use crate::run::update::Updater;
 use crate::run::{Context, Flow, GraphState, Scratch, Stop, is_done};
 use crate::store::Store;
 use crate::value::Value;
-use output::{BatchWriter, KEY, read_row};
+use output::{BatchWriter, read_row};
+
+/// The settings of the physical planner. It neither splits nor reorders the rows, because Cypher keeps their order between clauses.
+static PLANNING: LazyLock<SessionState> = LazyLock::new(|| {
+    SessionStateBuilder::new()
+        .with_config(SessionConfig::new().with_target_partitions(1))
+        .with_physical_optimizer_rules(vec![Arc::new(CombinePartialFinalAggregate::new())])
+        .build()
+});
 
 /// A plan on a graph.
 #[derive(Clone)]
@@ -81,9 +93,9 @@ impl Execution {
     ///
     /// # Errors
     /// Fails if `DataFusion` rejects an operator. [`Error::within`](crate::Error::within) finds the errors of the stream.
-    pub fn start(&self, context: Arc<TaskContext>) -> PlanResult<SendableRecordBatchStream> {
-        let mut seeds = fastrand::Rng::with_seed(self.plan.seed);
-        self.operator(&self.plan.root, &mut seeds)?.execute(0, context)
+    pub async fn start(&self, context: Arc<TaskContext>) -> PlanResult<SendableRecordBatchStream> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(self.clone())]);
+        planner.create_physical_plan(&lower(&self.plan)?, &*PLANNING).await?.execute(0, context)
     }
 
     /// Passes the store and the number of changes to `inspect`. After the end of the stream, the store has all changes.
@@ -91,37 +103,33 @@ impl Execution {
         let graph = &mut *self.graph.write().await;
         inspect(&mut *graph.store, graph.changes)
     }
+}
 
-    fn operator(
+#[async_trait]
+impl ExtensionPlanner for Execution {
+    async fn plan_extension(
         &self,
-        pipeline: &Arc<Pipeline>,
-        seeds: &mut fastrand::Rng,
-    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
-        let inputs = pipeline.inputs.iter().map(|it| self.operator(it, seeds));
-        let inputs = inputs.collect::<PlanResult<_>>()?;
-        let schema = output::schema(&pipeline.output, &self.plan);
+        _: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        _: &dyn Session,
+        _: &PhysicalPlanningContext,
+    ) -> PlanResult<Option<Arc<dyn ExecutionPlan>>> {
+        let Some(node) = node.as_any().downcast_ref::<PipelineNode>() else { return Ok(None) };
         let properties = Arc::new(PlanProperties::new(
-            EquivalenceProperties::new(Arc::clone(&schema)),
+            EquivalenceProperties::new(Arc::clone(node.schema.inner())),
             Partitioning::UnknownPartitioning(1),
             EmissionType::Incremental,
             Boundedness::Bounded,
         ));
-        let (execution, seed) = (self.clone(), seeds.u64(..));
-        let exec = Arc::new(PipelineExec {
-            execution,
-            pipeline: Arc::clone(pipeline),
-            inputs,
-            seed,
+        Ok(Some(Arc::new(PipelineExec {
+            execution: self.clone(),
+            pipeline: Arc::clone(&node.pipeline),
+            inputs: inputs.to_vec(),
+            seed: node.seed,
             properties,
-        });
-        Ok(match &pipeline.output {
-            Output::Sorted { fetch, .. } => {
-                let order = PhysicalSortExpr::new(col(KEY, &schema)?, SortOptions::default());
-                Arc::new(SortExec::new([order].into(), exec).with_fetch(fetch.map(|it| it.max(1))))
-            }
-            Output::Groups { keys, aggregates } => aggregate::operator(exec, keys, aggregates)?,
-            Output::Rows(_) | Output::Columns(_) => exec,
-        })
+        })))
     }
 }
 

@@ -5,18 +5,11 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result as PlanResult, ScalarValue};
-use datafusion::functions_aggregate::min_max::min_udaf;
-use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, Volatility, create_udaf};
-use datafusion::physical_expr::aggregate::AggregateExprBuilder;
-use datafusion::physical_expr::expressions::col;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use hashbrown::HashSet;
 
-use super::output::{KEY, POSITION, ROW};
 use crate::error::{Error, Result};
-use crate::plan::{Aggregate, AggregateFunction, Slot};
+use crate::plan::{Aggregate, AggregateFunction};
 use crate::syntax::Arithmetic;
 use crate::typing::Type;
 use crate::value::{Value, to_float, truncate};
@@ -37,57 +30,23 @@ struct Fold {
     bytes: usize,
 }
 
-/// Returns the operator that groups the rows of `input`.
-pub(super) fn operator(
-    input: Arc<dyn ExecutionPlan>,
-    keys: &[Slot],
-    aggregates: &[Aggregate],
-) -> PlanResult<Arc<dyn ExecutionPlan>> {
-    let schema = input.schema();
-    let call = |function, columns: &[&str]| {
-        let arguments = columns.iter().map(|it| col(it, &schema)).collect::<PlanResult<_>>()?;
-        let call = AggregateExprBuilder::new(function, arguments).schema(Arc::clone(&schema));
-        call.alias(columns[0]).build().map(Arc::new)
-    };
-    let (mut groups, mut calls) = (Vec::new(), Vec::new());
-    if !keys.is_empty() {
-        groups.push((col(KEY, &schema)?, KEY.to_owned()));
-        // Equal keys can come from different values, such as 1 and 1.0. Any of them stands for the group.
-        calls.push(call(min_udaf(), &[ROW])?);
-    }
-    for (index, aggregate) in aggregates.iter().enumerate() {
-        calls.push(match aggregate.function {
-            AggregateFunction::Tally => call(sum_udaf(), &[&index.to_string()])?,
-            _ => call(Fold::definition(aggregate), &[&index.to_string(), POSITION])?,
-        });
-    }
-    let (groups, filters) = (PhysicalGroupBy::new_single(groups), vec![None; calls.len()]);
-    Ok(Arc::new(AggregateExec::try_new(
-        AggregateMode::Single,
-        groups,
-        calls,
-        filters,
-        input,
-        schema,
-    )?))
+/// Returns the function for an aggregate. Its arguments are the encoded value and the position of the row.
+pub(crate) fn definition(&Aggregate { function, is_distinct, .. }: &Aggregate) -> AggregateUDF {
+    create_udaf(
+        "cypher",
+        vec![DataType::LargeBinary, DataType::Int64],
+        Arc::new(DataType::LargeBinary),
+        Volatility::Immutable,
+        Arc::new(move |_| {
+            let (items, count, first, spilled, bytes) = Default::default();
+            let seen = is_distinct.then(HashSet::new);
+            Ok(Box::new(Fold { function, seen, items, count, first, spilled, bytes }))
+        }),
+        Arc::new(vec![DataType::Int64, DataType::Int64, DataType::LargeBinary]),
+    )
 }
 
 impl Fold {
-    fn definition(&Aggregate { function, is_distinct, .. }: &Aggregate) -> Arc<AggregateUDF> {
-        Arc::new(create_udaf(
-            "cypher",
-            vec![DataType::LargeBinary, DataType::Int64],
-            Arc::new(DataType::LargeBinary),
-            Volatility::Immutable,
-            Arc::new(move |_| {
-                let (items, count, first, spilled, bytes) = Default::default();
-                let seen = is_distinct.then(HashSet::new);
-                Ok(Box::new(Self { function, seen, items, count, first, spilled, bytes }))
-            }),
-            Arc::new(vec![DataType::Int64, DataType::Int64, DataType::LargeBinary]),
-        ))
-    }
-
     fn add(&mut self, value: Value) -> Result<()> {
         if let Some(seen) = &mut self.seen {
             if !seen.insert(value.key()) {

@@ -18,9 +18,9 @@ use crate::run::Context;
 use crate::syntax::SortKey;
 use crate::value::Value;
 
-pub(super) const KEY: &str = "key";
-pub(super) const ROW: &str = "row";
-pub(super) const POSITION: &str = "position";
+pub(crate) const KEY: &str = "key";
+pub(crate) const ROW: &str = "row";
+pub(crate) const POSITION: &str = "position";
 
 /// Collects the rows of a pipeline.
 pub(super) struct BatchWriter {
@@ -43,7 +43,7 @@ enum Column {
     Bytes(LargeBinaryBuilder),
 }
 
-pub(super) fn schema(output: &Output, plan: &Plan) -> SchemaRef {
+pub(crate) fn schema(output: &Output, plan: &Plan) -> SchemaRef {
     let bytes = |name| Field::new(name, DataType::LargeBinary, true);
     let mut fields = vec![bytes(KEY), bytes(ROW)];
     match output {

@@ -147,7 +147,8 @@ impl Runner {
         let columns: Vec<_> = plan.columns().iter().map(|it| it.0.to_string()).collect();
         let execution = Execution::new(plan, store);
         let batches = self.runtime.block_on(async {
-            let batches: Vec<_> = execution.start(Arc::clone(&self.context))?.try_collect().await?;
+            let batches: Vec<_> =
+                execution.start(Arc::clone(&self.context)).await?.try_collect().await?;
             let changed = execution
                 .finish(|store, _| (store as &mut dyn Any).downcast_mut().map(std::mem::take));
             changed.await.into_iter().for_each(|changed| *graph = changed);

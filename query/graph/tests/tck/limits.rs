@@ -85,7 +85,7 @@ fn dropping_the_stream_ends_an_unbounded_search() {
     let plan = Plan::new(&Query::parse(query).unwrap(), &Environment::default()).unwrap();
     let execution = Execution::new(plan, Box::new(graph.overlay(&runner.context)));
     runner.runtime.block_on(async {
-        let mut stream = execution.start(Arc::clone(&runner.context)).unwrap();
+        let mut stream = execution.start(Arc::clone(&runner.context)).await.unwrap();
         assert_eq!(stream.next().await.unwrap().unwrap().num_rows(), 4096);
         drop(stream);
         execution.finish(|_, _| ()).await;

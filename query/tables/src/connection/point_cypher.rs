@@ -3,16 +3,17 @@
 //! The work of a query is unknown in advance, so it is tried under small limits. After any failure it runs again in the usual way.
 //! Only that run reports errors.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use datafusion::execution::TaskContext;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::streaming::PartitionStream as _;
+use datafusion::prelude::SessionConfig;
 use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
 use futures_util::TryStreamExt as _;
 use pyralog_engine::statement::CYPHER_STATEMENT;
-use pyralog_graph::{Execution, Plan};
+use pyralog_graph::{Execution, Plan, Query};
 use tokio::time::timeout;
 
 use super::{Connection, PointRequest, View};
@@ -30,15 +31,16 @@ const _: () = assert!(SMALL_QUERY_STEPS_MAX <= pyralog_graph::limits::STORE_READ
 /// A statement `CYPHER` with a short text that changes nothing.
 pub struct PointCypher {
     arguments: Vec<FunctionArg>,
+    query: Query,
 }
 
 impl PointCypher {
     /// Returns `None` for any other statement.
     #[must_use]
     pub fn of(sql: &Sql) -> Option<Self> {
-        let arguments = statement_arguments(sql)?.to_vec();
-        (sql.to_string().len() <= SMALL_QUERY_BYTES_MAX && !query_in(sql)?.1.is_write())
-            .then_some(Self { arguments })
+        let (arguments, query) = (statement_arguments(sql)?.to_vec(), query_in(sql)?.1);
+        (sql.to_string().len() <= SMALL_QUERY_BYTES_MAX && !query.is_write())
+            .then_some(Self { arguments, query })
     }
 }
 
@@ -69,13 +71,13 @@ impl Connection {
         let call = Arguments { planner, placeholders: Some(parameters), time_us }
             .evaluate(CYPHER_STATEMENT, &statement.arguments)?;
         // A name with `AS OF` is not that of a graph.
-        let (graph, (query, mut environment)) =
-            (view.transaction.graph(&call.graph)?, call.prepare(time_us)?);
+        let (graph, mut environment) =
+            (view.transaction.graph(&call.graph)?, call.environment(time_us)?);
         let Some(store) = view.ready_graph(&graph, (rights, time_zone), &mut environment)? else {
             return Ok(None);
         };
         environment.steps_max = Some(SMALL_QUERY_STEPS_MAX);
-        let plan = Plan::new(&query, &environment).map_err(failure)?;
+        let plan = Plan::new(&statement.query, &environment).map_err(failure)?;
         let rows = call.rows(Execution::new(plan, store), time_zone)?;
         let (mut stream, mut batches, mut bytes) = (rows.start(small_context()?), Vec::new(), 0);
         while let Some(batch) = stream.try_next().await? {
@@ -95,9 +97,22 @@ impl Connection {
 
 /// Returns a context with little memory and no temporary files.
 fn small_context() -> Result<Arc<TaskContext>> {
+    static CONFIG: LazyLock<SessionConfig> = LazyLock::new(SessionConfig::new);
     let files = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_limit(SMALL_QUERY_MEMORY_BYTES, 1.0)
         .with_disk_manager_builder(files);
-    Ok(Arc::new(TaskContext::default().with_runtime(runtime.build_arc()?)))
+    let (scalar, higher_order, aggregate, window) = Default::default();
+    let (config, runtime) = (CONFIG.clone(), runtime.build_arc()?);
+    let context = TaskContext::new(
+        None,
+        String::new(),
+        config,
+        scalar,
+        higher_order,
+        aggregate,
+        window,
+        runtime,
+    );
+    Ok(Arc::new(context))
 }

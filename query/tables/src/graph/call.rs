@@ -121,17 +121,19 @@ impl CypherCall {
         serde_json::from_str(&Call::of(reference).filter(|it| it.function == FUNCTION)?.query).ok()
     }
 
-    /// Parses the query, and returns it with its parameters, the time of its transaction and a seed.
+    /// Parses the query, and returns it with its [environment](Self::environment).
     pub(crate) fn prepare(&self, start_us: i64) -> Result<(Query, Environment)> {
+        Ok((Query::parse(&self.query).map_err(failure)?, self.environment(start_us)?))
+    }
+
+    /// Returns the parameters, the time of the transaction and a seed.
+    pub(crate) fn environment(&self, start_us: i64) -> Result<Environment> {
         let parameters = match Value::from_json(&self.parameters).map_err(failure)? {
             Value::Map(entries) => Properties::clone(&entries),
             _ => Properties::new(),
         };
         let (time_ns, seed) = (start_us.saturating_mul(1000), getrandom::u64().map_err(storage)?);
-        Ok((
-            Query::parse(&self.query).map_err(failure)?,
-            Environment { parameters, time_ns, seed, ..Environment::default() },
-        ))
+        Ok(Environment { parameters, time_ns, seed, ..Environment::default() })
     }
 
     /// Returns the result columns of a plan, with their types.
@@ -282,7 +284,8 @@ impl CypherRows {
         context: Arc<TaskContext>,
     ) -> BoxStream<'static, Result<RecordBatch>> {
         let this = self.clone();
-        let batches = stream::iter([self.execution.start(context)]).try_flatten();
+        let execution = self.execution.clone();
+        let batches = stream::once(async move { execution.start(context).await }).try_flatten();
         batches.map(move |batch| this.convert(&batch.map_err(stream_failure)?)).boxed()
     }
 
