@@ -14,6 +14,7 @@ mod kv;
 mod lifecycle;
 mod log;
 mod migrate;
+mod model;
 mod operate;
 mod produce;
 mod proof;
@@ -47,6 +48,7 @@ pub(crate) use log::{
     Switch, TruncateArgs,
 };
 pub(crate) use migrate::{MigrateCommand, MigrateKafkaArgs, MigrateRedisArgs, SourceArgs};
+pub(crate) use model::{ModelCommand, ModelFolderArgs, ModelImportArgs, ModelListArgs};
 pub(crate) use operate::{
     CompletionsArgs, ConfigCommand, DoctorArgs, QuickstartArgs, ServeArgs, ValidateArgs,
 };
@@ -160,6 +162,9 @@ pub(crate) enum Command {
     Sql(SqlArgs),
     /// Create an example database with generated data
     Example(ExampleArgs),
+    /// Import, version, promote and export machine-learning models
+    #[command(subcommand)]
+    Model(ModelCommand),
     /// Manage key-value spaces: caches and tables that Redis clients can also use
     #[command(subcommand)]
     Kv(KvCommand),

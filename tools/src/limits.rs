@@ -99,6 +99,30 @@ pub(crate) const BACKUP_ID_MARGIN_MS: u64 =
 /// Maximum number of keys that `migrate redis` names when it cannot copy them. Further keys are only counted.
 pub(crate) const MIGRATE_PROBLEMS_MAX: usize = 100;
 
+/// Maximum length of the name of a model, in bytes. Hugging Face allows 96 each for the owner and the repository.
+pub(crate) const MODEL_NAME_BYTES_MAX: usize = 200;
+
+/// Maximum number of files in a model. The largest public models have a few hundred shards.
+pub(crate) const MODEL_FILES_MAX: usize = 10_000;
+
+/// Maximum length of a path within a model, in bytes. The manifest of [`MODEL_FILES_MAX`] such paths fits in one record.
+pub(crate) const MODEL_PATH_BYTES_MAX: usize = 300;
+
+/// Maximum size of all tags of a version, in bytes. Every `model` command reads the tags of all versions.
+pub(crate) const MODEL_TAG_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum size of the header of a Safetensors file or of an index of shards, in bytes. The format has this limit.
+pub(crate) const MODEL_HEADER_BYTES_MAX: u64 = 100_000_000;
+
+/// Bytes of a model's file in one record. An import resumes by counting such records, so the size is part of the format.
+pub(crate) const MODEL_CHUNK_BYTES: usize = 2 << 20;
+
+/// Maximum size of Hugging Face's description of a model, in bytes. It includes the metadata of the model card.
+pub(crate) const HUB_LISTING_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum time that a download waits for its next bytes, in seconds. A mirror may first have to fetch the file.
+pub(crate) const HUB_SILENCE_SECONDS_MAX: u64 = 120;
+
 /// Maximum number of bytes read from a lock file.
 pub(crate) const LOCK_BYTES_MAX: usize = 32;
 

@@ -26,6 +26,7 @@ mod kv;
 mod limits;
 mod log_command;
 mod migrate;
+mod model;
 mod notary;
 mod obelisk_command;
 mod output;
@@ -77,6 +78,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Consume(args) => consume::run(&session, args),
         Command::Sql(args) => sql::run(&session, global, args),
         Command::Example(args) => sql::run(&session, global, args.into()),
+        Command::Model(command) => model::run(&session, &command),
         Command::Kv(command) => kv::run(&session, &command),
         Command::Group(command) => group::run(&session, &command),
         Command::Txn(command) => txn::run(&session, &command),

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 105] = [
+const COMMANDS: [&str; 112] = [
     "",
     "serve",
     "log",
@@ -22,6 +22,13 @@ const COMMANDS: [&str; 105] = [
     "consume",
     "sql",
     "example",
+    "model",
+    "model import",
+    "model list",
+    "model promote",
+    "model export",
+    "model verify",
+    "model delete",
     "kv",
     "kv create",
     "kv alter",

@@ -24,6 +24,7 @@ mod limits;
 mod logs;
 mod members;
 mod migration;
+mod models;
 mod outcomes;
 #[expect(dead_code, reason = "the tests of clusters need more of it")]
 mod process;

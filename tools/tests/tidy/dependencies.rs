@@ -140,6 +140,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         "tokio",
         "tokio",
         &[
+            "pyralog",
             "pyralog-auth",
             "pyralog-client",
             "pyralog-engine",
