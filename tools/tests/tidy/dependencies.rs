@@ -145,6 +145,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
             "pyralog-engine",
             "pyralog-graph",
             "pyralog-http",
+            "pyralog-python",
             "pyralog-query",
             "pyralog-tables",
             "pyralog-shard",
@@ -198,6 +199,8 @@ fn metadata() -> (Vec<PackageDependency>, BTreeMap<String, String>) {
         }
     }
     assert!(folders.len() >= 8, "only {} packages were found", folders.len());
+    // This package is a workspace of its own. Without an entry, its files would count as those of `wire`.
+    folders.insert("wire/python/".to_owned(), "pyralog-python".to_owned());
     (arrows, folders)
 }
 
