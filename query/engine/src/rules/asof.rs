@@ -3,22 +3,30 @@
 //! The parser marks the join's condition with a call of [`ASOF_MARKER`]. The plan merges the rows of both sides and sorts
 //! them by the compared value within each key. Every right row then starts a run, and is the match for the left rows in
 //! that run. This takes two sorts, whereas a join on the keys would compare all pairs of rows with the same key.
+//!
+//! Further inequalities on the same left value exclude the right rows that arrived too late. A right row is then sorted by the time
+//! from which it satisfies all of them, and starts a run only if no earlier row is nearer.
 
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Column, Result, ScalarValue, plan_err};
+use datafusion::functions::expr_fn::{greatest, least};
 use datafusion::functions_aggregate::count::count_udaf;
+use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::functions_window::nth_value::first_value_udwf;
 use datafusion::logical_expr::expr::{Sort, WindowFunction};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprFunctionExt as _, Join, JoinType, LogicalPlan, LogicalPlanBuilder,
-    Operator, ScalarUDF, Volatility, WindowFrame, WindowFunctionDefinition, create_udf, lit,
+    Operator, ScalarUDF, Volatility, WindowFrame, WindowFunctionDefinition, create_udf, lit, when,
 };
 
 /// The name of the function that marks the condition of an `ASOF JOIN`.
 pub(crate) const ASOF_MARKER: &str = "asof_join";
+
+const SEVERAL: &str = "the inequalities of an ASOF JOIN must have the same operator and the same value of the left table\n\
+                       cast their operands to one type, as in l.t >= r.t AND l.t >= r.known";
 
 const USAGE: &str = "the condition of an ASOF JOIN must be one inequality and any number of equalities between the two tables\n\
                      for example: FROM trades t ASOF JOIN quotes q ON t.symbol = q.symbol AND t._time >= q._time";
@@ -40,16 +48,33 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let comparisons = conjuncts.iter().map(|it| comparison(it, join)).collect::<Option<Vec<_>>>();
     let (mut operands, inequalities): (Vec<_>, Vec<_>) =
         comparisons.into_iter().flatten().partition(|it| it.op == Operator::Eq);
-    let [inequality] = &inequalities[..] else { return plan_err!("{USAGE}") };
+    let [nearest, further @ ..] = &inequalities[..] else { return plan_err!("{USAGE}") };
+    if further.iter().any(|it| (it.op, &it.left) != (nearest.op, &nearest.left)) {
+        return plan_err!("{SEVERAL}");
+    }
     let keys: Vec<Expr> = (0..operands.len()).map(|index| column("operand", index)).collect();
-    let value = column("operand", operands.len());
-    operands.push(inequality.clone());
+    let is_ascending = matches!(nearest.op, Operator::Gt | Operator::GtEq);
+    let is_strict = matches!(nearest.op, Operator::Gt | Operator::Lt);
+    if !further.is_empty() {
+        let times = inequalities.iter().map(|it| (*it.right).clone()).collect();
+        let last = if is_ascending { greatest(times) } else { least(times) };
+        operands.push(BinaryExpr { right: Box::new(last), ..nearest.clone() });
+    }
+    operands.extend(inequalities.iter().cloned());
 
     // The column `side` is null for a left row, so that counting it counts the right rows.
     let side = || column("side", 0);
-    let is_ascending = matches!(inequality.op, Operator::Gt | Operator::GtEq);
-    let is_strict = matches!(inequality.op, Operator::Gt | Operator::Lt);
-    let order = vec![value.sort(is_ascending, true), side().sort(true, is_strict)];
+    let mut order: Vec<_> = (keys.len()..operands.len())
+        .map(|it| column("operand", it).sort(is_ascending, true))
+        .collect();
+    order.insert(1, side().sort(true, is_strict));
+    let mut rows = merge(join, &operands)?;
+    if !further.is_empty() {
+        let time = when(side(), column("operand", keys.len() + 1)).end()?;
+        let extreme = if is_ascending { max_udaf() } else { min_udaf() };
+        let best = window(extreme, time.clone(), keys.clone(), order.clone())?.alias("__best0");
+        rows = rows.window([best])?.filter(side().is_null().or(time.eq(column("best", 0))))?;
+    }
     let run = window(count_udaf(), side(), keys.clone(), order)?.alias("__run0");
     let in_run: Vec<_> = keys.into_iter().chain([column("run", 0)]).collect();
     let right_first = vec![side().sort(true, false)];
@@ -66,8 +91,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let right = (0..).map(|index| column("match", index));
     let outputs = (left.chain(right).zip(join.schema.iter()))
         .map(|(expr, (table, field))| expr.alias_qualified(table.cloned(), field.name()));
-    merge(join, &operands)?
-        .window([run])?
+    rows.window([run])?
         .window(matches.collect::<Result<Vec<_>>>()?)?
         .filter(keep)?
         .project(outputs)?

@@ -8,6 +8,7 @@ mod copies;
 mod databases;
 mod durability;
 mod export;
+mod features;
 mod files;
 mod grants;
 mod graphs;

@@ -82,6 +82,11 @@ fn every_join_across_models_works() {
     check("models/joins.md");
 }
 
+#[test]
+fn the_examples_of_features_work() {
+    check("models/machine-learning.md");
+}
+
 fn check(page: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
     let expected = std::fs::read_to_string(&path).unwrap();
