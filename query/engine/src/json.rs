@@ -20,6 +20,7 @@ mod tests;
 mod writer;
 
 pub(crate) use cursor::Cursor;
+pub use digits::is_double;
 pub(crate) use digits::{Digits, Length};
 pub(crate) use kind::{Kind, free_name};
 pub(crate) use layouts::Layouts;

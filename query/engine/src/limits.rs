@@ -87,6 +87,9 @@ pub const SUMMAND_PRECISION: u8 = 66;
 /// The number of those digits that follow the decimal point. They hold all 17 digits of a double of at least 10^-20.
 pub const SUMMAND_FRACTION_DIGITS: i8 = 36;
 
+/// The nodes of an operand of `AND` or `OR` that is evaluated only where it is needed. That doubles it, also within other such operands.
+pub const GUARDED_NODES_MAX: usize = 500;
+
 /// The least number of places of a quotient by a decimal of 38 digits. `PostgreSQL` gives a quotient below 1 as many.
 pub const QUOTIENT_FRACTION_DIGITS: i8 = 20;
 

@@ -156,7 +156,8 @@ impl QueryPlanner for RepeatedPlanner {
         plan: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (plan, mut rows) = (wrap_aggregations(plan.clone())?, HashMap::new());
+        let plan = wrap_aggregations(crate::guards::rewrite(plan.clone())?)?;
+        let mut rows = HashMap::new();
         plan.apply_with_subqueries(|node| {
             if let LogicalPlan::Extension(it) = node
                 && let Some(Repeated { id, .. }) = it.node.as_any().downcast_ref()

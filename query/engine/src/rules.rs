@@ -37,6 +37,7 @@ mod tests;
 mod text;
 mod unnest;
 mod using;
+mod values;
 mod whole_row;
 mod with;
 mod zones;
@@ -100,6 +101,7 @@ pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
+        Arc::new(Rule("values_as_union", values::rewrite)),
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
         Arc::new(classes::MarkOuterReferences),

@@ -172,7 +172,10 @@ impl Scope<'_> {
         let fields =
             fields.map(|(qualifier, field)| (qualifier.cloned(), Arc::clone(field))).collect();
         let schema = DFSchema::new_with_metadata(fields, std::collections::HashMap::new())?;
-        let physical = state.create_physical_expr(logical.clone(), &schema)?;
+        let physical = state.create_physical_expr(
+            pyralog_engine::guard_operands(logical.clone(), &schema)?,
+            &schema,
+        )?;
         Ok(Expression {
             inputs: used.into_iter().map(|index| inputs[index].clone()).collect(),
             field: physical.return_field(schema.as_arrow())?,

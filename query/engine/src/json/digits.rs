@@ -48,6 +48,12 @@ pub(crate) enum Length {
     Exact,
 }
 
+/// Returns whether a number is what a program prints for a double, either as its shortest text or with `printf`.
+#[must_use]
+pub fn is_double(number: &str) -> bool {
+    Digits::of(number.as_bytes()).length <= Length::Rounded
+}
+
 impl Digits {
     /// Returns the digits of a number.
     #[inline]

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use chrono::TimeDelta;
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::{
-    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DataType, IntervalUnit, TimeUnit,
+    DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, IntervalUnit,
+    TimeUnit,
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
@@ -36,8 +37,11 @@ const PLAIN_NUMERIC: &str = "$numeric";
 /// The operator that marks the other casts to exact numbers.
 const EXACT_NUMBER: &str = "$exact";
 
-/// The operator that marks the first argument of `trunc`, `floor` and `ceil`.
+/// The operator that marks the first argument of `trunc`, `floor` and `ceil`. Its right operand is the number of places, if any.
 const TRUNCATED: &str = "$truncated";
+
+/// The same for `round`.
+const ROUNDED: &str = "$rounded";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
@@ -53,11 +57,19 @@ impl VisitorMut for MarkExactCasts {
             mark(value, TRUNCATED);
         }
         if let ast::Expr::Function(call) = expr
-            && ["trunc", "floor", "ceil"].contains(&&*call.name.to_string().to_lowercase())
+            && let name @ ("round" | "trunc" | "floor" | "ceil") =
+                &*call.name.to_string().to_lowercase()
             && let FunctionArguments::List(list) = &mut call.args
-            && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(value))) = list.args.first_mut()
+            && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(value)), rest @ ..] =
+                &mut list.args[..]
         {
-            mark(value, TRUNCATED);
+            mark(value, if name == "round" { ROUNDED } else { TRUNCATED });
+            if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(places @ ast::Expr::Value(_)))] =
+                rest
+                && let ast::Expr::BinaryOp { right, .. } = value
+            {
+                **right = places.clone();
+            }
         }
         compared(expr).into_iter().for_each(keep_long_literal);
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
@@ -155,13 +167,13 @@ impl ExprPlanner for ExactArithmetic {
             BinaryOperator::Custom(name) if name == EXACT_NUMBER => {
                 return exact_cast(expr.left, schema).map(PlannerResult::Planned);
             }
-            BinaryOperator::Custom(name) if name == TRUNCATED => {
+            BinaryOperator::Custom(name) if name == TRUNCATED || name == ROUNDED => {
                 let is_long =
                     matches!(expr.left.get_type(schema), Ok(DataType::Int64 | DataType::UInt64));
-                return Ok(PlannerResult::Planned(if is_long {
+                return Ok(PlannerResult::Planned(if is_long && name == TRUNCATED {
                     Step::FitsDouble.of(expr.left)
                 } else {
-                    expr.left
+                    with_places(expr.left, &expr.right, schema)?
                 }));
             }
             BinaryOperator::Divide
@@ -170,7 +182,7 @@ impl ExprPlanner for ExactArithmetic {
                     .any(|it| decimal_scale(it, schema).is_some()) =>
             {
                 let quotient = dividend(expr.left, &expr.right, schema) / expr.right;
-                return Ok(PlannerResult::Planned(Step::Precise.of(quotient)));
+                return Ok(PlannerResult::Planned(narrowed(Step::Precise.of(quotient), schema)));
             }
             BinaryOperator::Multiply => {
                 if let Some(right) = decimal_scale(&expr.right, schema)
@@ -180,9 +192,8 @@ impl ExprPlanner for ExactArithmetic {
                 {
                     let fit =
                         |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));
-                    return Ok(PlannerResult::Planned(
-                        fit(expr.left, left) * fit(expr.right, right),
-                    ));
+                    let product = fit(expr.left, left) * fit(expr.right, right);
+                    return Ok(PlannerResult::Planned(narrowed(product, schema)));
                 }
             }
             BinaryOperator::Plus | BinaryOperator::Minus => {
@@ -203,6 +214,28 @@ impl ExprPlanner for ExactArithmetic {
             _ => {}
         }
         Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Gives an expression with a quotient the places that a function rounds it to.
+fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Result<Expr> {
+    if let Some(ScalarValue::Int64(Some(places))) = places.as_literal()
+        && let Ok(places) = i8::try_from((*places).min(DECIMAL128_MAX_SCALE.into()))
+        && decimal_scale(&value, schema).is_some_and(|it| it < places)
+        && value.exists(|it| Ok(Step::Precise.argument(it).is_some()))?
+    {
+        return Ok(cast(value, wide_decimal(places)));
+    }
+    Ok(value)
+}
+
+/// Limits the digits before the point. `DataFusion` finds no common type for decimals of both widths that need more than 76 digits.
+fn narrowed(value: Expr, schema: &DFSchema) -> Expr {
+    match value.get_type(schema) {
+        Ok(wide @ DataType::Decimal256(_, scale)) if wide != wide_decimal(scale) => {
+            cast(value, wide_decimal(scale))
+        }
+        _ => value,
     }
 }
 

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
+use super::rounding::with_fixed_type;
 use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
@@ -21,7 +22,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        Ok(duration_part(&expr, &schema).or_else(|| interval_epoch(&expr, &schema)).unwrap_or(expr))
+        let replacements = [duration_part, interval_epoch, with_fixed_type];
+        Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result| {
         Ok(percentile(call, result).or_else(|| average(call, result, &schema)))

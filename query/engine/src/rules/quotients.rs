@@ -11,7 +11,7 @@ use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast, lit,
 };
 
 use super::arithmetic::Step;
@@ -64,12 +64,22 @@ impl Quotients<'_> {
                 **value = exact;
             }
             Expr::ScalarFunction(call)
+                if call.name() == "abs"
+                    && let Some(formula) = Formula::of(&call.args[0]) =>
+            {
+                return Ok(formula.absolute().rounded(call.args[0].get_type(self.0)?));
+            }
+            Expr::ScalarFunction(call)
                 if matches!(call.name(), "round" | "trunc" | "floor" | "ceil")
                     && let Some(value) = self.intermediate(&call.args[0]) =>
             {
-                let call_with = |it| call.func.call([&[it], &call.args[1..]].concat());
-                // The outer call only restores the result type, which can depend on a constant argument.
-                return Ok(call_with(cast(call_with(value), call.args[0].get_type(self.0)?)));
+                let mut value = call.func.call([&[value], &call.args[1..]].concat());
+                // With a variable number of places, the final cast would round.
+                if call.name() == "trunc" {
+                    let places = self.scale(&call.args[0]).unwrap_or(0);
+                    value = call.func.call(vec![value, lit(i64::from(places))]);
+                }
+                return Ok(cast(value, expr.get_type(self.0)?));
             }
             other => {
                 if chosen(other).iter().any(|it| Formula::of(it).is_some()) {
@@ -168,7 +178,7 @@ fn is_variable(expr: &Expr) -> bool {
     matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_))
 }
 
-/// Returns the operands of which an expression returns one, apart from its sign.
+/// Returns the operands of which an expression returns one.
 fn chosen(expr: &mut Expr) -> Vec<&mut Expr> {
     match expr {
         Expr::Case(it) => {
@@ -176,7 +186,7 @@ fn chosen(expr: &mut Expr) -> Vec<&mut Expr> {
             results.chain(it.else_expr.as_deref_mut()).collect()
         }
         Expr::ScalarFunction(call)
-            if ["abs", "coalesce", "greatest", "least", "nullif", "nvl"].contains(&call.name()) =>
+            if ["coalesce", "greatest", "least", "nullif", "nvl"].contains(&call.name()) =>
         {
             call.args.iter_mut().collect()
         }
@@ -192,6 +202,8 @@ pub(super) fn decimal_scale(expr: &Expr, schema: &DFSchema) -> Option<i8> {
     }
 }
 
+/// Returns the decimal with these places, and as many digits before the point as a narrow one can have.
 pub(super) fn wide_decimal(scale: i8) -> DataType {
-    DataType::Decimal256(DECIMAL256_MAX_PRECISION, scale)
+    let precision = DECIMAL128_MAX_PRECISION.saturating_add_signed(scale);
+    DataType::Decimal256(precision.min(DECIMAL256_MAX_PRECISION), scale)
 }

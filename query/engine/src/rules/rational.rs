@@ -24,6 +24,7 @@ const DOUBLE_DIGITS: u64 = 40;
 enum Term {
     Operand,
     Negative(Box<Term>),
+    Absolute(Box<Term>),
     Binary(Operator, Box<[Term; 2]>),
 }
 
@@ -68,6 +69,10 @@ impl Formula {
         Self { term: Term::Negative(Box::new(self.term)), ..self }
     }
 
+    pub(super) fn absolute(self) -> Self {
+        Self { term: Term::Absolute(Box::new(self.term)), ..self }
+    }
+
     /// Applies `+`, `-`, `*`, `/` or `%`.
     pub(super) fn binary(mut self, op: Operator, right: Self) -> Self {
         self.operands.extend(right.operands);
@@ -97,6 +102,9 @@ impl Term {
             Self::Operand => Ok(operands.next().expect("a formula has an argument for each")),
             Self::Negative(term) => {
                 term.evaluate(operands).map(|it| Fraction { numerator: -it.numerator, ..it })
+            }
+            Self::Absolute(term) => {
+                term.evaluate(operands).map(|it| Fraction { numerator: it.numerator.abs(), ..it })
             }
             Self::Binary(op, terms) => {
                 terms[0].evaluate(operands)?.apply(*op, terms[1].evaluate(operands)?)
@@ -149,7 +157,7 @@ impl Evaluate {
         let options = CastOptions { safe: false, ..CastOptions::default() };
         let columns = arguments.iter().map(|it| {
             let places = places(it.data_type());
-            Ok((cast_with_options(it, &wide_decimal(places), &options)?, power_of_ten(places)))
+            Ok((cast_with_options(it, &widest(places), &options)?, power_of_ten(places)))
         });
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let values = (0..arguments[0].len()).map(|row| {
@@ -170,11 +178,7 @@ impl Evaluate {
         let unscaled = values
             .map(|it| it?.map(|it| narrow(&it.scaled(&factor, self.is_intermediate))).transpose());
         let decimals = unscaled.collect::<Result<Decimal256Array>>()?;
-        Ok(cast_with_options(
-            &decimals.with_data_type(wide_decimal(places)),
-            &self.result,
-            &options,
-        )?)
+        Ok(cast_with_options(&decimals.with_data_type(widest(places)), &self.result, &options)?)
     }
 }
 
@@ -208,6 +212,10 @@ fn places(number: &DataType) -> i8 {
         | DataType::Decimal256(_, scale @ 0..) => *scale,
         _ => 0,
     }
+}
+
+fn widest(places: i8) -> DataType {
+    DataType::Decimal256(Decimal256Type::MAX_PRECISION, places)
 }
 
 fn power_of_ten(places: i8) -> BigInt {

@@ -11,21 +11,44 @@ use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit, try_cast,
+    Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility, cast, lit,
+    try_cast,
 };
 
 use super::arithmetic::Step;
 use super::rewrite_expressions;
-use crate::function::conversion;
+use crate::function::{conversion, invoke, scalar_function};
 
 /// Rewrites a node before types are coerced, while all casts are explicit.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
         round_timestamp(&mut expr, &schema);
-        let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
-        Ok(round_literal(call).unwrap_or(expr))
+        let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
+        if let Some(rounded) = round_literal(call) {
+            return Ok(rounded);
+        }
+        // The type of `round(decimal, places)` depends on whether `places` is a literal, so coercion must not wrap it in a cast.
+        if let ("round", [_, Expr::Literal(places, _)]) = (call.func.name(), &mut call.args[..])
+            && places.data_type().is_integer()
+        {
+            *places = places.cast_to(&DataType::Int32)?;
+        }
+        Ok(expr)
     })
+}
+
+/// Keeps the type of `round(decimal, places)` when the optimizer folds `places` into a literal. It needs coerced types.
+pub(super) fn with_fixed_type(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let ("round", [_, places]) = (call.name(), &call.args[..]) else { return None };
+    let result =
+        expr.get_type(schema).ok().filter(|it| it.is_decimal() && places.as_literal().is_none())?;
+    let (round, signature) = (Arc::clone(&call.func), Signature::any(2, Volatility::Immutable));
+    let function = scalar_function("round_to", signature, Some(result.clone()), move |arguments| {
+        invoke(&round, arguments, result.clone())
+    });
+    Some(function.call(call.args.clone()))
 }
 
 /// Removes the detour through a double from `CAST(trunc(n) AS BIGINT)`. It needs the coerced type of `n`.
@@ -84,7 +107,8 @@ fn round_literal(call: &ScalarFunction) -> Option<Expr> {
     }
     let decimal = cast(lit(text), DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale));
     // Arrow converts text to the nearest double, but not a long decimal.
-    let rounded = cast(call.func.call(vec![decimal, places.clone()]), DataType::Utf8);
+    let rounded =
+        cast(call.func.call(vec![decimal, lit(i32::try_from(*count).ok()?)]), DataType::Utf8);
     Some(cast(rounded, DataType::Float64))
 }
 

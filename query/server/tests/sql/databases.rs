@@ -279,6 +279,20 @@ fn the_digits_of_a_double_depend_on_its_origin_and_not_on_the_statement() {
 }
 
 #[test]
+fn a_condition_guards_a_division_and_values_can_have_subqueries() {
+    let shop = Shop::new(
+        "CREATE TABLE z (id SERIAL PRIMARY KEY, a INT, q INT, t TEXT); INSERT INTO z (a, q, t) VALUES (1, 0, 'x'), (4, 2, '7'), (6, 3, '8')",
+    );
+    shop.check("SELECT count(*) FROM z WHERE q <> 0 AND a / q > 1 AND a::numeric / q > 1", "\n2\n");
+    shop.check("SELECT count(*) FROM z WHERE t <> 'x' AND t::int > 7", "\n1\n");
+    shop.check("UPDATE z SET a = 0 WHERE q = 0 OR a / q > 5 RETURNING id", "id\n1\n");
+    shop.check(
+        "INSERT INTO z (a) VALUES ((SELECT max(a) FROM z)), (9), ((SELECT min(a) FROM z)); SELECT a FROM z WHERE q IS NULL ORDER BY id",
+        "a\n6\n9\n0\n",
+    );
+}
+
+#[test]
 fn a_type_changes_with_using_and_booleans_compare_with_strings() {
     let shop = Shop::new(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0), (2, 5)",

@@ -1,0 +1,108 @@
+//! Lets a condition protect an expression that can fail, as in `n <> 0 AND a / n > 1`.
+//!
+//! `DataFusion` evaluates both operands of `AND` and `OR` for all rows of a batch, but a branch of `CASE` only for its own rows.
+
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction};
+use datafusion::logical_expr::{
+    BinaryExpr, Case, Cast, Expr, ExprSchemable as _, Filter, LogicalPlan, Operator, binary_expr,
+    lit,
+};
+
+use crate::limits::GUARDED_NODES_MAX;
+
+/// Rewrites an optimized plan, in which the filters of subqueries have been merged.
+pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let rewritten = plan.transform_up_with_subqueries(|node| {
+        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        match node {
+            LogicalPlan::Filter(it) if can_fail(&it.predicate, &schema) => {
+                let predicate = guard_filter(&it.predicate, &schema)?;
+                Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(predicate, it.input)?)))
+            }
+            LogicalPlan::Projection(_)
+            | LogicalPlan::Aggregate(_)
+            | LogicalPlan::Window(_)
+            | LogicalPlan::Join(_) => node.map_expressions(|expr| {
+                if matches!(expr, Expr::GroupingSet(_)) || !can_fail(&expr, &schema) {
+                    return Ok(Transformed::no(expr));
+                }
+                let name = names.save(&expr);
+                Ok(Transformed::yes(name.restore(guard_operands(expr, &schema)?)))
+            }),
+            _ => Ok(Transformed::no(node)),
+        }
+    });
+    Ok(rewritten?.data)
+}
+
+/// Makes `AND` and `OR` skip a right operand that can fail, for the rows that the left operand decides.
+///
+/// # Errors
+/// Does not fail; the result type is that of `DataFusion`'s traversal.
+pub fn guard_operands(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    let guarded = expr.transform_up(|expr| match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right })
+            if is_small(&right) && can_fail(&right, schema) =>
+        {
+            let deciding = op == Operator::Or;
+            let unknown = binary_expr(lit(ScalarValue::Boolean(None)), op, (*right).clone());
+            let branches = [(deciding, Box::new(lit(deciding))), (!deciding, right)];
+            let branches = branches.map(|(when, then)| (Box::new(lit(when)), then)).into();
+            Ok(Transformed::yes(Expr::Case(Case::new(Some(left), branches, Some(unknown.into())))))
+        }
+        expr => Ok(Transformed::no(expr)),
+    });
+    Ok(guarded?.data)
+}
+
+/// Evaluates the conjuncts that cannot fail first, whatever their position. They also stay conjuncts, which scans use to skip data.
+fn guard_filter(predicate: &Expr, schema: &DFSchema) -> Result<Expr> {
+    let (failing, mut safe): (Vec<_>, Vec<_>) =
+        split_conjunction(predicate).into_iter().cloned().partition(|it| can_fail(it, schema));
+    let (mut failing, first) = (failing.into_iter(), conjunction(safe.clone()));
+    let first = first.or_else(|| failing.next()).unwrap_or_else(|| lit(true));
+    let guarded = failing.try_fold(guard_operands(first, schema)?, |before, next| {
+        let branch = (Box::new(before), Box::new(guard_operands(next, schema)?));
+        Result::<_>::Ok(Expr::Case(Case::new(None, vec![branch], None)))
+    })?;
+    safe.retain(|it| !it.is_volatile());
+    Ok(conjunction(safe.into_iter().chain([guarded])).unwrap_or_else(|| lit(true)))
+}
+
+/// Returns whether an expression divides by a variable, has a restricted domain, or converts text to a number.
+fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
+    let parses = |from: &Expr, to: &Expr| {
+        from.get_type(schema).is_ok_and(|it| it.is_string())
+            && to.get_type(schema).is_ok_and(|it| it.is_numeric() || crate::padded::is_padded(&it))
+    };
+    let fails = expr.exists(|it| {
+        Ok(match it {
+            Expr::BinaryExpr(BinaryExpr {
+                op: Operator::Divide | Operator::Modulo, right, ..
+            }) => right.as_literal().is_none(),
+            Expr::Cast(Cast { expr, .. }) => parses(expr, it),
+            Expr::ScalarFunction(call) => {
+                matches!(call.name(), "/" | "%" | "div" | "round_quotient" | "ln" | "log" | "sqrt")
+                    || matches!(&call.args[..], [value] if parses(value, it))
+            }
+            _ => false,
+        })
+    });
+    fails.unwrap_or(false)
+}
+
+fn is_small(expr: &Expr) -> bool {
+    let mut nodes = 0;
+    let visited = expr.apply(|_| {
+        nodes += 1;
+        Ok(if nodes > GUARDED_NODES_MAX {
+            TreeNodeRecursion::Stop
+        } else {
+            TreeNodeRecursion::Continue
+        })
+    });
+    matches!(visited, Ok(TreeNodeRecursion::Continue))
+}
