@@ -256,6 +256,10 @@ fn every_protocol_passes_parameters() {
             )
             .await;
         assert_eq!(row.unwrap().get::<_, &str>(0), "it''s");
+        let typed = [(&json!([1, 2]) as _, Type::JSONB)];
+        let rows =
+            client.query_typed("CYPHER g 'UNWIND $x AS v RETURN v' USING x => $1", &typed).await;
+        assert_eq!(rows.unwrap().len(), 2);
         let infinite = "SELECT * FROM CYPHER(g, 'RETURN toString($x)', x => $1::float8)";
         let row = client.query_one(infinite, &[&f64::INFINITY]).await;
         assert_eq!(row.unwrap().get::<_, &str>(0), "Infinity");
@@ -459,4 +463,42 @@ fn cypher_fails_to_read_a_number_that_a_float_would_change() {
         "CYPHER g $$ MATCH (n {id: 1})-[r]->() RETURN n.j[1] AS x, type(r) AS y $$",
         "x,y\n9007199254740993,SELF\n",
     );
+}
+
+#[test]
+fn a_native_graph_rejects_a_number_that_a_later_change_would_round() {
+    let shop = Shop::new("CREATE GRAPH g");
+    let insert = |it| format!(r#"INSERT INTO g_nodes (properties) VALUES ('{{"x": {it}}}')"#);
+    for number in ["18446744073709551617", "[0.12345678901234567891]"] {
+        assert_fails(&shop, &insert(number), "more digits than a float");
+    }
+    shop.run(&insert("0.10000000000000001")).unwrap();
+}
+
+#[test]
+fn the_mixed_fields_of_a_log_keep_their_json_types() {
+    let shop = Shop::new(
+        "CREATE TABLE spans (i INTERVAL PRIMARY KEY); CREATE PROPERTY GRAPH s VERTEX TABLES (spans)",
+    );
+    let records = [
+        r#"{"k":1,"m":"12","o":{"m":"1e3"}}"#,
+        r#"{"k":2,"m":12,"o":{"m":5}}"#,
+        r#"{"k":3,"m":true}"#,
+        r#"{"k":4}"#,
+    ];
+    shop.served.fill("l", 1, records);
+    shop.run("CREATE PROPERTY GRAPH g VERTEX TABLES (l KEY (k))").unwrap();
+    for (condition, key) in [
+        ("n.m = '12'", 1),
+        ("n.o.m = '1e3'", 1),
+        ("n.m = 12", 2),
+        ("n.m = true", 3),
+        ("n.m IS NULL", 4),
+    ] {
+        shop.check(
+            &format!("CYPHER g $$ MATCH (n) WHERE {condition} RETURN n.k AS k $$"),
+            &format!("k\n{key}\n"),
+        );
+    }
+    assert_fails(&shop, "CYPHER s $$ MATCH (n) RETURN n $$", "whose key is an interval");
 }

@@ -9,7 +9,7 @@ use datafusion::common::TableReference;
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::physical_plan::streaming::PartitionStream as _;
 use datafusion::sql::parser::Statement as EngineStatement;
-use datafusion::sql::sqlparser::ast::{FunctionArg, Statement as Sql};
+use datafusion::sql::sqlparser::ast::{FunctionArg, SetExpr, Statement as Sql};
 use futures_util::TryStreamExt as _;
 use pyralog_client::{Permission, Rights};
 use pyralog_engine::bridge::run_blocking;
@@ -210,25 +210,41 @@ impl Connection {
         loads: &[EngineStatement],
         view: &View,
     ) -> Result<MappedGraph> {
-        let (pool, mut tables) =
-            (Arc::clone(&session.context().runtime_env().memory_pool), Vec::new());
+        let mut tables = Vec::new();
         for load in loads {
-            let attached = Box::pin(self.attach(session, load, view, None)).await?;
-            let rows = tables.push_mut(ElementRows::new(&pool));
-            Box::pin(session.run(&attached.statement, rows)).await.map_err(|failure| {
-                let Some(name) = failure.message().strip_prefix("there is no log ") else {
-                    return failure;
-                };
-                fail(
-                    "42P01",
-                    format!(
-                        "the graph `{}` needs {name}, but there is no such table or log",
-                        graph.name
-                    ),
-                )
-            })?;
+            let mut rows = Box::pin(self.load_elements(session, graph, load, view)).await?;
+            if let columns @ [_, ..] = &rows.json_columns()[..] {
+                let load = with_columns(load.clone(), columns)?;
+                drop(rows);
+                rows = Box::pin(self.load_elements(session, graph, &load, view)).await?;
+            }
+            tables.push(rows);
         }
-        run_blocking(|| graph.load(tables, &Budget::new(&pool)))
+        run_blocking(|| {
+            graph.load(tables, &Budget::new(&session.context().runtime_env().memory_pool))
+        })
+    }
+
+    async fn load_elements(
+        &self,
+        session: &mut Session,
+        graph: &Graph,
+        load: &EngineStatement,
+        view: &View,
+    ) -> Result<ElementRows> {
+        let attached = Box::pin(self.attach(session, load, view, None)).await?;
+        let mut rows = ElementRows::new(&session.context().runtime_env().memory_pool);
+        Box::pin(session.run(&attached.statement, &mut rows)).await.map_err(|failure| {
+            let Some(name) = failure.message().strip_prefix("there is no log ") else {
+                return failure;
+            };
+            let text = format!(
+                "the graph `{}` needs {name}, but there is no such table or log",
+                graph.name
+            );
+            fail("42P01", text)
+        })?;
+        Ok(rows)
     }
 
     /// Plans the statement `CYPHER` with a query that changes a graph.
@@ -296,6 +312,18 @@ impl Connection {
         let count = result.batches.iter().map(|it| it.num_rows() as u64).sum();
         Ok(Outcome { command: "SELECT", count: Some(count), rows: Some((schema, result.batches)) })
     }
+}
+
+/// Adds items to the select list of a query.
+fn with_columns(mut statement: EngineStatement, columns: &[String]) -> Result<EngineStatement> {
+    let added = parse_query(&format!("SELECT {}", columns.join(", ")))?;
+    if let EngineStatement::Statement(sql) = &mut statement
+        && let Sql::Query(query) = &mut **sql
+        && let (SetExpr::Select(select), SetExpr::Select(added)) = (&mut *query.body, *added.body)
+    {
+        select.projection.extend(added.projection);
+    }
+    Ok(statement)
 }
 
 /// Returns the SQL for a statement of Cypher that creates or drops an index, or `None` for any other statement.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{Field, SchemaRef};
 use datafusion::common::HashMap;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use pyralog_engine::session::Sink;
@@ -13,14 +14,21 @@ use pyralog_graph::{
 };
 
 use super::schema::identifier;
-use super::values::{from_sql, properties};
+use super::values::{from_sql, has_mixed, properties};
 use super::{ElementTable, Graph, failure};
 use crate::catalog::Catalog;
 use crate::column_type::ColumnType;
-use crate::error::{Result, fail};
+use crate::error::{Result, arrow, fail, unsupported};
+use crate::json::JSONB;
 
 /// The memory of a node in the table of keys, apart from its key.
 const KEY_ENTRY_BYTES: usize = 64;
+
+/// The start of the names of the key columns in one of [`Graph::queries`].
+const KEY_PREFIX: &str = "$key ";
+
+/// The start of the name of a column that has a property as JSON.
+const JSON_PREFIX: &str = "$json ";
 
 /// The result of one of [`Graph::queries`].
 pub(crate) struct ElementRows {
@@ -66,6 +74,20 @@ impl ElementRows {
     pub(crate) fn new(pool: &Arc<dyn MemoryPool>) -> Self {
         Self { batches: Vec::new(), memory: MemoryConsumer::new("property graph").register(pool) }
     }
+
+    /// Returns the columns that the query also needs, so that the mixed fields of a log keep their JSON types.
+    pub(crate) fn json_columns(&self) -> Vec<String> {
+        let fields = self.batches.iter().take(1).flat_map(|it| it.schema_ref().fields());
+        let mixed = fields.filter(|it| has_mixed(it) && !it.name().starts_with(KEY_PREFIX));
+        let column = |name: &str| {
+            let path =
+                if name.starts_with('$') { format!("$.\"{name}\"") } else { name.to_owned() };
+            let (path, alias) =
+                (path.replace('\'', "''"), identifier(&format!("{JSON_PREFIX}{name}")));
+            format!("json_extract(value, '{path}') AS {alias}")
+        };
+        mixed.map(|it| column(it.name())).collect()
+    }
 }
 
 impl Sink for ElementRows {
@@ -102,7 +124,7 @@ impl Graph {
             let keys = keys
                 .iter()
                 .enumerate()
-                .map(|(index, it)| format!("{} AS \"$key {index}\"", identifier(it)));
+                .map(|(index, it)| format!("{} AS \"{KEY_PREFIX}{index}\"", identifier(it)));
             let properties = match &element.properties {
                 Some(columns) => columns.iter().map(|it| identifier(it)).collect(),
                 None => vec!["*".to_owned()],
@@ -290,9 +312,26 @@ impl Columns {
                 if value_type == Type::TEMPORAL {
                     columns.time_types.push(ColumnType::of_field(field)?.unrounded());
                 }
+                // In Cypher, a day differs from 24 hours.
+                if columns.time_types.contains(&ColumnType::Interval) {
+                    return Err(unsupported("Cypher on a graph whose key is an interval"));
+                }
                 columns.keys.push((values, value_type));
-            } else {
-                let (values, value_type) = properties(field, array)?;
+            } else if !field.name().starts_with(JSON_PREFIX) {
+                let (values, value_type) =
+                    match batch.column_by_name(&format!("{JSON_PREFIX}{}", field.name())) {
+                        Some(json) if json.null_count() > array.null_count() => {
+                            return Err(unsupported(format!(
+                                "Cypher on the mixed field `{}`",
+                                field.name()
+                            )));
+                        }
+                        Some(json) => properties(
+                            &Field::new("", JSONB, true),
+                            &cast(json, &JSONB).map_err(arrow)?,
+                        )?,
+                        None => properties(field, array)?,
+                    };
                 let known = types.entry(field.name().as_str().into()).or_default();
                 *known = *known | value_type;
                 columns.properties.push((field.name().as_str().into(), values));

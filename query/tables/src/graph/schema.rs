@@ -15,6 +15,7 @@ use pyralog_engine::session::parse;
 use pyralog_graph::{IndexCommand, Node, Value};
 
 use super::failure;
+use super::values::check_json;
 use crate::catalog::{Catalog, Fill, Index, Table};
 use crate::column_type::ColumnType;
 use crate::error::{Result, arrow, fail, unsupported};
@@ -189,6 +190,8 @@ impl Catalog {
 pub(crate) fn functions() -> [ScalarUDF; 2] {
     let is_valid = function(IS_VALID, DataType::Boolean, |[labels, properties]| {
         Node::parse_labels(labels).and(Value::parse_properties(properties))?;
+        // A change of any property writes all of them again.
+        check_json(properties).map_err(pyralog_graph::Error::external)?;
         Ok(Some(true.to_string()))
     });
     let key = function(PROPERTY_KEY, DataType::Utf8, |[labels, properties, label, key]| {

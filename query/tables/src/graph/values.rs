@@ -8,7 +8,8 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{
     DataType, Field, Float64Type, Int64Type, IntervalMonthDayNanoType,
 };
-use pyralog_engine::padded;
+use pyralog_engine::failure::Failure;
+use pyralog_engine::{is_double, padded};
 use pyralog_graph::{Type, Value};
 use serde::de::IgnoredAny;
 
@@ -139,12 +140,16 @@ fn check_float(number: &str) -> Result<()> {
     {
         return Ok(());
     }
-    let text = format!("the number {number:.100} has more digits than a float of Cypher");
-    Err(fail(INEXACT, text).hint("cast it to bigint, text or double precision"))
+    Err(inexact(number))
 }
 
-/// Applies [`check_float`] to the numbers in JSON that are not integers of 64 bits.
-fn check_json(mut json: &str) -> Result<()> {
+fn inexact(number: &str) -> Failure {
+    let text = format!("the number {number:.100} has more digits than a float of Cypher");
+    fail(INEXACT, text).hint("convert it to text or to double precision")
+}
+
+/// Fails if JSON has a number that is neither an integer of 64 bits nor the text of a float.
+pub(super) fn check_json(mut json: &str) -> Result<()> {
     while let Some(start) = json.find(|it: char| it == '"' || it == '-' || it.is_ascii_digit()) {
         json = &json[start..];
         let end = if json.starts_with('"') {
@@ -153,14 +158,23 @@ fn check_json(mut json: &str) -> Result<()> {
             strings.byte_offset().max(1)
         } else {
             let end = json.find(|it| !"+-.0123456789Ee".contains(it)).unwrap_or(json.len());
-            if json[..end].parse::<i64>().is_err() {
-                check_float(&json[..end])?;
+            if json[..end].parse::<i64>().is_err() && !is_double(&json[..end]) {
+                return Err(inexact(&json[..end]));
             }
             end
         };
         json = &json[end..];
     }
     Ok(())
+}
+
+/// Returns whether a column of a log has mixed values at any depth. As text, these have lost their JSON types.
+pub(crate) fn has_mixed(field: &Field) -> bool {
+    match field.data_type() {
+        DataType::List(items) => has_mixed(items),
+        DataType::Struct(fields) => fields.iter().any(|it| has_mixed(it)),
+        _ => pyralog_engine::is_mixed(field),
+    }
 }
 
 /// Returns the values of a column of lists, structs or maps, or `None` for any other column.

@@ -335,6 +335,29 @@ impl VisitorMut for Translator<'_> {
         ControlFlow::Continue(())
     }
 
+    // A JSON parameter is bound as text, which Cypher would take for a string.
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        let TableFactor::Table { args: Some(arguments), .. } = table else {
+            return ControlFlow::Continue(());
+        };
+        for argument in &mut arguments.args {
+            if let FunctionArg::Named { arg: FunctionArgExpr::Expr(value), .. } = argument
+                && let Some(&(oid::JSON | oid::JSONB)) =
+                    placeholder_index(value).and_then(|it| self.0.get(it))
+            {
+                let (kind, expr) = (CastKind::Cast, Box::new(value.clone()));
+                *value = Expr::Cast {
+                    kind,
+                    expr,
+                    data_type: DataType::JSONB,
+                    array: false,
+                    format: None,
+                };
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         cast_uuid_operands(expr);
         match expr {
