@@ -16,6 +16,7 @@ use datafusion::sql::sqlparser::ast::{
     VisitMut, VisitorMut, visit_expressions,
 };
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use pyralog_engine::failure::Failure;
 use pyralog_engine::statement::{call, visit};
@@ -29,8 +30,12 @@ use pyralog_engine::statement::{call, visit};
 /// Fails if the arguments do not match the placeholders, or if an argument is an array or an object.
 pub(crate) fn prepare_json(
     statement: &mut Statement,
-    arguments: &[Value],
+    texts: &[Box<RawValue>],
 ) -> Result<Vec<ScalarValue>, Failure> {
+    let arguments = texts.iter().map(|it| serde_json::from_str(it.get()));
+    let arguments: Vec<Value> = arguments
+        .collect::<Result<_, _>>()
+        .map_err(|error| Failure::usage(format!("an argument is invalid: {error}")))?;
     let mut used = BTreeSet::new();
     for name in placeholders(statement) {
         let Some(index) = index(&name) else {
@@ -52,6 +57,9 @@ pub(crate) fn prepare_json(
         let text = format!("the statement has no ${number}, but there is an argument for it");
         return Err(Failure::usage(text));
     }
+    let is_fraction = |it: &Value| it.is_f64() && it.as_f64().is_some_and(is_decimal);
+    let digits = arguments.iter().zip(texts).map(|(it, text)| is_fraction(it).then(|| text.get()));
+    visit(statement, &mut WriteFractions(digits.collect()));
     let values = arguments.iter().map(|argument| match argument {
         Value::Bool(value) => ScalarValue::from(*value),
         Value::String(value) => value.as_str().into(),
@@ -110,6 +118,22 @@ enum Context {
     /// A node from which the planner reads constants. All nested expressions inherit this context.
     Constant,
     Other,
+}
+
+/// Replaces placeholders with these numbers as they were written, because a double may lack some of their digits.
+struct WriteFractions<'a>(Vec<Option<&'a str>>);
+
+impl VisitorMut for WriteFractions<'_> {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Some(digits) = placeholder_index(expr).and_then(|it| *self.0.get(it)?)
+            && let Expr::Value(placeholder) = expr
+        {
+            placeholder.value = SqlValue::Number(digits.to_owned(), false);
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 struct Preparer {

@@ -175,6 +175,9 @@ impl From<Failure> for HttpError {
         if let Some(hint) = failure.advice() {
             refusal = refusal.with("hint", hint);
         }
+        if let Some(sqlstate) = failure.sqlstate() {
+            refusal = refusal.with("sqlstate", sqlstate);
+        }
         Self(match failure.place() {
             Some(place) => refusal.with("place", place.json()),
             None => refusal,

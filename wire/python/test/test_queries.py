@@ -86,8 +86,9 @@ def test_cypher_and_sparql(queries: pyralog.QueryClient) -> None:
 
 
 def test_a_failed_query_raises_the_error_of_the_server(queries: pyralog.QueryClient) -> None:
-    with pytest.raises(pyralog.QueryError, match="missing"):
+    with pytest.raises(pyralog.QueryError, match="missing") as raised:
         queries.query("SELECT * FROM missing")
+    assert raised.value.sqlstate == "42P01"
     with pytest.raises(pyralog.QueryError, match="read-only"):
         queries.query("CREATE TABLE t (a INT)")
     body = b'{"error":{"code":"InvalidQuery","message":"no table","sqlstate":"42P01"}}'

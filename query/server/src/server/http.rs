@@ -9,7 +9,8 @@ use axum::response::Response;
 use futures_util::stream;
 use pyralog_http::{ApiError, answer};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use super::HttpError;
@@ -33,7 +34,7 @@ const FORMATS: [(Format, &str, &str, &[&str]); 5] = [
 struct QueryRequest {
     sql: String,
     #[serde(default)]
-    args: Vec<Value>,
+    args: Vec<Box<RawValue>>,
     format: Option<String>,
     database: Option<String>,
 }

@@ -9,7 +9,7 @@ use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as Sql;
 use pyralog_tables::{Command, ShortMode, Statement as TableStatement, is_not_short};
-use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{block_in_place, spawn_blocking};
@@ -87,7 +87,7 @@ impl Query {
     /// Fails if the statement is invalid or not allowed, or if the arguments do not match it.
     pub(super) async fn with_json(
         sql: String,
-        arguments: &[Value],
+        arguments: &[Box<RawValue>],
         session: Option<&ConnectionSession>,
     ) -> Result<Self, Failure> {
         let (mut statement, mut parameters) = (None, Vec::new());

@@ -431,7 +431,7 @@ async fn execute(connection: &Connection, Request { method, params }: Request) -
             struct Pipeline {
                 query: String,
                 #[serde(default)]
-                args: Vec<Value>,
+                args: Vec<Box<RawValue>>,
             }
             let Pipeline { query, args } = parameters(params)?;
             whole_result(connection, prql::compile(&query)?, &args).await
@@ -458,12 +458,12 @@ async fn execute(connection: &Connection, Request { method, params }: Request) -
 struct QueryParams {
     sql: String,
     #[serde(default)]
-    args: Vec<Value>,
+    args: Vec<Box<RawValue>>,
     credit: Option<usize>,
 }
 
 /// Runs a query and returns its result as one document.
-async fn whole_result(connection: &Connection, sql: String, args: &[Value]) -> Outcome {
+async fn whole_result(connection: &Connection, sql: String, args: &[Box<RawValue>]) -> Outcome {
     let query = Query::with_json(sql, args, Some(&connection.session)).await?;
     let mut running = query.start(&connection.user, Output::Result(Format::Document)).await?;
     let mut text = Vec::new();

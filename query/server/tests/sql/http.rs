@@ -297,3 +297,13 @@ fn an_argument_behaves_like_the_literal_with_its_value() {
         assert!(error["code"] == "InvalidQuery" && error.to_string().contains(expected), "{error}");
     }
 }
+
+#[test]
+fn an_argument_keeps_the_digits_that_a_double_lacks() {
+    let served = Served::start();
+    served.fill("p", 1, [r#"{"a":-1234567890123456.78}"#, r#"{"a":-1234567890123456.79}"#]);
+    let body = r#"{"sql":"SELECT _offset FROM p WHERE a = $1","args":[ -1234567890123456.79 ]}"#;
+    let answer =
+        Program::start(&served, &[]).ask("POST /sql", "Content-Type: application/json\r\n", body);
+    assert_eq!(answer.json()["rows"], json!([[1]]));
+}
