@@ -20,6 +20,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import decimals
 import duckdb
 from questions import CODES, TABLE, WORDS, Questions, dialects
 
@@ -100,7 +101,7 @@ class Pyralog:
 
 
 def load(program: str, server: str, lines: list[str]) -> None:
-    """Create the three logs, each with the same records."""
+    """Create the three logs with the same records, and one with decimals."""
 
     def run(*arguments: str, text: str = "") -> None:
         command = [program, *arguments, "--server", server]
@@ -109,6 +110,8 @@ def load(program: str, server: str, lines: list[str]) -> None:
     for log, durability in [(COLD, "written"), (TABLE, "synced")]:
         run("log", "create", log, "--partitions", "3", "--durability", durability)
         run("produce", log, text="".join(lines))
+    run("log", "create", decimals.LOG, "--partitions", "1")
+    run("produce", decimals.LOG, text=decimals.lines())
     padding = 2**16 - COPIED_RECORDS
     run("log", "create", COPIED, "--partitions", "1")
     run("produce", COPIED, text='{"id":0}\n' * padding + "".join(lines))
@@ -136,7 +139,8 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
             with started(console, "listening console") as url:
                 pyralog = Pyralog(url)
                 assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
-                return compare(pyralog, duck, Questions(random), questions)
+                failed = compare(pyralog, duck, Questions(random), questions)
+                return decimals.compare(pyralog.fetch, random, questions // 50) | failed
 
 
 def attempt(pyralog: Pyralog, sql: str) -> list[Row] | None:
