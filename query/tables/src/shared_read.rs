@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use pyralog_engine::bridge::SharedCell;
+use pyralog_engine::failure::Failure;
 use tokio::sync::Notify;
 
 use crate::limits::GATHER_YIELDS;
@@ -21,6 +23,8 @@ pub struct Arrival(u64);
 pub struct SharedRead {
     /// The number of the last read that has succeeded.
     succeeded: AtomicU64,
+    /// The number and the error of the last read that has failed.
+    failed: SharedCell<Option<(u64, Failure)>>,
     is_running: AtomicBool,
     ended: Notify,
     /// The number of times that a read yields before it starts, if another caller has had to wait for the previous one.
@@ -48,14 +52,19 @@ impl SharedRead {
     /// Returns once a read that started after `arrival` has succeeded. Calls `read` unless another caller provides one.
     ///
     /// # Errors
-    /// Fails if `read` does. The next caller then reads again.
-    pub async fn update<E, F: Future<Output = Result<(), E>>>(
+    /// Fails if such a read does. Otherwise, during an outage, each caller would wait for the timeouts of all callers before it.
+    pub async fn update<F: Future<Output = Result<(), Failure>>>(
         &self,
         arrival: Arrival,
         read: impl FnOnce() -> F,
-    ) -> Result<(), E> {
+    ) -> Result<(), Failure> {
         while self.succeeded.load(SeqCst) <= arrival.0 {
             let ended = self.ended.notified();
+            if let Some((_, failure)) =
+                self.failed.read(|it| it.clone().filter(|it| it.0 > arrival.0))
+            {
+                return Err(failure);
+            }
             if self.is_running.swap(true, SeqCst) {
                 self.is_contended.store(true, SeqCst);
                 ended.await;
@@ -68,7 +77,10 @@ impl SharedRead {
                 }
                 let number = STARTED.fetch_add(1, SeqCst) + 1;
                 // The future of a request has several KiB, which every caller's future would otherwise include.
-                Box::pin(read()).await?;
+                let result = Box::pin(read()).await;
+                self.failed
+                    .change(|it| *it = result.clone().err().map(|failure| (number, failure)));
+                result?;
                 self.succeeded.store(number, SeqCst);
             }
             break;
@@ -99,10 +111,10 @@ mod tests {
         let (shared, reads) = (SharedRead::default(), Cell::new(0));
         let count = || {
             reads.set(reads.get() + 1);
-            ready(Ok::<_, ()>(()))
+            ready(Ok(()))
         };
         let (early, (respond, response)) = (Arrival::now(), oneshot::channel::<()>());
-        let mut first = Box::pin(shared.update(early, || response));
+        let mut first = Box::pin(shared.update(early, || response.map(|_| Ok(()))));
         assert!((&mut first).now_or_never().is_none());
         let mut waiting = [early, Arrival::now(), Arrival::now()]
             .map(|arrival| Box::pin(shared.update(arrival, count)));
@@ -114,14 +126,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_or_failed_read_serves_nobody() {
+    fn a_cancelled_read_serves_nobody_and_a_failed_one_only_earlier_arrivals() {
         let (shared, arrival) = (SharedRead::default(), Arrival::now());
-        let mut cancelled = Box::pin(shared.update(arrival, pending::<Result<(), ()>>));
+        let failure = |text| Err(Failure::usage(text));
+        let mut cancelled = Box::pin(shared.update(arrival, pending));
         assert!((&mut cancelled).now_or_never().is_none());
-        let mut next = Box::pin(shared.update(arrival, || ready(Err(1))));
+        let mut next = Box::pin(shared.update(arrival, || ready(failure("first"))));
         assert!((&mut next).now_or_never().is_none());
         drop(cancelled);
-        assert_eq!(next.now_or_never(), Some(Err(1)));
-        assert_eq!(shared.update(arrival, || ready(Err(2))).now_or_never(), Some(Err(2)));
+        assert_eq!(next.now_or_never(), Some(failure("first")));
+        assert_eq!(shared.update(arrival, pending).now_or_never(), Some(failure("first")));
+        assert_eq!(shared.update(Arrival::now(), || ready(Ok(()))).now_or_never(), Some(Ok(())));
     }
 }

@@ -94,11 +94,11 @@ impl Login {
     /// As [`Login::rights`].
     pub(crate) async fn rights_after(&self, arrival: Arrival) -> Result<Arc<Rights>, Failure> {
         let read = || async {
-            let current = Arc::new(rights(&self.client).await?);
+            let current = Arc::new(rights(&self.client).await.map_err(refused)?);
             self.rights.change(|known| *known = Some(current));
             Ok(())
         };
-        self.reads.update(arrival, read).await.map_err(refused)?;
+        self.reads.update(arrival, read).await?;
         let rights = self.rights.read(Clone::clone).expect("a read has succeeded");
         // The first account was created or the last one was removed, so the client's connections have different identities.
         if rights.account != self.account {
