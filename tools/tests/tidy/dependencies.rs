@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 28] = [
+const ARROWS: [(&str, &[&str]); 29] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -39,12 +39,14 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "pyralog-client",
             "pyralog-text",
             "pyralog-schemas",
+            "pyralog-tensor",
             "pyralog-wire",
         ],
     ),
     ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
+    ("pyralog-tensor", &[]),
     (
         "pyralog-tables",
         &[
@@ -55,6 +57,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "pyralog-graph",
             "pyralog-rdf",
             "pyralog-state",
+            "pyralog-tensor",
             "pyralog-wire",
         ],
     ),
@@ -65,6 +68,7 @@ const ARROWS: [(&str, &[&str]); 28] = [
             "pyralog-engine",
             "pyralog-rdf",
             "pyralog-tables",
+            "pyralog-tensor",
             "pyralog-auth",
             "pyralog-formats",
             "pyralog-client",
