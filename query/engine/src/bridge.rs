@@ -11,7 +11,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout_at};
+pub(crate) use tokio::time::Instant;
+use tokio::time::{sleep, timeout_at};
 
 use crate::failure::{Failure, Status};
 use crate::limits::STACK_BYTES;
@@ -156,17 +157,20 @@ pub async fn bounded(
     tokio::select! {
         biased;
         failure = stopped => Err(failure),
-        () = limit => {
-            let time = humantime::format_duration(longest.unwrap_or_default());
-            Err(Failure::new(Status::Failure, format!("the query was ended after {time}"))
-                .with_sqlstate("57014")
-                .hint("raise the limit with --max-time 10m or the setting query.max_time"))
-        }
+        () = limit => Err(timed_out(longest.unwrap_or_default())),
         done = AssertUnwindSafe(query).catch_unwind() => done.unwrap_or_else(|_| {
             Err(Failure::new(Status::Failure, PANIC_MESSAGE)
                 .hint("this is a bug; include the panic message above when you report it"))
         }),
     }
+}
+
+/// Returns the failure of a query that has exceeded its time limit.
+pub(crate) fn timed_out(limit: Duration) -> Failure {
+    let time = humantime::format_duration(limit);
+    Failure::new(Status::Failure, format!("the query was ended after {time}"))
+        .with_sqlstate("57014")
+        .hint("raise the limit with --max-time 10m or the setting query.max_time")
 }
 
 /// Calls `action` when the process receives SIGTERM, on a thread that no query can block.

@@ -3,6 +3,7 @@
 //! `DataFusion` encodes and partitions the rows. This module then names and compresses the files, and publishes them.
 
 mod columns;
+mod safetensors;
 mod staging;
 
 use std::io::{self, Write as _};
@@ -23,7 +24,11 @@ use crate::bridge::blocking;
 use crate::file::{extension, format_extension};
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
+use crate::tensors::SAFETENSORS;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
+
+/// The name of the file in the staging directory, if the target is a single file.
+const STAGED_FILE: &str = "result.tmp";
 
 /// The file format of a `COPY` statement.
 pub(crate) struct ExportFormat {
@@ -65,7 +70,7 @@ impl ExportFormat {
             named.chain([format_extension(&copy.target)]).find_map(|name| {
                 let encoder = match &*name {
                     "parquet" | "parq" => "PARQUET",
-                    "arrow" | "feather" | "ipc" => "ARROW",
+                    "arrow" | "feather" | "ipc" | SAFETENSORS => "ARROW",
                     "csv" | "tsv" | "tab" => "CSV",
                     "json" | "jsonl" | "ndjson" => "JSON",
                     _ => return None,
@@ -156,7 +161,7 @@ impl Export {
             (ObjectPath::from_iter(parts).join(staging_name()?), target.prefix().clone())
         };
         let mut url = target.get_url().clone();
-        let file_name = if is_directory { "" } else { "result.tmp" };
+        let file_name = if is_directory { "" } else { STAGED_FILE };
         let escaped = encoded.as_ref().replace('%', "%25");
         url.set_path(&format!("/{escaped}/{file_name}"));
         copy.output_url = url.into();
@@ -165,12 +170,18 @@ impl Export {
             state.config_options().execution.keep_partition_by_columns,
         )?;
         match &*copy.file_type.get_ext() {
+            _ if format.extension == SAFETENSORS => {}
             "csv" => columns::nested_as_json(copy)?,
             "json" => columns::rows_as_json(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,
         }
         let store = state.runtime_env().object_store(&target)?;
         Ok(Self { format, store, is_directory, encoded, finished, local })
+    }
+
+    /// Returns whether the plan must be executed by [`Self::stage_safetensors`].
+    pub(crate) fn is_safetensors(&self) -> bool {
+        self.format.extension == SAFETENSORS
     }
 
     /// Replaces the target if the query has succeeded, and removes the staged files in any case.

@@ -212,6 +212,9 @@ pub fn refused(error: ClientError) -> Failure {
 
 impl From<ArrowError> for Failure {
     fn from(error: ArrowError) -> Self {
+        if let Some(failure) = cause::<Self>(&error) {
+            return failure.clone();
+        }
         Self::new(Status::Failure, format!("the result cannot be written in this format: {error}"))
             .hint("--format json and --format csv support every type")
     }

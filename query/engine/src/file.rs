@@ -8,6 +8,7 @@ mod location;
 mod notation;
 mod options;
 mod rows;
+mod safetensors;
 mod statistics;
 mod text;
 mod values;
@@ -39,6 +40,7 @@ use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::stores::is_url;
 use crate::table::RecordSource;
+use crate::tensors::SAFETENSORS;
 pub(crate) use cells::is_json_number;
 use location::{FileLocation, is_pattern};
 pub(crate) use options::Warnings;
@@ -78,9 +80,10 @@ pub fn format_extension(name: &str) -> String {
 /// Returns whether a table name in `statement` refers to files. Log names can contain dots, but no slashes.
 pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
     // `access.log` is a likely name for a log too, so it means a file only in single quotes.
-    let is_text = TEXT.contains(&&*extension(name))
-        || name.contains(".log") && statement.to_string().contains(&format!("'{name}'"));
+    let is_quoted = || statement.to_string().contains(&format!("'{name}'"));
+    let is_text = TEXT.contains(&&*extension(name)) || name.contains(".log") && is_quoted();
     name.contains('/')
+        || extension(name) == SAFETENSORS && is_quoted()
         || BINARY.contains(&&*extension(name))
         || is_text && (name.contains('*') || Path::new(name).exists())
 }
@@ -121,7 +124,7 @@ impl Files {
         })
     }
 
-    /// Returns the table if the files are in a binary format, which `DataFusion` reads.
+    /// Returns the table if the files are in a binary format.
     ///
     /// # Errors
     /// Fails if the schema of the files cannot be read.
@@ -129,6 +132,10 @@ impl Files {
         &self,
         state: &SessionState,
     ) -> Result<Option<Arc<dyn TableProvider>>> {
+        if extension(&self.name) == SAFETENSORS {
+            let pool = Arc::clone(&state.runtime_env().memory_pool);
+            return safetensors::table(&self.name, &self.locations, pool).await.map(Some);
+        }
         let names = || self.locations.iter().map(ToString::to_string);
         let Some(binary) = names().find(|name| BINARY.contains(&&*extension(name))) else {
             return Ok(None);

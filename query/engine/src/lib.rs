@@ -55,6 +55,7 @@ pub mod statement;
 mod stores;
 mod syntax;
 mod table;
+pub mod tensors;
 mod time_text;
 mod to_char;
 mod usage;

@@ -15,9 +15,10 @@ use datafusion::arrow::datatypes::{
     DataType, Decimal256Type, DecimalType as _, Field, FieldRef, Fields, Schema,
 };
 use datafusion::arrow::error::ArrowError;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Signature, Volatility};
+use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, ScalarUDF};
 
-use crate::function::scalar_function;
+use crate::function::Function;
+use crate::tensors::{self, TensorColumn};
 
 type Result<T> = std::result::Result<T, ArrowError>;
 
@@ -93,6 +94,9 @@ pub fn parts(array: &dyn Array) -> Option<(ArrayRef, &UInt32Array)> {
 /// Returns the text of each value, or `None` if Arrow's own text is right for this field.
 #[must_use]
 pub fn texts(field: &Field, array: &dyn Array) -> Option<StringArray> {
+    if let Some(tensors) = TensorColumn::of(array) {
+        return Some(tensors.texts());
+    }
     let padded = parts(array);
     let (values, length) = (padded.as_ref().map_or(array, |it| &*it.0), char_length(field));
     let width = |row| padded.as_ref().map_or(length.unwrap_or(0), |it| it.1.value(row)) as usize;
@@ -114,7 +118,7 @@ pub fn texts(field: &Field, array: &dyn Array) -> Option<StringArray> {
     Some(texts.iter().enumerate().map(|(row, text)| Some(pad(row, text?))).collect())
 }
 
-/// A representation without padded values, for code that does not know them. It also applies within lists and structs.
+/// A representation without padded values and [tensors], for code that does not know them. It also applies within lists and structs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// The values as they are compared.
@@ -130,7 +134,7 @@ impl Form {
     #[must_use]
     pub fn changes(self, field: &Field) -> bool {
         match field.data_type() {
-            padded if is_padded(padded) => true,
+            own if is_padded(own) || tensors::type_of(own).is_some() => true,
             DataType::List(element) => self.changes(element),
             DataType::Struct(members) => members.iter().any(|it| self.changes(it)),
             &NUMBER => self == Self::Text,
@@ -141,11 +145,16 @@ impl Form {
     /// Converts the values of a field.
     ///
     /// # Errors
-    /// Fails if the array does not have the type of the field.
+    /// Fails if the array does not have the type of the field, or if Arrow has no type for its tensors.
     pub fn array(self, field: &Field, array: &ArrayRef) -> Result<ArrayRef> {
         let is_number = value_type(field.data_type()).is_decimal();
         Ok(match field.data_type() {
             _ if !self.changes(field) => Arc::clone(array),
+            _ if let Some(tensors) = TensorColumn::of(array) => match self {
+                Self::Value => tensors.keys(),
+                Self::Text => Arc::new(tensors.texts()),
+                Self::Arrow => tensors.canonical()?,
+            },
             _ if let Some((values, _)) = parts(array)
                 && (self == Self::Value || self == Self::Arrow && is_number) =>
             {
@@ -188,7 +197,11 @@ impl Form {
             return Ok(Arc::clone(field));
         }
         let converted = self.array(field, &new_empty_array(field.data_type()))?;
-        Ok(Arc::new(Field::new(field.name(), converted.data_type().clone(), true)))
+        let extension = tensors::type_of(field.data_type()).filter(|_| self == Self::Arrow);
+        let metadata = extension.map(tensors::extension).unwrap_or_default();
+        Ok(Arc::new(
+            Field::new(field.name(), converted.data_type().clone(), true).with_metadata(metadata),
+        ))
     }
 
     /// Converts an expression whose result has this field.
@@ -200,10 +213,12 @@ impl Form {
             return Ok(value);
         }
         let name = if self == Self::Value { UNPADDED } else { "padded" };
-        let (result, field) = (self.field(field)?.data_type().clone(), Arc::clone(field));
-        let signature = Signature::any(1, Volatility::Immutable);
-        let convert = move |values: &[ArrayRef]| Ok(self.array(&field, &values[0])?);
-        Ok(scalar_function(name, signature, Some(result), convert).call(vec![value]))
+        let (result, field) =
+            (Field::clone(&*self.field(field)?).with_name(name), Arc::clone(field));
+        let function = Function::new(name, result, move |call| {
+            Ok(self.array(&field, &ColumnarValue::values_to_arrays(&call.args)?[0])?)
+        });
+        Ok(ScalarUDF::from(function).call(vec![value]))
     }
 
     /// Converts the columns of a plan, and keeps their names.

@@ -423,7 +423,10 @@ impl Session {
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();
-        let read = self.execute(plan, has_views, sink).await;
+        let read = match export.as_ref().filter(|it| it.is_safetensors()) {
+            Some(export) => Box::pin(export.stage_safetensors(self, plan, sink)).await,
+            None => self.execute(plan, has_views, sink).await,
+        };
         if let Some(export) = export {
             Box::pin(export.finish(read.is_ok())).await.map_err(Stopped::Execution)?;
         }
@@ -431,7 +434,7 @@ impl Session {
     }
 
     /// Executes a plan and writes its result to `sink`. Returns the number of records that were read from logs.
-    async fn execute(
+    pub(crate) async fn execute(
         &self,
         plan: LogicalPlan,
         has_views: bool,

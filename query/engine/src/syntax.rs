@@ -2,6 +2,7 @@
 
 mod graph;
 pub(crate) mod postgres;
+pub(crate) mod tensors;
 
 use std::any::TypeId;
 use std::ops::ControlFlow;
@@ -9,7 +10,7 @@ use std::ops::ControlFlow;
 use datafusion::common::Result as DfResult;
 use datafusion::sql::parser::{DFParser, DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
+    BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, Precedence};
 use datafusion::sql::sqlparser::keywords::{Keyword, RESERVED_FOR_TABLE_ALIAS};
@@ -46,6 +47,7 @@ pub fn parse_with<T>(
         let rewritten = graph::rewrite(moment::join(tokens.clone()), &tokens)?;
         let rewritten =
             resolve_model_words(name_external(&expand_rdf_views(name_refresh(rewritten))));
+        let rewritten = tensors::rewrite(rewritten)?;
         let mut parser = DFParserBuilder::new(mark_asof_joins(postgres::rewrite(rewritten))?)
             .with_dialect(&SqlDialect)
             .build()?;
@@ -284,13 +286,22 @@ impl Dialect for SqlDialect {
             Arrow | LongArrow | HashArrow | HashLongArrow | HashMinus => {
                 Some(Ok(self.prec_value(Precedence::AtTz) + 1))
             }
-            AtArrow | ArrowAt | Question | QuestionAnd | QuestionPipe | StringConcat
-            | Ampersand | ShiftLeft | ShiftRight => Some(Ok(self.prec_value(Precedence::Pipe))),
+            Token::AtSign => Some(Ok(self.prec_value(Precedence::MulDivModOp))),
+            Token::CustomBinaryOperator(_)
+            | AtArrow
+            | ArrowAt
+            | Question
+            | QuestionAnd
+            | QuestionPipe
+            | StringConcat
+            | Ampersand
+            | ShiftLeft
+            | ShiftRight => Some(Ok(self.prec_value(Precedence::Pipe))),
             _ => None,
         }
     }
 
-    /// The parser lacks `BETWEEN SYMMETRIC`, and would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
+    /// The parser lacks `@` and `BETWEEN SYMMETRIC`, and would take everything after `IS DISTINCT FROM` as its operand, even `AND` and `OR`.
     fn parse_infix(
         &self,
         parser: &mut Parser<'_>,
@@ -298,6 +309,12 @@ impl Dialect for SqlDialect {
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
         use Keyword::{BETWEEN, DISTINCT, FROM, IS, NOT, SYMMETRIC};
+        if parser.consume_token(&Token::AtSign) {
+            let (left, op) =
+                (Box::new(left.clone()), BinaryOperator::Custom(tensors::MATRIX_PRODUCT.into()));
+            let right = parser.parse_subexpr(precedence).map(Box::new);
+            return Some(right.map(|right| Expr::BinaryOp { left, op, right }));
+        }
         let negated = parser.parse_keywords(&[NOT, BETWEEN, SYMMETRIC]);
         if negated || parser.parse_keywords(&[BETWEEN, SYMMETRIC]) {
             return Some(parser.parse_between(left.clone(), negated).map(postgres::symmetric));

@@ -13,7 +13,7 @@ use datafusion::arrow::json::writer::{
 
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
-use crate::padded;
+use crate::{padded, tensors};
 
 /// Returns the JSON text of each value that is not null. Null fields of a struct are omitted.
 pub(crate) fn encode(values: &ArrayRef, classes: &Classes) -> Result<StringArray, ArrowError> {
@@ -52,7 +52,7 @@ impl EncoderFactory for MixedEncoders {
     }
 }
 
-/// Encodes [padded values](crate::padded) with their padding, and the floats that JSON lacks as strings.
+/// Encodes [padded values](crate::padded) with their padding, tensors as arrays, and the floats that JSON lacks as strings.
 #[derive(Debug)]
 pub struct JsonEncoders;
 
@@ -78,7 +78,8 @@ impl EncoderFactory for JsonEncoders {
         };
         Ok(texts.map(|texts| {
             let (nulls, is_number) = (texts.nulls().cloned(), value_type.is_numeric());
-            NullableEncoder::new(Box::new(TextEncoder { texts, is_number }), nulls)
+            let is_json = tensors::type_of(value_type).is_some();
+            NullableEncoder::new(Box::new(TextEncoder { texts, is_number, is_json }), nulls)
         }))
     }
 }
@@ -98,11 +99,12 @@ fn special_floats(floats: &dyn Array) -> Result<Option<StringArray>, ArrowError>
 struct TextEncoder {
     texts: StringArray,
     is_number: bool,
+    is_json: bool,
 }
 
 impl Encoder for TextEncoder {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
-        push(self.texts.value(row), |it| self.is_number && is_json_number(it), out);
+        push(self.texts.value(row), |it| self.is_json || self.is_number && is_json_number(it), out);
     }
 }
 
