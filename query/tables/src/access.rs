@@ -48,6 +48,9 @@ pub(crate) fn equal_cell(
     let converted = match column_type {
         _ if value.logical_null_count() > 0 => return Ok(None),
         ColumnType::Uuid => column_type.assign(value, time_zone)?,
+        ColumnType::Tensor(it) => {
+            ColumnType::Tensor(it.without_shape()).assign(value, time_zone)?
+        }
         ColumnType::Char(_) => ColumnType::Char(0).assign(value, time_zone)?,
         _ if source == target || source == DataType::Int64 && target.is_integer() => value,
         _ if source.is_string() && target.is_string() => cast(&value, &target).map_err(arrow)?,

@@ -1,7 +1,8 @@
 //! The encoding of values. A *cell* is one encoded value, and rows and keys are sequences of cells.
 //!
 //! Cells delimit themselves, and their byte order is the order of their values. An index key is therefore a concatenation of
-//! a row's cells, and equal values have equal bytes. Intervals and plain numerics are the exceptions: see [`key`].
+//! a row's cells, and equal values have equal bytes. Intervals and plain numerics are exceptions: see [`key`]. The cells of vectors and
+//! tensors have no useful order.
 //!
 //! | first byte | rest | value |
 //! |---|---|---|
@@ -10,6 +11,7 @@
 //! | `38` | 16 bytes of length, 4 of months, 4 of days | an interval |
 //! | `39` | the cell of the high 16 bytes, the low 16 bytes, 1 byte of scale | a `numeric` without a declared scale |
 //! | `40` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` | text or binary data |
+//! | `41` | 4 bytes of length, the encoded value | a vector or a tensor |
 //! | `F8` | 4 bytes | the id of a table or index; every key begins with one |
 //! | `F9` | 8 bytes | a position, such as an offset |
 
@@ -30,6 +32,7 @@ const ZERO: u8 = 0x20;
 const INTERVAL: u8 = 0x38;
 const NUMERIC: u8 = 0x39;
 const TEXT: u8 = 0x40;
+const TENSOR: u8 = 0x41;
 const ID: u8 = 0xF8;
 const POSITION: u8 = 0xF9;
 
@@ -232,6 +235,18 @@ pub(crate) fn text(cell: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Appends an encoded vector or tensor. Escaping its bytes would make a scan several times slower.
+pub(crate) fn push_tensor(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.push(TENSOR);
+    out.extend(u32::try_from(bytes.len()).expect("a tensor has at most 512 MiB").to_be_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// Returns an encoded vector or tensor, or `None` for null.
+pub(crate) fn tensor(cell: &[u8]) -> Option<&[u8]> {
+    cell.strip_prefix(&[TENSOR])?.get(4..)
+}
+
 /// Splits a row or key into its cells. It ends before an incomplete cell.
 pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
@@ -241,6 +256,7 @@ pub(crate) fn cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
             INTERVAL => 25,
             NUMERIC => 19 + usize::from(rest.get(1)?.abs_diff(ZERO)),
             TEXT => memchr::memchr(0, rest)? + 1,
+            TENSOR => 5 + u32::from_be_bytes(*rest[1..].first_chunk()?) as usize,
             ID => 5,
             POSITION => 9,
             _ => return None,

@@ -567,7 +567,10 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
     let compared: Vec<_> = own.flat_map(|it| compared_parameters(it, table, &alias)).collect();
     let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
         // As in `SET n = n + $1`.
-        Expr::BinaryOp { left, right, .. } if table.columns[slot].column_type.is_number() => {
+        Expr::BinaryOp { left, right, .. }
+            if table.columns[slot].column_type.is_number()
+                || table.columns[slot].column_type.is_vector() =>
+        {
             vec![(slot, &**left), (slot, &**right)]
         }
         _ => vec![(slot, expr)],

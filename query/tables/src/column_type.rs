@@ -8,11 +8,14 @@ use datafusion::arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::DataType as SqlType;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::padded::{self, TYPE_KEY};
+use pyralog_engine::tensors;
 use pyralog_formats::hex::from_hex;
+use pyralog_tensor::TensorType;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::error::{Result, fail, unsupported};
 use crate::limits::{CHAR_LENGTH_MAX, NUMERIC_DIGITS_MAX, WIDE_NUMERIC_DIGITS, WIDE_NUMERIC_SCALE};
+use crate::scalar::tensor::{list_item, source_type};
 use crate::uuid;
 
 const _: () = assert!(WIDE_NUMERIC_SCALE == padded::NUMBER_SCALE);
@@ -50,6 +53,8 @@ pub enum ColumnType {
     Xml,
     /// A time whose seconds are rounded to fewer than six decimal places. Expressions have its [`Self::unrounded`] type.
     Rounded(TimeType, u8),
+    /// A vector or a tensor.
+    Tensor(TensorType),
 }
 
 /// The types that can declare the precision of their seconds.
@@ -93,6 +98,7 @@ impl fmt::Display for ColumnType {
             Self::Varchar(length) => write!(formatter, "character varying({length})"),
             Self::Char(0) => formatter.write_str("character"),
             Self::Char(length) => write!(formatter, "character({length})"),
+            Self::Tensor(tensor_type) => tensor_type.fmt(formatter),
             Self::Rounded(_, places) => {
                 let name = self.unrounded().to_string();
                 let (first, rest) = name.split_at(name.find(' ').unwrap_or(name.len()));
@@ -114,6 +120,9 @@ impl ColumnType {
 
     pub(crate) fn from_sql(sql: &SqlType) -> Result<Self> {
         let text = sql.to_string().to_lowercase();
+        if let Some(tensor_type) = TensorType::parse(&text) {
+            return Ok(Self::Tensor(tensor_type?));
+        }
         let (before, rest) = text.split_once('(').unwrap_or((&text, ")"));
         let (modifiers, after) = rest.split_once(')').unwrap_or_default();
         let modifiers: Vec<u32> =
@@ -154,6 +163,7 @@ impl ColumnType {
             Self::Numeric(..) => "numeric",
             Self::Varchar(_) => "varchar",
             Self::Char(_) => "bpchar",
+            Self::Tensor(tensor_type) => tensor_type.name(),
             other => {
                 NAMES.iter().find(|it| it.0 == other).and_then(|it| it.1.last()).unwrap_or(&"")
             }
@@ -225,6 +235,7 @@ impl ColumnType {
             DataType::Int32 => Self::Integer,
             DataType::Float32 => Self::Real,
             DataType::Float64 => Self::Double,
+            other if let Some(tensor_type) = tensors::type_of(other) => Self::Tensor(tensor_type),
             other if padded::is_padded(other) => match padded::value_type(other) {
                 &padded::NUMBER => Self::PlainNumeric,
                 _ => Self::Char(0),
@@ -271,6 +282,7 @@ impl ColumnType {
             }
             Self::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
             Self::Rounded(..) => self.unrounded().arrow(time_zone),
+            Self::Tensor(tensor_type) => tensors::arrow_type(tensor_type),
         }
     }
 
@@ -326,6 +338,15 @@ impl ColumnType {
         matches!(self, Self::Date | Self::Timestamp | Self::TimestampTz)
     }
 
+    /// Returns whether this is a tensor type, but not a vector type. Equal tensors can have different cells.
+    pub(crate) fn is_tensor(self) -> bool {
+        matches!(self, Self::Tensor(it) if !it.is_vector())
+    }
+
+    pub(crate) fn is_vector(self) -> bool {
+        matches!(self, Self::Tensor(it) if it.is_vector())
+    }
+
     pub(crate) fn is_text(self) -> bool {
         matches!(self, Self::Text | Self::Varchar(_) | Self::Char(_))
     }
@@ -345,6 +366,7 @@ impl ColumnType {
         let family = |column_type: Self| match column_type {
             _ if let Some((_, scale)) = column_type.digits() => Self::Numeric(0, scale),
             Self::Varchar(_) | Self::Char(_) => Self::Text,
+            Self::Tensor(it) => Self::Tensor(it.without_shape()),
             other => other.unrounded(),
         };
         family(self) == family(other)
@@ -356,7 +378,8 @@ impl ColumnType {
             let is_explicit = (source == Self::Boolean) != (self == Self::Boolean);
             source == Self::Text || self.is_text() || self.has_cast_from(source) && !is_explicit
         });
-        if accepts {
+        let is_list = list_item(source).is_some() && source_type(source).is_some();
+        if accepts || is_list && matches!(self, Self::Tensor(_)) {
             return Ok(());
         }
         let source =

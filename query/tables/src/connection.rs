@@ -157,6 +157,7 @@ impl Connection {
                 return self.schema_command(session, command, &rights).await;
             }
             Command::Graph(command) => return self.graph_command(session, command, &rights).await,
+            Command::CreateVectorExtension => return Ok(Outcome::done("CREATE EXTENSION")),
             Command::ShowDatabases => {
                 let names = self
                     .databases

@@ -13,12 +13,13 @@ use datafusion::sql::sqlparser::ast::{
 };
 use pyralog_engine::session::{Session, parse};
 use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
+use pyralog_engine::tensors::Budget;
 
 use crate::catalog::{Catalog, Model, Table};
 use crate::error::{Result, fail, too_large};
 use crate::limits::NAME_BYTES_MAX;
 use crate::scalar::decimal::Decimal;
-use crate::typing::TypingPlanner;
+use crate::typing::{TypingPlanner, tensors};
 use crate::{space, uuid};
 
 /// Returns the name that an identifier stands for.
@@ -216,17 +217,19 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
     visit(statement, &mut adapter);
 }
 
-/// Adds the functions for documents, graphs and UUIDs, and the planner for the types of tables, to a new session.
+/// Adds the functions for documents, graphs, tensors and UUIDs, and the planner for the types of tables, to a new session.
 ///
 /// # Errors
 /// Fails if the engine rejects them.
 pub fn install(session: &Session) -> Result<()> {
     let mut context = session.context().clone();
     let own = crate::graph::schema::functions().into_iter().chain([uuid::cast_function()]);
+    let own = own.chain(tensors::syntax::placeholders());
     for function in pyralog_documents::functions().into_iter().chain(own) {
         context.register_udf(function);
     }
-    let planner = Arc::new(TypingPlanner { sum: context.udaf("sum")? });
+    let planner =
+        Arc::new(TypingPlanner { sum: context.udaf("sum")?, budget: Budget::of(session) });
     context.register_relation_planner(Arc::clone(&planner) as _)?;
     Ok(context.register_expr_planner(planner)?)
 }

@@ -80,7 +80,8 @@ enum Input {
 
 impl Planner {
     pub(crate) fn new(settings: Settings, time_zone: &Arc<str>) -> Result<Self> {
-        let mut session = Session::new(Settings { threads: 1, ..settings })?;
+        // Its expressions are kept for later statements, so they have no deadline.
+        let mut session = Session::new(Settings { threads: 1, time: None, ..settings })?;
         session.set_time_zone(time_zone)?;
         dialect::install(&session)?;
         Ok(Self {

@@ -80,4 +80,4 @@ pub use statement::{
     unsupported_statement,
 };
 pub use storage::Isolation;
-pub use typing::{POSTGRES_TYPES, has_no_tables};
+pub use typing::{POSTGRES_TYPES, has_no_tables, uses_tensors};

@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, SelectItem, SelectItemQualifiedWildcardKind,
 };
-use pyralog_engine::padded;
+use pyralog_engine::{padded, tensors};
 
 use crate::access::{Access, Bound, Bounds, equal_cell};
 use crate::catalog::Table;
@@ -79,6 +79,9 @@ impl Lookup {
             let is_comparable = source.is_string()
                 || source.is_null()
                 || source == target
+                || tensors::type_of(source).is_some_and(|it| {
+                    table.columns[slot].column_type.has_cells_of(crate::ColumnType::Tensor(it))
+                })
                 || source.is_numeric()
                     && target.is_numeric()
                     && (target.is_floating() || !source.is_floating());
@@ -88,6 +91,7 @@ impl Lookup {
             // Equal documents can have different cells.
             (is_comparable
                 && !keeps_blanks
+                && !table.columns[slot].column_type.is_tensor()
                 && table.columns[slot].column_type != crate::ColumnType::Jsonb)
                 .then_some((slot, value))
         };
@@ -101,6 +105,7 @@ impl Lookup {
                     && let Some(slot) = scope.slot(left).filter(|_| parameter(right).is_some())
                     && let value = scope.value(right).ok()?
                     && value.field.data_type().is_string()
+                    && !table.columns[slot].column_type.is_tensor()
                 {
                     lookup.strings.push((slot, value));
                 }

@@ -12,6 +12,7 @@ use datafusion::arrow::datatypes::{
     TimestampMicrosecondType,
 };
 use pyralog_engine::padded;
+use pyralog_engine::tensors::{self, TensorColumn};
 
 use crate::cell::{self, Bytes, NULL};
 use crate::error::{Result, arrow};
@@ -104,6 +105,9 @@ impl Cells {
                 array.as_primitive::<IntervalMonthDayNanoType>().iter(),
                 cell::push_interval,
             ),
+            _ if let Some(tensors) = TensorColumn::of(array) => {
+                Self::collect((0..array.len()).map(|row| tensors.bytes(row)), cell::push_tensor)
+            }
             _ if let Some((values, scales)) = padded::parts(array) => {
                 let numbers = values.as_primitive::<Decimal256Type>().iter().zip(scales.values());
                 let numbers =
@@ -164,6 +168,9 @@ pub(crate) fn decode_cells<'a>(
         DataType::LargeUtf8 => Arc::new(
             LargeStringArray::try_from_binary(cells.map(cell::bytes).collect()).map_err(arrow)?,
         ),
+        _ if let Some(tensor_type) = tensors::type_of(data_type) => {
+            tensors::from_bytes(tensor_type, cells.map(cell::tensor).collect())
+        }
         DataType::Struct(_) => {
             let numbers: Vec<_> = cells.map(cell::numeric).collect();
             let values: Decimal256Array = numbers.iter().map(|it| it.map(|it| it.0)).collect();

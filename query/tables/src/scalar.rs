@@ -4,6 +4,7 @@ pub(crate) mod calendar;
 mod conversion;
 pub(crate) mod decimal;
 pub(crate) mod interval;
+pub(crate) mod tensor;
 
 use std::sync::Arc;
 

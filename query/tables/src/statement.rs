@@ -60,6 +60,8 @@ pub enum Command {
     SetConstraints(Vec<String>, bool),
     /// A form of `ALTER`.
     Alter(Alteration),
+    /// `CREATE EXTENSION vector`, which has no effect, because the types are built in.
+    CreateVectorExtension,
     /// `VACUUM`.
     Vacuum,
     /// A statement for schema categories, migrations or rewrites.
@@ -342,6 +344,8 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
         set_constraints(parser)?
     } else if let Some(alteration) = parser.maybe_parse(alteration)? {
         Command::Alter(alteration)
+    } else if parser.maybe_parse(vector_extension)?.is_some() {
+        Command::CreateVectorExtension
     } else if words(parser, "VACUUM") {
         while !is_at_end(parser) {
             parser.advance_token();
@@ -350,6 +354,16 @@ fn command(parser: &mut Parser<'_>) -> Parsed<Option<Command>> {
     } else {
         return Ok(copy_from(parser)?.map(Command::Copy));
     }))
+}
+
+fn vector_extension(parser: &mut Parser<'_>) -> Parsed<()> {
+    parser.expect_keywords(&[Keyword::CREATE, Keyword::EXTENSION])?;
+    words(parser, "IF NOT EXISTS");
+    let is_vector = name(&parser.parse_identifier()?) == "vector";
+    for clause in ["WITH", "SCHEMA public", "CASCADE"] {
+        words(parser, clause);
+    }
+    if is_vector { Ok(()) } else { Err(ParserError::ParserError(String::new())) }
 }
 
 fn sparql_update(parser: &mut Parser<'_>) -> Parsed<RdfCommand> {

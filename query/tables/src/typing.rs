@@ -13,6 +13,7 @@ mod operators;
 mod padding;
 mod relations;
 pub(crate) mod series;
+pub(crate) mod tensors;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
 use pyralog_engine::session::{Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
+use pyralog_engine::tensors::Budget;
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
@@ -43,6 +45,7 @@ use crate::row_subquery::ExpandRowTests;
 use crate::scalar::decimal;
 use coercion::Typer;
 pub use series::has_no_tables;
+pub use tensors::syntax::uses_tensors;
 
 /// Makes a session plan its statements with the types of `PostgreSQL`.
 pub const POSTGRES_TYPES: StatementRewrite =
@@ -95,6 +98,12 @@ enum Request {
     Comparable,
     /// Completes `ANY` or `ALL` of a list.
     Quantified,
+    /// Plans `<=>`, whose meaning depends on the types of its operands.
+    CosineOrEquality,
+    /// Plans a subscript that may be one of a tensor.
+    Subscript,
+    /// Checks an operand of `UNNEST` in a `FROM` clause.
+    Unnested,
 }
 
 /// The visitor that [`mark`] returns.
@@ -133,6 +142,11 @@ impl VisitorMut for Marker<'_> {
         {
             alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
         }
+        if let TableFactor::UNNEST { array_exprs, .. } = table {
+            for array in array_exprs {
+                self.wrap(array, &Request::Unnested);
+            }
+        }
         series::mark(table, |expr| self.wrap(expr, &Request::Operands), self.time_zone);
         ControlFlow::Continue(())
     }
@@ -152,6 +166,7 @@ impl VisitorMut for Marker<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        tensors::syntax::regroup(expr);
         if let Expr::UnaryOp { op: UnaryOperator::Minus, expr: operand } = expr
             && let Expr::Value(value) = &**operand
             && let Value::Number(digits, _) = &value.value
@@ -168,7 +183,7 @@ impl VisitorMut for Marker<'_> {
             self.wrap(expr, &Request::Operands);
             *expr = call("unnest", vec![take(expr)]);
         } else if self.table_functions == 0
-            && let Some(request) = self.request(expr)
+            && let Some(request) = self.tensor_request(expr).or_else(|| self.request(expr))
         {
             self.wrap(expr, &request);
         }
@@ -387,6 +402,7 @@ fn pair(left: &mut Expr, right: &mut Expr) -> Expr {
 pub(crate) struct TypingPlanner {
     /// The session's function `sum`.
     pub(crate) sum: Arc<AggregateUDF>,
+    pub(crate) budget: Budget,
 }
 
 impl ExprPlanner for TypingPlanner {
@@ -417,6 +433,11 @@ impl Typer<'_> {
                 let field = Field::new("", to.arrow(&self.time_zone), true);
                 Ok(Logical::Placeholder(Placeholder::new_with_field(it.id, Some(field.into()))))
             }
+            (Request::Cast(ColumnType::Tensor(to)), value) => self.cast_to_tensor(value, to),
+            (Request::CosineOrEquality, value) => self.cosine_or_equality(value),
+            (Request::Unnested, value) => self.check_unnested(&value).map(|()| value),
+            (Request::Subscript, value) => self.subscript(value),
+            (Request::Negative, value) if self.has_tensors(&value) => self.negate_tensor(&value),
             (Request::Cast(to), value) => self.cast(value, to),
             (Request::Digits, value) => {
                 Ok(match self.field(&value).as_deref().map(Field::data_type) {
@@ -467,6 +488,9 @@ impl Typer<'_> {
     }
 
     fn operands(&self, mut expr: Logical) -> Result<Logical> {
+        if let Some(planned) = self.with_tensors(&mut expr)? {
+            return Ok(planned);
+        }
         match &mut expr {
             Logical::BinaryExpr(it) => {
                 let (left, right) = (std::mem::take(&mut *it.left), std::mem::take(&mut *it.right));

@@ -9,13 +9,14 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::make_encoder;
-use pyralog_engine::{JsonEncoders, padded};
+use pyralog_engine::{JsonEncoders, padded, tensors};
 use serde_json::json;
 
 /// Returns the name of a type, independent of its physical representation in the plan.
 fn name(kind: &DataType) -> String {
     match padded::value_type(kind) {
         DataType::Utf8View | DataType::LargeUtf8 => "Utf8".to_owned(),
+        kind if let Some(tensor_type) = tensors::type_of(kind) => tensor_type.to_string(),
         DataType::BinaryView | DataType::LargeBinary => "Binary".to_owned(),
         kind => without_metadata(kind).to_string(),
     }

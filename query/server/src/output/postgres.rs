@@ -15,8 +15,10 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::util::display::FormatOptions;
+use pyralog_engine::tensors::{self, TensorColumn};
 use pyralog_engine::{JsonEncoders, padded};
 use pyralog_tables::format_float;
+use pyralog_tensor::vector;
 
 use super::text::Texts;
 
@@ -263,6 +265,11 @@ impl Column<'_> {
                 out.extend(time_us.to_be_bytes());
                 out.extend([days, months].into_iter().flat_map(i32::to_be_bytes));
             }
+            oid::VECTOR | oid::HALFVEC => {
+                let value = TensorColumn::of(self.array).map_or(Ok(None), |it| it.get(row));
+                let value = value.map_err(|it| ArrowError::ExternalError(it.into()))?;
+                value.inspect(|it| vector::push_binary(it, out));
+            }
             oid::NUMERIC => numeric(self.text(row)?, out),
             // The first byte is a version number.
             oid::JSONB => out.extend([1].into_iter().chain(self.text(row)?.bytes())),
@@ -365,6 +372,9 @@ pub(crate) fn type_of(data_type: &DataType) -> (u32, i16) {
         DataType::Interval(_) | DataType::Duration(_) => (oid::INTERVAL, 16),
         DataType::Dictionary(_, values) => type_of(values),
         &pyralog_tables::JSONB => (oid::JSONB, -1),
+        other if let Some(it) = tensors::type_of(other) => {
+            (oid::type_named(it.name()).unwrap_or(oid::JSON), -1)
+        }
         other if padded::is_padded(other) && padded::value_type(other).is_string() => {
             (oid::BPCHAR, -1)
         }
@@ -438,6 +448,7 @@ fn normalized(data_type: &DataType, oid: u32, time_zone: &Arc<str>) -> DataType 
             DataType::new_list(normalized(element.data_type(), oid, time_zone), true)
         }
         (DataType::Duration(_), _) => DataType::Duration(TimeUnit::Microsecond),
+        (DataType::Struct(_), _) => data_type.clone(),
         _ if matches!(oid, oid::TEXT | oid::BPCHAR | oid::JSON | oid::JSONB | oid::NUMERIC) => {
             data_type.clone()
         }

@@ -7,12 +7,15 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
 use pyralog_engine::padded;
+use pyralog_engine::tensors::TensorColumn;
 
 /// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
     /// Padded values.
     Padded(StringArray),
+    /// Vectors or tensors. A binary format never asks for their text, so it is made on request.
+    Tensors(TensorColumn<'a>),
     /// Objects and lists, as JSON.
     Nested(NullableEncoder<'a>),
 }
@@ -35,6 +38,9 @@ impl<'a> Texts<'a> {
         column: &'a ArrayRef,
         (options, times): (&'a EncoderOptions, &'a FormatOptions<'a>),
     ) -> Result<Self, ArrowError> {
+        if let Some(tensors) = TensorColumn::of(column) {
+            return Ok(Self::Tensors(tensors));
+        }
         if let Some(texts) = padded::texts(field, column) {
             return Ok(Self::Padded(texts));
         }
@@ -50,6 +56,11 @@ impl<'a> Texts<'a> {
             Self::Plain(values) => values.value(row).write(text),
             Self::Padded(texts) => {
                 text.push_str(texts.value(row));
+                Ok(())
+            }
+            Self::Tensors(tensors) => {
+                let value = tensors.get(row).map_err(|it| ArrowError::ExternalError(it.into()))?;
+                text.extend(value.map(|it| it.to_string()));
                 Ok(())
             }
             Self::Nested(values) => {

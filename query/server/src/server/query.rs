@@ -264,7 +264,7 @@ impl Query {
         // In the default database, a query without tables keeps the types that it has had in all releases.
         if let Some(statement) = self.statement.as_ref().filter(|_| self.session.is_postgres)
             && pyralog_tables::has_no_tables(&session.referenced(statement)?)
-            && tables.has_own_database().await
+            && (tables.has_own_database().await || pyralog_tables::uses_tensors(statement.clone()))
         {
             pyralog_tables::POSTGRES_TYPES.enable(session.context());
         }

@@ -5,6 +5,7 @@
 mod definitions;
 mod overlay;
 mod rewrite;
+mod type_names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -51,10 +52,9 @@ use pyralog_engine::settings::Settings;
 const SCHEMA: &str = "public";
 
 /// Functions with a constant result. Most of them describe objects that do not exist here.
-const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 11] = [
+const CONSTANT_FUNCTIONS: [(&str, Option<&str>); 10] = [
     ("version", Some(concat!("PostgreSQL 15.0 (Pyralog ", env!("CARGO_PKG_VERSION"), ")"))),
     ("pg_advisory_unlock_all", Some("")),
-    ("to_regtype", None),
     ("pg_get_viewdef", None),
     ("pg_get_function_result", None),
     ("pg_get_function_arguments", None),
@@ -141,6 +141,7 @@ impl System {
         }
         let visible = context.udf("pg_table_is_visible").map_err(|error| explain(&error))?;
         context.register_udf(visible.as_ref().clone().with_aliases(ALSO_VISIBLE));
+        type_names::register(&context).map_err(|error| explain(&error))?;
         for (name, result) in CONSTANT_FUNCTIONS {
             context.register_udf(function(name, Volatility::Stable, move |_| {
                 Ok(result.map(str::to_owned))

@@ -100,7 +100,9 @@ impl Attached {
     /// Rewrites the syntax of `PostgreSQL` that the engine lacks, and enables JSON if the statement needs it.
     fn adapt(&mut self, session: &Session, catalog: &Catalog, is_for_table: bool) -> Result<()> {
         select::group_by_dependents(&mut self.statement, catalog);
-        let is_on_tables = !self.names.is_empty() || is_for_table;
+        let is_on_tables = !self.names.is_empty()
+            || is_for_table
+            || crate::uses_tensors(session.with_views(&self.statement)?);
         if crate::whole_row::mark(&mut self.statement, is_on_tables)
             || self.has_json
             || json::is_enabled(&self.context)

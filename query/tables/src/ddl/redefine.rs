@@ -127,6 +127,10 @@ impl Ddl<'_> {
     }
 
     fn check_key_types(&self, table: &Table) -> Result<()> {
+        let mut indexed = table.indexes.iter().flat_map(|it| &it.slots);
+        if indexed.any(|slot| table.columns[*slot].column_type.is_tensor()) {
+            return Err(crate::error::unsupported("a tensor in a key or an index"));
+        }
         for key in &table.foreign_keys {
             let parent = self.transaction.table(&key.parent)?;
             for (own, other) in key.slots.iter().zip(&key.parent_slots) {

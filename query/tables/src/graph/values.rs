@@ -7,7 +7,6 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{
     DataType, Field, Float64Type, Int64Type, IntervalMonthDayNanoType,
 };
-use pyralog_engine::padded;
 use pyralog_graph::{Type, Value};
 
 use super::failure;
@@ -72,6 +71,9 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
                 Type::TEMPORAL,
             )
         }
+        ColumnType::Tensor(_) => {
+            (parsed(ColumnType::Text.convert(array, zone)?, &Value::from_json)?, Type::ANY)
+        }
         ColumnType::Json | ColumnType::Jsonb => (parsed(printed()?, &Value::from_json)?, Type::ANY),
         _ => (parsed(ColumnType::Text.convert(array, zone)?, &|it| Ok(it.into()))?, Type::STRING),
     })
@@ -87,7 +89,7 @@ fn nested(array: &ArrayRef) -> Result<Option<Vec<Value>>> {
             });
             lists.collect::<Result<_>>()?
         }
-        DataType::Struct(fields) if !padded::is_padded(array.data_type()) => {
+        DataType::Struct(fields) if ColumnType::of_values(array.data_type()).is_err() => {
             let members = fields.iter().zip(array.as_struct().columns());
             let members =
                 members.map(|(field, it)| Ok((field.name().as_str(), from_sql(field, it)?.0)));

@@ -7,7 +7,7 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray as _};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_documents::Jsonb;
-use pyralog_engine::padded;
+use pyralog_engine::{padded, tensors};
 use serde_json::Value;
 
 use super::{JSONB, is_json, rejected};
@@ -33,6 +33,12 @@ impl<'a> Argument<'a> {
             &JSONB => Self::Json(array.as_string::<i64>().value(row).into()),
             DataType::Utf8 if is_json(field) => {
                 Self::Json(array.as_string::<i32>().value(row).into())
+            }
+            // pgvector has no cast to JSON, so `PostgreSQL` uses the text of a vector.
+            kind if let Some(tensor_type) = tensors::type_of(kind) => {
+                let texts = ColumnType::Text.convert(&array.slice(row, 1), &Arc::default())?;
+                let text = texts.as_string::<i32>().value(0).to_owned().into();
+                if tensor_type.is_vector() { Self::Text(text) } else { Self::Json(text) }
             }
             kind if (padded::is_padded(kind) || padded::char_length(field).is_some())
                 && let Some(texts) = padded::texts(field, &array.slice(row, 1)) =>

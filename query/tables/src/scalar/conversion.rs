@@ -15,6 +15,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::arrow::util::display::array_value_to_string;
 use pyralog_engine::padded;
+use pyralog_engine::tensors::TensorColumn;
 
 use super::calendar::{self, DAY_US, WrittenTime, Zone};
 use super::decimal::Decimal;
@@ -37,6 +38,9 @@ impl ColumnType {
             || source.is_text()
             || self.is_number() && source.is_number()
             || self.is_moment() && source.is_moment()
+            || matches!((self, source), (Self::Tensor(_), Self::Tensor(_)))
+            || self.is_tensor() && source.is_number()
+            || self.is_number() && source.is_tensor()
             || matches!(
                 (source, self),
                 (Timestamp | TimestampTz | Interval, Time) | (Time, Interval)
@@ -57,6 +61,12 @@ impl ColumnType {
         if let Self::Rounded(_, places) = self {
             let to = self.unrounded();
             return to.round(&to.convert(values, time_zone)?, 10_i64.pow(6 - u32::from(places)));
+        }
+        if let Self::Tensor(to) = self {
+            return super::tensor::convert(values, to);
+        }
+        if let Some(tensors) = TensorColumn::of(values) {
+            return self.convert(&(Arc::new(tensors.texts()) as _), time_zone);
         }
         if self == Self::Jsonb {
             return crate::json::canonical(values);

@@ -15,7 +15,7 @@ use crate::column_type::ColumnType::{self, BigInt, Char, Interval, Numeric, Plai
 use crate::error::{Result, fail, unsupported};
 
 /// The aggregate and window functions that return one of their values.
-const SELECTING: [&str; 8] =
+pub(super) const SELECTING: [&str; 8] =
     ["min", "max", "any_value", "first_value", "last_value", "nth_value", "lag", "lead"];
 
 impl Typer<'_> {

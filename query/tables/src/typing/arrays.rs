@@ -14,11 +14,14 @@ use pyralog_engine::{Function, padded};
 use super::coercion::Typer;
 use crate::array_literal::elements;
 use crate::column_type::ColumnType::{self, Char, Text};
-use crate::error::{Result, arrow};
+use crate::error::{Result, arrow, unsupported};
 
 impl Typer<'_> {
-    /// Casts a list, or the text of an array literal, to an array of this type.
-    pub(super) fn cast_array(&self, value: Expr, to: ColumnType) -> Expr {
+    /// Casts a list, a vector, or the text of an array literal, to an array of this type.
+    pub(super) fn cast_array(&self, mut value: Expr, to: ColumnType) -> Expr {
+        if self.tensor_type(&value).is_some() {
+            value = self.array_literal(value);
+        }
         let element = match to {
             Char(_) => padded::padded_type(DataType::Utf8),
             _ => to.arrow(&self.time_zone),
@@ -51,6 +54,9 @@ impl Typer<'_> {
 
     /// Converts an operand of `ANY` or `ALL`. The engine cannot compare a decimal with a list of other decimals.
     pub(super) fn comparable(&self, mut value: Expr) -> Result<Expr> {
+        if self.has_tensors(&value) {
+            return Err(unsupported("ANY or ALL of an array of vectors or tensors").hint("use IN"));
+        }
         self.unpad(&mut value)?;
         match self.field(&value).as_ref().map(|it| it.data_type()) {
             Some(DataType::List(it)) if it.data_type().is_decimal() => {

@@ -26,6 +26,7 @@ pub(super) struct Typer<'a> {
     pub(super) schema: &'a DFSchema,
     pub(super) time_zone: Arc<str>,
     pub(super) sum: &'a Arc<AggregateUDF>,
+    pub(super) budget: &'a pyralog_engine::tensors::Budget,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -171,6 +172,7 @@ impl Typer<'_> {
         let to = match other {
             Numeric(..) | PlainNumeric => self.plain_numeric(&expr)?,
             Char(_) => Char(0),
+            ColumnType::Tensor(other) => return self.resolve_tensor(expr, other),
             _ => other,
         };
         self.coerce(expr, to)
@@ -286,7 +288,8 @@ impl Typer<'_> {
         for (operand, _) in operands.iter_mut().zip(&kinds).filter(|it| *it.1 == Operand::Untyped) {
             **operand = self.resolve(std::mem::take(operand), known)?;
         }
-        if known.is_number() { self.common_type(operands, code) } else { Ok(Some(known)) }
+        let may_widen = known.is_number() || matches!(known, ColumnType::Tensor(_));
+        if may_widen { self.common_type(operands, code) } else { Ok(Some(known)) }
     }
 
     fn coerce_all(&self, operands: Vec<&mut Expr>, to: ColumnType) -> Result<()> {
@@ -327,7 +330,7 @@ impl Typer<'_> {
         let inner = Typer {
             schema: subquery.subquery.schema(),
             time_zone: Arc::clone(&self.time_zone),
-            sum: self.sum,
+            ..*self
         };
         let original = Expr::Column(column.clone());
         let mut column = original.clone();
@@ -385,6 +388,9 @@ pub(super) fn common(a: ColumnType, b: ColumnType) -> Option<ColumnType> {
     };
     if a == b {
         return Some(a);
+    }
+    if let (ColumnType::Tensor(a), ColumnType::Tensor(b)) = (a, b) {
+        return a.common(b).map(ColumnType::Tensor);
     }
     if !a.is_number() || !b.is_number() {
         return later(&[Date, Timestamp, TimestampTz]);

@@ -57,7 +57,7 @@ impl Typer<'_> {
                 if values
                     .iter()
                     .filter_map(|it| self.type_of(it))
-                    .any(|it| it.is_decimal() || matches!(it, Char(_))) =>
+                    .any(|it| it.is_decimal() || matches!(it, Char(_) | ColumnType::Tensor(_))) =>
             {
                 // The elements of a list have no metadata that could state their length.
                 if let Some(Char(_)) = self.choose(values.iter_mut().collect())? {

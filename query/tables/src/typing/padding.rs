@@ -43,7 +43,8 @@ impl Typer<'_> {
         if self.type_of(value) == Some(Char(0)) && self.is_padded(value) {
             *value = self.conversion(std::mem::take(value), Char(0));
         }
-        self.convert_to(Form::Value, value)
+        // The engine replaces a tensor with its key where that is right.
+        if self.has_tensors(value) { Ok(()) } else { self.convert_to(Form::Value, value) }
     }
 
     /// Applies [`Self::unpad`] to the operands of an expression.

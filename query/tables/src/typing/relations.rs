@@ -107,7 +107,7 @@ impl RelationPlanner for TypingPlanner {
 
 impl TypingPlanner {
     pub(super) fn typer<'a>(&'a self, schema: &'a DFSchema, time_zone: &str) -> Typer<'a> {
-        Typer { schema, time_zone: time_zone.into(), sum: &self.sum }
+        Typer { schema, time_zone: time_zone.into(), sum: &self.sum, budget: &self.budget }
     }
 
     /// Plans the body of a query as a table with this name.

@@ -23,9 +23,12 @@ pub(crate) const INTERVAL: u32 = 1186;
 pub(crate) const NUMERIC: u32 = 1700;
 pub(crate) const UUID: u32 = 2950;
 pub(crate) const JSONB: u32 = 3802;
+/// In `PostgreSQL`, pgvector's types get their OIDs when they are installed. These lie between those of built-in and of user objects.
+pub(crate) const VECTOR: u32 = 16_100;
+pub(crate) const HALFVEC: u32 = 16_102;
 
 /// The supported types, each with its OID, the OID of its array type, and its names.
-const TYPES: [(u32, u32, &[&str]); 21] = [
+const TYPES: [(u32, u32, &[&str]); 23] = [
     (BOOL, 1000, &["boolean", "bool"]),
     (BYTEA, 1001, &["bytea"]),
     (INT2, 1005, &["smallint", "int2"]),
@@ -47,6 +50,8 @@ const TYPES: [(u32, u32, &[&str]); 21] = [
     (TIMESTAMP, 1115, &["timestamp", "timestamp without time zone"]),
     (TIMESTAMPTZ, 1185, &["timestamptz", "timestamp with time zone"]),
     (INTERVAL, 1187, &["interval"]),
+    (VECTOR, 16_101, &["vector"]),
+    (HALFVEC, 16_103, &["halfvec"]),
 ];
 
 /// Returns the OID of the type with this SQL name. A modifier such as `(10, 2)` is ignored.

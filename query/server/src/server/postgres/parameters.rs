@@ -15,6 +15,7 @@ use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
 use pyralog_tables::{ColumnType, uuid};
+use pyralog_tensor::{Element, vector};
 
 /// The type and format of a parameter.
 #[derive(Clone, Copy)]
@@ -26,7 +27,7 @@ pub(super) struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Decodes a value; `None` is null. UUIDs, JSON and text of an unknown type become strings.
+    /// Decodes a value; `None` is null. UUIDs, JSON, vectors and text of an unknown type become strings.
     ///
     /// # Errors
     /// Fails if the value is invalid for its type, or if it is binary and its type is unsupported.
@@ -120,6 +121,12 @@ impl Decoder<'_> {
                 let (days, months) = (fields.long()?.cast_signed(), fields.long()?.cast_signed());
                 let interval = time_ns.map(|time| IntervalMonthDayNano::new(months, days, time));
                 return Ok(interval.map(|it| ScalarValue::IntervalMonthDayNano(Some(it))));
+            }
+            oid::VECTOR => {
+                vector::from_binary(&fields.take(all)?, Element::F32)?.to_string().into()
+            }
+            oid::HALFVEC => {
+                vector::from_binary(&fields.take(all)?, Element::F16)?.to_string().into()
             }
             // The first byte is a version number.
             oid::JSONB => utf8(fields.take(all)?.get(1..).unwrap_or_default())?.into(),

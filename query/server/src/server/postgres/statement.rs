@@ -377,6 +377,26 @@ impl VisitorMut for Translator<'_> {
         }
         ControlFlow::Continue(())
     }
+
+    // The value of a vector parameter is its text.
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Some(&oid @ (oid::VECTOR | oid::HALFVEC)) =
+            placeholder_index(expr).and_then(|it| self.0.get(it))
+        {
+            let (operand, data_type) = (
+                Box::new(expr.clone()),
+                DataType::Custom(Ident::new(oid::name(oid)).into(), Vec::new()),
+            );
+            *expr = Expr::Cast {
+                kind: CastKind::Cast,
+                expr: operand,
+                data_type,
+                array: false,
+                format: None,
+            };
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// Returns the kind of a statement, and the syntax tree of a query. For `DECLARE`, replaces `sql` with the query of the cursor.
@@ -394,6 +414,12 @@ fn classify(sql: &mut String) -> Result<(Command, Option<Statement>), Failure> {
             return Ok((Command::Query, Some(Statement::Statement(it))));
         }
         Some(TableStatement::Sql(Statement::Statement(it))) if controls_transaction(&it) => {
+            classify_control(*it, sql)?
+        }
+        // The parser of commands lacks the syntax of tensors.
+        Some(TableStatement::Sql(Statement::Statement(it)))
+            if matches!(*it, Sql::Declare { .. }) && parse_command(sql).is_none() =>
+        {
             classify_control(*it, sql)?
         }
         _ if let Some(failure) = pyralog_tables::unsupported_statement(sql) => return Err(failure),

@@ -40,6 +40,7 @@ impl Definitions {
         let table_names = catalog.tables.keys().cloned().collect();
         let mut this =
             Self { database: database.to_owned(), namespace, table_names, ..Self::default() };
+        this.add_vector_types();
         for table in catalog.tables.values() {
             this.add_table(table, catalog);
             for (slot, _) in table.visible() {
@@ -79,6 +80,23 @@ impl Definitions {
             "datlocprovider": "c", "datcollate": "C", "datctype": "C", "datallowconn": true, "datconnlimit": -1,
         });
         self.add("pg_database", row);
+    }
+
+    /// Adds the types of pgvector and their arrays, which its clients look up in the schema `public`.
+    fn add_vector_types(&mut self) {
+        for element in [oid::VECTOR, oid::HALFVEC] {
+            let (name, array) = (oid::name(element), oid::array_of(element));
+            for mut row in [
+                json!({ "oid": element, "typname": name, "typcategory": "U", "typarray": array, "typinput": format!("{name}_in") }),
+                json!({ "oid": array, "typname": format!("_{name}"), "typcategory": "A", "typelem": element, "typinput": "array_in" }),
+            ] {
+                let shared = json!({
+                    "typnamespace": self.namespace, "typtype": "b", "typdelim": ",", "typlen": -1, "typtypmod": -1, "typisdefined": true,
+                });
+                extend(&mut row, shared);
+                self.add("pg_type", row);
+            }
+        }
     }
 
     /// Returns a hash of the name, so that all connections and servers agree on an OID without storing it.
@@ -216,14 +234,18 @@ impl Definitions {
                 i64::from(length) + MODIFIER_BASE
             }
             ColumnType::Rounded(_, places) => places.into(),
+            ColumnType::Tensor(it) if it.is_vector() => {
+                it.dimensions().and_then(|it| it.try_into().ok()).unwrap_or(-1)
+            }
             ColumnType::Numeric(precision, scale) => {
                 (i64::from(precision) << 16) + i64::from(scale) + MODIFIER_BASE
             }
             _ => -1,
         };
+        let other = if matches!(column_type, ColumnType::Tensor(_)) { oid::JSON } else { oid::XML };
         let shared = json!({
             "attrelid": relation, "attnum": number, "atttypmod": modifier, "attlen": -1, "attislocal": true,
-            "atttypid": oid::type_named(&column_type.to_string()).unwrap_or(oid::XML), "attstorage": "p",
+            "atttypid": oid::type_named(&column_type.to_string()).unwrap_or(other), "attstorage": "p",
         });
         extend(&mut row, shared);
         self.add("pg_attribute", row);

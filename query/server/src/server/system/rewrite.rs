@@ -16,7 +16,7 @@ use crate::server::query::parse_one;
 use crate::server::session::{REPORTED, parse_command};
 use pyralog_engine::statement::{call, visit};
 
-/// Replaces the recursive query with which asyncpg looks up array types. Only built-in types exist, and asyncpg knows their elements.
+/// Replaces the recursive query with which asyncpg looks up array types. asyncpg knows their elements.
 const ASYNCPG_TYPES: &str = "SELECT t.oid, 'pg_catalog' AS ns, t.typname AS name,
     CAST(t.typtype AS BYTEA) AS kind, NULL AS basetype, t.typelem AS elemtype,
     CAST(t.typdelim AS BYTEA) AS elemdelim, NULL AS range_subtype, NULL AS attrtypoids, NULL AS attrnames,
@@ -52,8 +52,11 @@ const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER B
     LEFT JOIN pg_catalog.pg_attribute a ON a.attrelid = k.indrelid AND a.attnum = k.number
     WHERE c.relname = ";
 
-/// Fragments of the queries of Sequelize and the JDBC driver, and their equivalents.
-const REPLACEMENTS: [(&str, &str); 10] = [
+/// Fragments of the queries of Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
+const REPLACEMENTS: [(&str, &str); 12] = [
+    ("oid::regtype::text AS regtype", "format_type(oid, -1) AS regtype"),
+    // asyncpg expects the bytes of the type `"char"`.
+    ("t.typtype     AS kind", "CAST(t.typtype AS BYTEA) AS kind"),
     // Sequelize parses the text of these two values.
     ("ix.indkey AS indkey, array_agg", "array_to_string(ix.indkey, ' ') AS indkey, array_agg"),
     (
