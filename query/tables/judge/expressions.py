@@ -38,9 +38,9 @@ def execute(connection: Connection, statement: Statement) -> Result:
     return Result(tag or "", rows if re.search(r"ORDER BY[^)]*$", statement.sql) else sorted(rows, key=repr))
 
 
-def cases() -> Iterator[Statement]:
-    """Yield the statements of the file. One can end with its parameters, as in `-- with 1 and {a,b}`."""
-    text = Path(__file__).with_suffix(".sql").read_text()
+def cases(path: Path) -> Iterator[Statement]:
+    """Yield the statements of a file. One can end with its parameters, as in `-- with 1 and {a,b}`."""
+    text = path.read_text()
     for sql in re.sub(r"(?m)^--.*\n", "", text).split(";\n")[:-1]:
         sql, _, parameters = sql.strip().partition(" -- with ")
         yield Statement(sql, [*parameters.split(" and ")] if parameters else None)
@@ -67,7 +67,7 @@ def judge(ours: System, theirs: System, options: Namespace) -> int:
                 print(f"{for_psql(statement)} -- in {zone}\n-- found:    {found[:2]}\n-- expected: {expected[:2]}")
             counts[outcome] += 1
 
-        for statement in cases():
+        for statement in cases(Path(__file__).with_suffix(".sql")):
             compare(statement, is_random=False)
         for statement in ExpressionGenerator(options.seed).script(options.expressions):
             compare(statement, is_random=True)

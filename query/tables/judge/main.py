@@ -20,9 +20,13 @@ import orm
 import rdf_speed
 import sparql
 import speed
+import tensor_files
+import tensors
+import vectors
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
+JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files)}
 BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed)}
 
 
@@ -35,14 +39,16 @@ def main() -> int:
     parser.add_argument("judges", nargs="*", default=list(JUDGES), help=", ".join(JUDGES | BENCHMARKS))
     parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
+    parser.add_argument("--pgvector", type=Path, help="vectors: the prefix of a PostgreSQL that has pgvector")
     for name, default, text in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations: the first seed"),
+        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, vectors: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
         ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
         ("graphs", 6, "cypher: the number of graphs, each with 80 queries and 9 updates"),
+        ("tensors", 1000, "tensors: the number of random expressions"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),
@@ -65,13 +71,14 @@ def main() -> int:
     for name in options.judges:
         started = time.monotonic()
         settings = ["shared_buffers=1GB", "max_wal_size=8GB"] if name == "speed" else ["fsync=off"]
+        installation = options.pgvector if name == "vectors" else None
         with ExitStack() as stack:
             # The timer repeats, because a judge that is interrupted still waits for its blocked threads.
             signal.setitimer(signal.ITIMER_REAL, options.timeout, 5)
             try:
-                theirs = start_postgres(stack, *settings)
+                theirs = start_postgres(stack, *settings, installation=installation)
                 if options.postgres:
-                    ours = start_postgres(stack, *settings)
+                    ours = start_postgres(stack, *settings, installation=installation)
                 else:
                     ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1)
                 failures = judges[name](ours.create_database(name), theirs.create_database(name), options)

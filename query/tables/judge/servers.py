@@ -38,8 +38,10 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def postgres_program(name: str) -> str:
-    """Return the path of a program of the PostgreSQL installation."""
+def postgres_program(name: str, installation: Path | None = None) -> str:
+    """Return the path of a program of a PostgreSQL installation. The default is that of the system."""
+    if installation:
+        return str(installation / "bin" / name)
     initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     return str(Path(initdb).resolve().with_name(name))
 
@@ -133,15 +135,16 @@ def temporary_directory(stack: ExitStack) -> Path:
     return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyralog-judge-")))
 
 
-def start_postgres(stack: ExitStack, *settings: str) -> System:
+def start_postgres(stack: ExitStack, *settings: str, installation: Path | None = None) -> System:
     directory, port = temporary_directory(stack), free_port()
     # PostgreSQL does not run as root.
     user = "postgres" if os.geteuid() == 0 else None
     if user:
         shutil.chown(directory, user)
-    initdb = [postgres_program("initdb"), "-A", "trust", "-U", USER, "-E", "UTF8", "--locale", "C", "--no-sync", "data"]
+    initdb = [postgres_program("initdb", installation)]
+    initdb += ["-A", "trust", "-U", USER, "-E", "UTF8", "--locale", "C", "--no-sync", "data"]
     subprocess.run(initdb, user=user, cwd=directory, check=True, capture_output=True)
-    serve = [postgres_program("postgres"), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", ""]
+    serve = [postgres_program("postgres", installation), "-D", "data", "-h", "127.0.0.1", "-p", str(port), "-k", ""]
     serve += [f"--{it}" for it in ("TimeZone=UTC", "default_transaction_isolation=serializable", *settings)]
     server = Process(serve, directory, "ready to accept connections", user=user)
     # SIGQUIT is a shutdown without a checkpoint. Unlike SIGKILL, it also ends the backends.
