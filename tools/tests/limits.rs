@@ -17,6 +17,9 @@ mod rdf;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/tables/src/limits.rs"]
 mod tables;
+#[expect(unreachable_pub, reason = "the module belongs to a library")]
+#[path = "../../query/tensor/src/limits.rs"]
+mod tensor;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -143,7 +146,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 35] = [
+const DATABASES: [(&str, u64, &str); 41] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -179,6 +182,16 @@ const DATABASES: [(&str, u64, &str); 35] = [
     ("Levels of operators in a Cypher expression", graph::EXPRESSION_HEIGHT_MAX as u64, ""),
     ("String, list or map in Cypher", graph::VALUE_BYTES_MAX as u64, "bytes"),
     ("Nesting of a list or map in Cypher", graph::VALUE_DEPTH_MAX as u64, ""),
+    ("Dimensions of a vector", tensor::DIMENSIONS_MAX as u64, ""),
+    ("Axes of a tensor", tensor::RANK_MAX as u64, ""),
+    ("Elements of a tensor", tensor::ELEMENTS_MAX as u64, ""),
+    ("Multiplications of a matrix product", tensor::MULTIPLICATIONS_MAX as u64, ""),
+    ("Header of a Safetensors file", tensor::HEADER_BYTES_MAX as u64, "bytes"),
+    (
+        "Batch of a tensor column in Arrow or Parquet output",
+        tensor::ARROW_COLUMN_BYTES_MAX as u64,
+        "bytes",
+    ),
 ];
 
 /// The name, value, unit and reason of a limit.

@@ -28,3 +28,4 @@ mod rpc;
 mod schemas;
 mod server;
 mod short;
+mod tensors;

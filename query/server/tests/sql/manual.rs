@@ -78,6 +78,11 @@ fn every_example_of_graphs_works() {
 }
 
 #[test]
+fn every_example_of_tensors_works() {
+    check("models/tensors.md");
+}
+
+#[test]
 fn every_join_across_models_works() {
     check("models/joins.md");
 }
