@@ -29,3 +29,4 @@ mod rpc;
 mod schemas;
 mod server;
 mod short;
+mod tensors;

@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::{
     DataType, Field, Float64Type, Int64Type, IntervalMonthDayNanoType,
 };
 use pyralog_engine::failure::Failure;
-use pyralog_engine::{is_double, padded};
+use pyralog_engine::is_double;
 use pyralog_graph::{Type, Value};
 use serde::de::IgnoredAny;
 
@@ -118,6 +118,9 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
                 Type::TEMPORAL,
             )
         }
+        ColumnType::Tensor(_) => {
+            (parsed(ColumnType::Text.convert(array, zone)?, &Value::from_json)?, Type::ANY)
+        }
         ColumnType::Json | ColumnType::Jsonb => {
             let texts = printed()?;
             texts.as_string::<i32>().iter().flatten().try_for_each(check_json)?;
@@ -187,7 +190,7 @@ fn nested(array: &ArrayRef) -> Result<Option<Vec<Value>>> {
             });
             lists.collect::<Result<_>>()?
         }
-        DataType::Struct(fields) if !padded::is_padded(array.data_type()) => {
+        DataType::Struct(fields) if ColumnType::of_values(array.data_type()).is_err() => {
             let members = fields.iter().zip(array.as_struct().columns());
             let members =
                 members.map(|(field, it)| Ok((field.name().as_str(), from_sql(field, it)?.0)));
