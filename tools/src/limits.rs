@@ -111,8 +111,8 @@ pub(crate) const MODEL_PATH_BYTES_MAX: usize = 300;
 /// Maximum size of all tags of a version, in bytes. Every `model` command reads the tags of all versions.
 pub(crate) const MODEL_TAG_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum size of the header of a Safetensors file or of an index of shards, in bytes. The format has this limit.
-pub(crate) const MODEL_HEADER_BYTES_MAX: u64 = 100_000_000;
+/// Maximum size of the index of a model's shards, in bytes. It has about 100 bytes for each tensor.
+pub(crate) const MODEL_INDEX_BYTES_MAX: u64 = 100_000_000;
 
 /// Bytes of a model's file in one record. An import resumes by counting such records, so the size is part of the format.
 pub(crate) const MODEL_CHUNK_BYTES: usize = 2 << 20;

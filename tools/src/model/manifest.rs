@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use pyralog_tensor::safetensors;
 use pyralog_text::exit::Failure;
-use safetensors::tensor::Metadata;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{MODEL_FILES_MAX, MODEL_HEADER_BYTES_MAX, MODEL_PATH_BYTES_MAX};
+use crate::limits::{MODEL_FILES_MAX, MODEL_INDEX_BYTES_MAX, MODEL_PATH_BYTES_MAX};
 
 /// The files by their relative paths, whose parts are separated by `/`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ impl Folder {
         for (name, content) in &self.manifest.0 {
             let (path, lowercase) = (self.root.join(name), name.to_lowercase());
             let checked = match lowercase.rsplit_once(".safetensors") {
-                Some((_, "")) => check_safetensors(open(&path)?, content.bytes),
+                Some((_, "")) => check_safetensors(&open(&path)?, content.bytes),
                 Some((_, ".index.json")) => self.check_shards(open(&path)?, Path::new(name)),
                 _ => Ok(()),
             };
@@ -112,7 +112,7 @@ impl Folder {
     }
 
     fn check_shards(&self, index: File, name: &Path) -> io::Result<()> {
-        let text = io::BufReader::new(index.take(MODEL_HEADER_BYTES_MAX));
+        let text = io::BufReader::new(index.take(MODEL_INDEX_BYTES_MAX));
         let ShardIndex { weight_map } = serde_json::from_reader(text)?;
         let is_present = |shard: &String| {
             name.with_file_name(shard).to_str().is_some_and(|it| self.manifest.0.contains_key(it))
@@ -124,24 +124,19 @@ impl Folder {
     }
 }
 
-fn check_safetensors(mut file: File, bytes: u64) -> io::Result<()> {
-    let invalid =
-        |cause: &str| io::Error::other(format!("it is not a valid Safetensors file: {cause}"));
-    let mut start = [0; 8];
-    file.read_exact(&mut start).map_err(|_| invalid("it has no header"))?;
-    let header_bytes = u64::from_le_bytes(start);
-    if &start == b"version " {
-        return Err(invalid("it is a Git LFS pointer; run `git lfs pull`"));
-    } else if header_bytes > MODEL_HEADER_BYTES_MAX.min(bytes.saturating_sub(8)) {
-        return Err(invalid("its header is truncated or too long"));
+fn check_safetensors(file: &File, bytes: u64) -> io::Result<()> {
+    let read = |length| {
+        let mut read = Vec::new();
+        file.take(length).read_to_end(&mut read).map(|_| read)
+    };
+    let prefix = read(safetensors::PREFIX_BYTES)?;
+    if prefix == b"version " {
+        return Err(io::Error::other("it is a Git LFS pointer; run `git lfs pull`"));
     }
-    let header: Metadata = serde_json::from_reader(io::BufReader::new(file.take(header_bytes)))
-        .map_err(|error| invalid(&error.to_string()))?;
-    let (expected, found) = (header.data_len() as u64, bytes - 8 - header_bytes);
-    if expected != found {
-        return Err(invalid(&format!("its tensors need {expected} bytes, but it has {found}")));
-    }
-    Ok(())
+    let header = safetensors::header_range(&prefix, bytes).map_err(io::Error::other)?;
+    safetensors::entries(&read(header.end - header.start)?, bytes)
+        .map(drop)
+        .map_err(io::Error::other)
 }
 
 /// Fails unless a path stays within its folder, and is not hidden.

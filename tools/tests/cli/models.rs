@@ -140,7 +140,7 @@ fn invalid_files_are_rejected_and_nothing_is_stored() {
     reshaped[whole.windows(3).position(|it| it == b"[4]").unwrap() + 1] = b'5';
     for (name, bytes, cause) in [
         ("w.safetensors", &reshaped[..], "not a valid"),
-        ("w.safetensors", &[&whole[..], b"!"].concat(), "need 4 bytes, but it has 5"),
+        ("w.safetensors", &[&whole[..], b"!"].concat(), "data after its last tensor"),
         ("w.safetensors", b"version https://git-lfs", "git lfs pull"),
         (
             "w.safetensors.index.json",

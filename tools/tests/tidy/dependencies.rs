@@ -96,7 +96,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
         ],
     ),
     // The binary also uses the runtime to probe the host, displays values from the `log`, `wire` and `seq` packages,
-    // and provides the command line of the load generator.
+    // provides the command line of the load generator, and checks the Safetensors files of models.
     (
         "pyralog",
         &[
@@ -108,6 +108,7 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "pyralog-http",
             "pyralog-kafka",
             "pyralog-kv",
+            "pyralog-tensor",
             "pyralog-text",
             "pyralog-runtime",
             "pyralog-log",
