@@ -238,26 +238,32 @@ impl VisitorMut for PreserveMeaning {
         match expr {
             // `@timestamp` is a field, not a variable.
             Expr::Identifier(name) if name.value.starts_with('@') => name.quote_style = Some('"'),
-            // An integer beyond 64 bits would be rounded to a double.
-            Expr::Value(literal) => {
+            Expr::Value(literal)
                 if let Value::Number(digits, _) = &literal.value
-                    && digits.parse::<u64>().is_err()
-                    && digits.len() <= 38
-                    && digits.bytes().all(|digit| digit.is_ascii_digit())
-                {
-                    *expr = Expr::Cast {
-                        kind: CastKind::Cast,
-                        expr: Box::new(Expr::value(Value::SingleQuotedString(digits.clone()))),
-                        data_type: DataType::Decimal(ExactNumberInfo::PrecisionAndScale(38, 0)),
-                        array: false,
-                        format: None,
-                    };
-                }
+                    && let Some(exact) = long_integer(digits) =>
+            {
+                *expr = exact;
             }
             _ => {}
         }
         ControlFlow::Continue(())
     }
+}
+
+/// Returns the expression for an integer beyond 64 bits, whose literal would be rounded to a double.
+#[must_use]
+pub fn long_integer(number: &str) -> Option<Expr> {
+    let digits = number.strip_prefix('-').unwrap_or(number);
+    let is_long = number.parse::<u64>().is_err() && number.parse::<i64>().is_err();
+    (is_long && digits.len() <= 38 && digits.bytes().all(|it| it.is_ascii_digit())).then(|| {
+        Expr::Cast {
+            kind: CastKind::Cast,
+            expr: Box::new(Expr::value(Value::SingleQuotedString(number.to_owned()))),
+            data_type: DataType::Decimal(ExactNumberInfo::PrecisionAndScale(38, 0)),
+            array: false,
+            format: None,
+        }
+    })
 }
 
 /// The generic dialect, in which the operators for JSON, strings and bits have one precedence between comparisons and arithmetic,

@@ -19,7 +19,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use pyralog_engine::failure::Failure;
-use pyralog_engine::statement::{call, visit};
+use pyralog_engine::statement::{call, long_integer, visit};
 
 /// Prepares a statement for the arguments of an HTTP or JSON-RPC request, and returns the values to bind.
 ///
@@ -57,9 +57,12 @@ pub(crate) fn prepare_json(
         let text = format!("the statement has no ${number}, but there is an argument for it");
         return Err(Failure::usage(text));
     }
-    let is_fraction = |it: &Value| it.is_f64() && it.as_f64().is_some_and(is_decimal);
-    let digits = arguments.iter().zip(texts).map(|(it, text)| is_fraction(it).then(|| text.get()));
-    visit(statement, &mut WriteFractions(digits.collect()));
+    // A double that is printed with an exponent may be beyond the range of a `numeric`.
+    let digits = arguments.iter().zip(texts).map(|(it, text)| {
+        let is_plain = !text.get().contains(['e', 'E']) || it.as_f64().is_some_and(is_decimal);
+        (it.is_f64() && is_plain).then(|| text.get())
+    });
+    visit(statement, &mut WriteNumbers(digits.collect()));
     let values = arguments.iter().map(|argument| match argument {
         Value::Bool(value) => ScalarValue::from(*value),
         Value::String(value) => value.as_str().into(),
@@ -121,16 +124,15 @@ enum Context {
 }
 
 /// Replaces placeholders with these numbers as they were written, because a double may lack some of their digits.
-struct WriteFractions<'a>(Vec<Option<&'a str>>);
+struct WriteNumbers<'a>(Vec<Option<&'a str>>);
 
-impl VisitorMut for WriteFractions<'_> {
+impl VisitorMut for WriteNumbers<'_> {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Some(digits) = placeholder_index(expr).and_then(|it| *self.0.get(it)?)
-            && let Expr::Value(placeholder) = expr
-        {
-            placeholder.value = SqlValue::Number(digits.to_owned(), false);
+        if let Some(digits) = placeholder_index(expr).and_then(|it| *self.0.get(it)?) {
+            let literal = || Expr::value(SqlValue::Number(digits.to_owned(), false));
+            *expr = long_integer(digits).unwrap_or_else(literal);
         }
         ControlFlow::Continue(())
     }

@@ -20,8 +20,8 @@ use crate::catalog::{Fill, Identity, Privilege, Table};
 use crate::column_type::ColumnType;
 use crate::compared::compared_parameters;
 use crate::dialect::{
-    contains, has_subquery, last_name, literal, name, parameter, parse_expression, parse_query,
-    quoted,
+    cast_values, contains, has_subquery, last_name, literal, name, parameter, parse_expression,
+    parse_query, quoted,
 };
 use crate::error::{Result, fail, unsupported};
 use crate::expression::{Expression, Planner, Scope};
@@ -372,7 +372,12 @@ impl Change {
                     }
                     (self.query, slots) = (Some(query), given.iter().map(|it| it.0).collect());
                 } else if rows.iter().flat_map(|row| row.iter()).any(needs_query) {
-                    self.query = Some(Box::new(query.clone()));
+                    if rows.iter().flat_map(|row| row.iter()).any(is_default) {
+                        return Err(unsupported("DEFAULT in several rows that have a subquery"));
+                    }
+                    let types: Vec<_> =
+                        slots.iter().map(|it| table.columns[*it].column_type).collect();
+                    self.query = Some(cast_values(query, &types)?);
                 } else {
                     let scope = Scope { tables: &[], ..scope };
                     for row in &rows {

@@ -8,7 +8,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::FunctionRegistry as _;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem,
+    BinaryOperator, DataType as SqlType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr,
     Statement as Sql, TableFactor, UnaryOperator, Value, VisitorMut, visit_expressions,
 };
 use pyralog_engine::session::{Session, parse};
@@ -16,6 +16,7 @@ use pyralog_engine::statement::{KEYSPACE_SCHEMA, call, visit};
 use pyralog_engine::tensors::Budget;
 
 use crate::catalog::{Catalog, Model, Table};
+use crate::column_type::ColumnType;
 use crate::error::{Result, fail, too_large};
 use crate::limits::NAME_BYTES_MAX;
 use crate::scalar::decimal::Decimal;
@@ -93,6 +94,28 @@ pub(crate) fn parse_expression(sql: &str) -> Result<Expr> {
         Some([SelectItem::UnnamedExpr(expr)]) => Ok(expr.clone()),
         _ => Err(fail("XX001", format!("{sql:?} is not an expression"))),
     }
+}
+
+/// Casts the rows of `VALUES` to the types of their columns, because a query would give them a common type. The casts have no length
+/// or scale, which the assignment checks.
+pub(crate) fn cast_values(query: &Query, types: &[ColumnType]) -> Result<Box<Query>> {
+    let mut query = Box::new(query.clone());
+    let SetExpr::Values(values) = &mut *query.body else { return Ok(query) };
+    for (position, column_type) in types.iter().enumerate() {
+        let unlimited = match *column_type {
+            it if it.is_text() => ColumnType::Text,
+            it if it.is_decimal() => ColumnType::PlainNumeric,
+            other => other,
+        };
+        let cast = parse_expression(&format!("CAST(NULL AS {unlimited})"))?;
+        for value in values.rows.iter_mut().filter_map(|row| row.get_mut(position)) {
+            let operand = std::mem::replace(value, cast.clone());
+            if let Expr::Cast { expr, .. } = value {
+                **expr = operand;
+            }
+        }
+    }
+    Ok(query)
 }
 
 /// Returns whether any part of an expression satisfies a condition.

@@ -4,7 +4,7 @@ use datafusion::common::{DataFusionError, SchemaError};
 
 /// Message fragments and their codes. `DataFusion` and Arrow report these conditions only as text. The first match wins, so
 /// messages that quote a user's value come before fragments that such a value could contain.
-const FRAGMENTS: [(&str, &str); 30] = [
+const FRAGMENTS: [(&str, &str); 31] = [
     ("cannot convert the value", "22P02"),
     ("cannot add the value", "22P02"),
     ("decimal places of NUMERIC", "22003"),
@@ -18,6 +18,7 @@ const FRAGMENTS: [(&str, &str); 30] = [
     ("Divide by zero", "22012"),
     ("Can't cast value", "22003"),
     ("too large to store", "22003"),
+    ("cannot hold all digits", "22003"),
     ("verflow", "22003"),
     ("is out of range", "22003"),
     ("Invalid timezone", "22023"),

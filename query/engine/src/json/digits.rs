@@ -51,7 +51,9 @@ pub(crate) enum Length {
 /// Returns whether a number is what a program prints for a double, either as its shortest text or with `printf`.
 #[must_use]
 pub fn is_double(number: &str) -> bool {
+    let is_zero = || significant_digits(number).is_none_or(|it| it.1.is_empty());
     Digits::of(number.as_bytes()).length <= Length::Rounded
+        && (number.parse() != Ok(0.0_f64) || is_zero())
 }
 
 impl Digits {

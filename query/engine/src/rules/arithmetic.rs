@@ -1,6 +1,8 @@
 //! Corrects explicit casts and the arithmetic of decimals and dates, in statements on logs and files.
 //!
 //! An analyzer rule can neither change types nor recognize an explicit cast, so these corrections apply before and during planning.
+//! At that time, a `CASE` or a `UNION` still has the type of its first branch. A cast to that type could round, so a value is widened
+//! by adding a zero or by a [`Step`].
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -17,7 +19,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
+    ScalarUDFImpl, Signature, TryCast, Volatility, cast, lit, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
@@ -28,7 +30,7 @@ use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, dividend, wide_decimal};
 use super::rounding::check_fits_double;
 use crate::json::{Digits, Length};
-use crate::limits::FACTOR_FRACTION_DIGITS;
+use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 
 /// The operator that marks a cast to `NUMERIC` without a precision. Its right operand is unused.
@@ -42,6 +44,9 @@ const TRUNCATED: &str = "$truncated";
 
 /// The same for `round`.
 const ROUNDED: &str = "$rounded";
+
+/// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
+const NARROWED: &str = "$narrowed";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
@@ -64,11 +69,13 @@ impl VisitorMut for MarkExactCasts {
                 &mut list.args[..]
         {
             mark(value, if name == "round" { ROUNDED } else { TRUNCATED });
-            if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(places @ ast::Expr::Value(_)))] =
-                rest
+            if let [FunctionArg::Unnamed(FunctionArgExpr::Expr(places))] = rest
                 && let ast::Expr::BinaryOp { right, .. } = value
             {
-                **right = places.clone();
+                **right = most_places(places);
+            }
+            if name == "round" {
+                mark(expr, NARROWED);
             }
         }
         compared(expr).into_iter().for_each(keep_long_literal);
@@ -91,6 +98,17 @@ impl VisitorMut for MarkExactCasts {
     }
 }
 
+/// Returns a literal with the places that a quotient needs, so that it can be rounded to these.
+fn most_places(places: &ast::Expr) -> ast::Expr {
+    match places {
+        ast::Expr::Value(literal) if !matches!(literal.value, Value::Placeholder(_)) => {
+            places.clone()
+        }
+        ast::Expr::UnaryOp { op: UnaryOperator::Minus, .. } => ast::Expr::value(Value::Null),
+        _ => ast::Expr::value(Value::Number(QUOTIENT_FRACTION_DIGITS.to_string(), false)),
+    }
+}
+
 /// Returns the operands of a comparison, `BETWEEN` or an `IN` list.
 fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
@@ -109,7 +127,10 @@ fn keep_long_literal(literal: &mut ast::Expr) {
     let Some(text) = fraction_literal(literal) else { return };
     let Digits { whole, places, length } = Digits::of(text.as_bytes());
     let precision = whole.saturating_add(places);
-    if length > Length::Double && precision <= DECIMAL128_MAX_PRECISION {
+    // From 16 digits, a double also equals several integers.
+    if (length > Length::Double || u32::from(whole) > f64::DIGITS)
+        && precision <= DECIMAL128_MAX_PRECISION
+    {
         let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
         *literal = ast::Expr::Cast {
             kind: ast::CastKind::Cast,
@@ -168,13 +189,13 @@ impl ExprPlanner for ExactArithmetic {
                 return exact_cast(expr.left, schema).map(PlannerResult::Planned);
             }
             BinaryOperator::Custom(name) if name == TRUNCATED || name == ROUNDED => {
-                let is_long =
-                    matches!(expr.left.get_type(schema), Ok(DataType::Int64 | DataType::UInt64));
-                return Ok(PlannerResult::Planned(if is_long && name == TRUNCATED {
-                    Step::FitsDouble.of(expr.left)
-                } else {
-                    with_places(expr.left, &expr.right, schema)?
-                }));
+                let value = with_places(expr.left, &expr.right, schema)?;
+                let value =
+                    if name == TRUNCATED { before_truncation(value, schema) } else { value };
+                return Ok(PlannerResult::Planned(value));
+            }
+            BinaryOperator::Custom(name) if name == NARROWED => {
+                return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));
             }
             BinaryOperator::Divide
                 if [&expr.right, &expr.left]
@@ -190,8 +211,10 @@ impl ExprPlanner for ExactArithmetic {
                     // Such a product would leave little room before the point.
                     && left.saturating_add(right) > 2 * DECIMAL_DEFAULT_SCALE
                 {
-                    let fit =
-                        |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));
+                    let fit = |it, scale| match scale {
+                        ..=FACTOR_FRACTION_DIGITS => Step::Wide.of(it),
+                        _ => cast(it, wide_decimal(FACTOR_FRACTION_DIGITS)),
+                    };
                     let product = fit(expr.left, left) * fit(expr.right, right);
                     return Ok(PlannerResult::Planned(narrowed(product, schema)));
                 }
@@ -224,17 +247,24 @@ fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Result<Expr> {
         && decimal_scale(&value, schema).is_some_and(|it| it < places)
         && value.exists(|it| Ok(Step::Precise.argument(it).is_some()))?
     {
-        return Ok(cast(value, wide_decimal(places)));
+        return Ok(value + cast(lit(0), wide_decimal(places)));
     }
     Ok(value)
+}
+
+/// Checks a long integer, which becomes a double, and gives a decimal a digit for the carry of `floor` and `ceil`.
+fn before_truncation(value: Expr, schema: &DFSchema) -> Expr {
+    match value.get_type(schema) {
+        Ok(DataType::Int64 | DataType::UInt64) => Step::FitsDouble.of(value),
+        Ok(DataType::Decimal128(..)) => value + cast(lit(0), DataType::Decimal128(1, 0)),
+        _ => value,
+    }
 }
 
 /// Limits the digits before the point. `DataFusion` finds no common type for decimals of both widths that need more than 76 digits.
 fn narrowed(value: Expr, schema: &DFSchema) -> Expr {
     match value.get_type(schema) {
-        Ok(wide @ DataType::Decimal256(_, scale)) if wide != wide_decimal(scale) => {
-            cast(value, wide_decimal(scale))
-        }
+        Ok(DataType::Decimal256(..)) => Step::Wide.of(value),
         _ => value,
     }
 }
@@ -321,6 +351,8 @@ pub(super) enum Step {
     RoundText,
     /// Returns its argument. It marks a quotient, or a cast of one, for [`super::quotients`].
     Precise,
+    /// Converts a decimal to the [`wide_decimal`] with its places, and returns other values.
+    Wide,
 }
 
 impl Step {
@@ -341,6 +373,7 @@ impl Step {
             Self::FitsDouble => "fits_double",
             Self::RoundText => "round_text",
             Self::Precise => "precise",
+            Self::Wide => "wide",
         }
     }
 }
@@ -362,16 +395,21 @@ impl ScalarUDFImpl for StepFunction {
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        let is_identity = matches!(self.0, Step::Precise | Step::FitsDouble);
-        Ok(if is_identity { arguments[0].clone() } else { DataType::Utf8View })
+        Ok(match (self.0, &arguments[0]) {
+            (Step::Wide, DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) => {
+                wide_decimal(*scale)
+            }
+            (Step::Precise | Step::FitsDouble | Step::Wide, same) => same.clone(),
+            _ => DataType::Utf8View,
+        })
     }
 
-    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         if self.0 == Step::FitsDouble {
             check_fits_double(&call.args[0].to_array(1)?)?;
         }
-        if matches!(self.0, Step::Precise | Step::FitsDouble) {
-            return Ok(call.args.swap_remove(0));
+        if matches!(self.0, Step::Precise | Step::FitsDouble | Step::Wide) {
+            return call.args[0].cast_to(call.return_type(), None);
         }
         let all = call.args[0].cast_to(&DataType::Utf8View, None)?.into_array(call.number_rows)?;
         let texts = all.as_string_view();

@@ -25,7 +25,7 @@ use datafusion::logical_expr::{
 /// The name of the function that marks the condition of an `ASOF JOIN`.
 pub(crate) const ASOF_MARKER: &str = "asof_join";
 
-const SEVERAL: &str = "the inequalities of an ASOF JOIN must have the same operator and the same value of the left table\n\
+const SEVERAL: &str = "the inequalities of an ASOF JOIN must have the same operator, the same type and the same value of the left table\n\
                        cast their operands to one type, as in l.t >= r.t AND l.t >= r.known";
 
 const USAGE: &str = "the condition of an ASOF JOIN must be one inequality and any number of equalities between the two tables\n\

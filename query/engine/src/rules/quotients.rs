@@ -39,6 +39,9 @@ impl Quotients<'_> {
                 _ => Ok(self.intermediate(value).unwrap_or_else(|| value.clone())),
             };
         }
+        if let Some(formula) = Step::Wide.argument(&expr).and_then(Formula::of) {
+            return Ok(formula.rounded(expr.get_type(self.0)?));
+        }
         match &mut expr {
             Expr::BinaryExpr(it)
                 if matches!(it.op, Plus | Minus | Multiply | Modulo)

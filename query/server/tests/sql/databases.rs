@@ -284,6 +284,16 @@ fn a_condition_guards_a_division_and_values_can_have_subqueries() {
         "CREATE TABLE z (id SERIAL PRIMARY KEY, a INT, q INT, t TEXT); INSERT INTO z (a, q, t) VALUES (1, 0, 'x'), (4, 2, '7'), (6, 3, '8')",
     );
     shop.check("SELECT count(*) FROM z WHERE q <> 0 AND a / q > 1 AND a::numeric / q > 1", "\n2\n");
+    shop.check(
+        "CREATE TABLE v (t VARCHAR(3), n BIGINT, x NUMERIC(20, 2)); INSERT INTO v VALUES ((SELECT max(a) FROM z), 1::float8, 0.5::float8),
+            ('007', 9007199254740993, '12345678901234567.891') RETURNING *",
+        "6,1,0.50\n007,9007199254740993,12345678901234567.89\n",
+    );
+    assert!(
+        shop.run("INSERT INTO v (t) VALUES ((SELECT 1)), ('long')")
+            .unwrap_err()
+            .contains("too long")
+    );
     shop.check("SELECT count(*) FROM z WHERE t <> 'x' AND t::int > 7", "\n1\n");
     shop.check("UPDATE z SET a = 0 WHERE q = 0 OR a / q > 5 RETURNING id", "id\n1\n");
     shop.check(

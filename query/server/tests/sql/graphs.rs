@@ -469,7 +469,7 @@ fn cypher_fails_to_read_a_number_that_a_float_would_change() {
 fn a_native_graph_rejects_a_number_that_a_later_change_would_round() {
     let shop = Shop::new("CREATE GRAPH g");
     let insert = |it| format!(r#"INSERT INTO g_nodes (properties) VALUES ('{{"x": {it}}}')"#);
-    for number in ["18446744073709551617", "[0.12345678901234567891]"] {
+    for number in ["18446744073709551617", "1e-400", "[0.12345678901234567891]"] {
         assert_fails(&shop, &insert(number), "more digits than a float");
     }
     shop.run(&insert("0.10000000000000001")).unwrap();
@@ -483,14 +483,16 @@ fn the_mixed_fields_of_a_log_keep_their_json_types() {
     let records = [
         r#"{"k":1,"m":"12","o":{"m":"1e3"}}"#,
         r#"{"k":2,"m":12,"o":{"m":5}}"#,
-        r#"{"k":3,"m":true}"#,
-        r#"{"k":4}"#,
+        r#"{"k":3,"m":true,"p":{"a":1}}"#,
+        r#"{"k":4,"p":{"b":1},"o":7}"#,
     ];
     shop.served.fill("l", 1, records);
     shop.run("CREATE PROPERTY GRAPH g VERTEX TABLES (l KEY (k))").unwrap();
     for (condition, key) in [
         ("n.m = '12'", 1),
-        ("n.o.m = '1e3'", 1),
+        ("n.o = {m: '1e3'}", 1),
+        ("n.p = {a: 1}", 3),
+        ("n.o = 7", 4),
         ("n.m = 12", 2),
         ("n.m = true", 3),
         ("n.m IS NULL", 4),

@@ -301,9 +301,15 @@ fn an_argument_behaves_like_the_literal_with_its_value() {
 #[test]
 fn an_argument_keeps_the_digits_that_a_double_lacks() {
     let served = Served::start();
-    served.fill("p", 1, [r#"{"a":-1234567890123456.78}"#, r#"{"a":-1234567890123456.79}"#]);
-    let body = r#"{"sql":"SELECT _offset FROM p WHERE a = $1","args":[ -1234567890123456.79 ]}"#;
-    let answer =
-        Program::start(&served, &[]).ask("POST /sql", "Content-Type: application/json\r\n", body);
-    assert_eq!(answer.json()["rows"], json!([[1]]));
+    let program = Program::start(&served, &[]);
+    for (log, digits) in [("fraction", "-1234567890123456.7"), ("integer", "12345678901234567890")]
+    {
+        let records = [1, 2].map(|last| format!(r#"{{"a":{digits}{last}}}"#));
+        served.fill(log, 1, records.iter().map(String::as_str));
+        let body = format!(
+            r#"{{"sql":"SELECT _offset FROM \"{log}\" WHERE a = $1","args":[ {digits}2 ]}}"#
+        );
+        let answer = program.ask("POST /sql", "Content-Type: application/json\r\n", &body);
+        assert_eq!(answer.json()["rows"], json!([[1]]), "{log}");
+    }
 }

@@ -14,7 +14,7 @@ use pyralog_graph::{
 };
 
 use super::schema::identifier;
-use super::values::{from_sql, has_mixed, properties};
+use super::values::{differs_from_json, from_sql, properties};
 use super::{ElementTable, Graph, failure};
 use crate::catalog::Catalog;
 use crate::column_type::ColumnType;
@@ -75,10 +75,10 @@ impl ElementRows {
         Self { batches: Vec::new(), memory: MemoryConsumer::new("property graph").register(pool) }
     }
 
-    /// Returns the columns that the query also needs, so that the mixed fields of a log keep their JSON types.
+    /// Returns the columns that the query also needs, so that the objects and mixed fields of a log are as they were written.
     pub(crate) fn json_columns(&self) -> Vec<String> {
         let fields = self.batches.iter().take(1).flat_map(|it| it.schema_ref().fields());
-        let mixed = fields.filter(|it| has_mixed(it) && !it.name().starts_with(KEY_PREFIX));
+        let mixed = fields.filter(|it| differs_from_json(it) && !it.name().starts_with(KEY_PREFIX));
         let column = |name: &str| {
             let path =
                 if name.starts_with('$') { format!("$.\"{name}\"") } else { name.to_owned() };
@@ -318,20 +318,18 @@ impl Columns {
                 }
                 columns.keys.push((values, value_type));
             } else if !field.name().starts_with(JSON_PREFIX) {
-                let (values, value_type) =
-                    match batch.column_by_name(&format!("{JSON_PREFIX}{}", field.name())) {
-                        Some(json) if json.null_count() > array.null_count() => {
-                            return Err(unsupported(format!(
-                                "Cypher on the mixed field `{}`",
-                                field.name()
-                            )));
-                        }
-                        Some(json) => properties(
-                            &Field::new("", JSONB, true),
-                            &cast(json, &JSONB).map_err(arrow)?,
-                        )?,
-                        None => properties(field, array)?,
-                    };
+                let (values, value_type) = match batch
+                    .column_by_name(&format!("{JSON_PREFIX}{}", field.name()))
+                {
+                    Some(json) if json.null_count() > array.null_count() => {
+                        return Err(unsupported(format!("Cypher on the field `{}`", field.name())));
+                    }
+                    Some(json) => properties(
+                        &Field::new("", JSONB, true),
+                        &cast(json, &JSONB).map_err(arrow)?,
+                    )?,
+                    None => properties(field, array)?,
+                };
                 let known = types.entry(field.name().as_str().into()).or_default();
                 *known = *known | value_type;
                 columns.properties.push((field.name().as_str().into(), values));

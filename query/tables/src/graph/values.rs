@@ -171,11 +171,11 @@ pub(super) fn check_json(mut json: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a column of a log has mixed values at any depth. As text, these have lost their JSON types.
-pub(crate) fn has_mixed(field: &Field) -> bool {
+/// Returns whether a column of a log differs from its JSON: mixed values are text, and each object has the members of all others.
+pub(super) fn differs_from_json(field: &Field) -> bool {
     match field.data_type() {
-        DataType::List(items) => has_mixed(items),
-        DataType::Struct(fields) => fields.iter().any(|it| has_mixed(it)),
+        DataType::List(items) => differs_from_json(items),
+        own @ DataType::Struct(_) => ColumnType::of_values(own).is_err(),
         _ => pyralog_engine::is_mixed(field),
     }
 }
