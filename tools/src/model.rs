@@ -68,11 +68,18 @@ impl Models {
             parent: parent.map(|it| it.facts.reference().to_string()),
             tags,
         };
+        let master_key = args.encrypt.as_deref();
         let is_new = self.storage.change(|registry| {
-            let log = registry.files_log(&version.hash, args.encrypt.as_deref());
+            let log = registry.files_log(&version.hash, master_key);
             if log != version.log {
                 version.log = log;
-                self.storage.upload(&version, &folder, args.encrypt.as_deref())?;
+                // If an equal version is deleted meanwhile, its log disappears and this change runs again.
+                if let Err(failure) = self.storage.upload(&version, &folder, master_key)
+                    && self.storage.registry()?.0.files_log(&version.hash, master_key)
+                        == version.log
+                {
+                    return Err(failure);
+                }
             }
             version.version = registry.number(&version);
             let is_new = registry.find(&version.reference()).is_err();
@@ -125,28 +132,14 @@ impl Models {
         self.report("promoted", &version, &format!("its stage is {stage}"))
     }
 
-    /// The folder appears complete or not at all. If it exists, it must already have exactly these files.
+    /// If the folder is not empty, it must already have exactly these files.
     fn export(&self, args: &ModelFolderArgs) -> Result<(), Failure> {
         let version = self.version(&args.model)?;
-        let files = self.storage.open(&version)?;
         let target =
             args.folder.clone().map_or_else(|| cache().map(|it| it.join(&version.hash)), Ok)?;
-        let failed = |error| file_failure(&target, &error);
-        let target = std::path::absolute(&target).map_err(failed)?;
-        let is_free =
-            |path: &Path| fs::read_dir(path).map_or(!path.exists(), |mut it| it.next().is_none());
-        if is_free(&target) {
-            let staging = staging(target.parent().unwrap_or(&target))?;
-            let staged = staging.path().join("model");
-            files.copy_to(Some(&staged))?;
-            match fs::rename(staged, &target) {
-                Err(error) if is_free(&target) => return Err(failed(error)),
-                // Another export has finished first.
-                Err(_) => compare(&self.storage.open(&version)?.manifest, &version, &target)?,
-                Ok(()) => {}
-            }
-        } else {
-            let compared = compare(&files.manifest, &version, &target);
+        let target = std::path::absolute(&target).map_err(|error| file_failure(&target, &error))?;
+        if !install(&target, |staged| self.storage.open(&version)?.copy_to(Some(staged)))? {
+            let compared = compare(&self.storage.open(&version)?.manifest, &version, &target);
             compared.map_err(|it| it.hint("remove that folder, or name a new one"))?;
         }
         if self.output.json() {
@@ -205,6 +198,31 @@ impl Models {
         let action = self.output.paint(TextStyle::Good, action);
         self.output.line(&format!("{action} {}: {detail}", version.reference()))
     }
+}
+
+/// Lets `write` fill a temporary folder, and moves the result to `target`. Returns `false` if that has content, which may be that of a
+/// concurrent export. A new folder appears complete or not at all. An empty one stays, with its owner and permissions.
+fn install(
+    target: &Path,
+    write: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<bool, Failure> {
+    let failed = |error| file_failure(target, &error);
+    let exists = target.exists();
+    if exists && fs::read_dir(target).map_or(true, |mut it| it.next().is_some()) {
+        return Ok(false);
+    }
+    let staging = staging(target.parent().filter(|_| !exists).unwrap_or(target))?;
+    let staged = staging.path().join("model");
+    write(&staged)?;
+    if !exists {
+        let moved = fs::rename(staged, target).map(|()| true);
+        return moved.or_else(|error| if target.exists() { Ok(false) } else { Err(failed(error)) });
+    }
+    for entry in fs::read_dir(staged).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        fs::rename(entry.path(), target.join(entry.file_name())).map_err(failed)?;
+    }
+    Ok(true)
 }
 
 fn compare(stored: &Manifest, version: &Version, folder: &Path) -> Result<(), Failure> {

@@ -35,6 +35,7 @@ pub(crate) struct Reference {
 
 /// The immutable facts of a version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_field_names, reason = "the names are those of the JSON")]
 pub(super) struct Version {
     pub(super) name: String,
     pub(super) version: u64,

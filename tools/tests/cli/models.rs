@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -119,7 +120,10 @@ fn an_export_never_overwrites_and_notices_a_changed_file() {
     assert!(cached.starts_with(world.path("cache")));
     fs::write(cached.join("pooling/config.json"), b"[]").unwrap();
     assert!(world.run("model export a").failed(1).contains("pooling/config.json has changed"));
-    world.run("model verify a m").text();
+    fs::DirBuilder::new().mode(0o700).create(world.path("private")).unwrap();
+    world.run("model export a private").text();
+    assert_eq!(fs::metadata(world.path("private")).unwrap().mode() & 0o777, 0o700);
+    world.run("model verify a private").text();
     world.write("m/extra", b"mine");
     assert!(world.run("model export a m").failed(1).contains("extra does not belong"));
     fs::remove_file(world.path("m/empty")).unwrap();
