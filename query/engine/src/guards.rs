@@ -12,6 +12,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::GUARDED_NODES_MAX;
+use crate::tensors::has_tensors;
 
 /// Rewrites an optimized plan, in which the filters of subqueries have been merged.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
@@ -72,7 +73,7 @@ fn guard_filter(predicate: &Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(conjunction(safe.into_iter().chain([guarded])).unwrap_or_else(|| lit(true)))
 }
 
-/// Returns whether an expression divides by a variable, has a restricted domain, or converts text to a number.
+/// Returns whether an expression divides by a variable, has a restricted domain, converts text to a number, or needs a shape.
 fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
     let parses = |from: &Expr, to: &Expr| {
         from.get_type(schema).is_ok_and(|it| it.is_string())
@@ -87,6 +88,10 @@ fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
             Expr::ScalarFunction(call) => {
                 matches!(call.name(), "/" | "%" | "div" | "round_quotient" | "ln" | "log" | "sqrt")
                     || matches!(&call.args[..], [value] if parses(value, it))
+                    || call
+                        .args
+                        .iter()
+                        .any(|it| it.get_type(schema).is_ok_and(|it| has_tensors(&it)))
             }
             _ => false,
         })

@@ -192,3 +192,29 @@ fn a_safetensors_file_is_replaced_whole_and_checked_when_it_is_read() {
         &[(&read, "not a valid Safetensors file: the tensor `t2` ends after the file")],
     );
 }
+
+#[test]
+fn a_cast_to_a_number_keeps_the_value_of_an_element() {
+    let shop = Shop::new(
+        "CREATE TABLE n (id INT PRIMARY KEY, x TENSOR); INSERT INTO n VALUES
+            (1, TENSOR<f32> '[1073741824]'), (2, TENSOR '[9007199254740993]'), (3, '[1,NaN]'), (4, NULL)",
+    );
+    shop.check(
+        "SELECT tensor_max(x)::bigint AS a, (x::bigint[])[1] AS b, (x::float8[])[1] = tensor_max(x)::float8 AS c FROM n WHERE id <> 3 ORDER BY id",
+        "1073741824,1073741824,true\n9007199254740993,9007199254740993,true\n,,\n",
+    );
+    shop.check("SELECT tensor_max(x)::float8 AS a FROM n WHERE id = 3", "a\nNaN\n");
+    check_errors(&shop, &[("SELECT x::float8 FROM n", "without axes")]);
+}
+
+#[test]
+fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
+    let shop = Shop::new(
+        "CREATE TABLE m (id INT, model TEXT, v VECTOR); INSERT INTO m VALUES (1, 'a', '[1,2]'), (2, 'b', '[1,2,3]'), (3, 'a', '[9,9]')",
+    );
+    shop.check("SELECT id FROM m WHERE v <-> '[1,1]' < 5 AND model = 'a'", "id\n1\n");
+    shop.check(
+        "DELETE FROM m WHERE vector_dims(v) = 2 AND v <-> '[1,1]' > 5 RETURNING id",
+        "id\n3\n",
+    );
+}

@@ -98,25 +98,8 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
         ColumnType::Timestamp => temporal("localdatetime")?,
         ColumnType::TimestampTz => temporal("datetime")?,
         ColumnType::Interval => {
-            let intervals = ColumnType::Interval.convert(array, zone)?;
-            let texts = intervals.as_primitive::<IntervalMonthDayNanoType>().iter().map(|it| {
-                let (it, second) = (it?, 1_000_000_000);
-                let (sign, nanos) =
-                    (if it.nanoseconds < 0 { "-" } else { "" }, it.nanoseconds.unsigned_abs());
-                Some(format!(
-                    "P{}M{}DT{sign}{}.{:09}S",
-                    it.months,
-                    it.days,
-                    nanos / second,
-                    nanos % second
-                ))
-            });
-            (
-                parsed(Arc::new(texts.collect::<StringArray>()), &|it| {
-                    Value::temporal("duration", it)
-                })?,
-                Type::TEMPORAL,
-            )
+            let texts = durations(&ColumnType::Interval.convert(array, zone)?);
+            (parsed(texts, &|it| Value::temporal("duration", it))?, Type::TEMPORAL)
         }
         ColumnType::Tensor(_) => {
             (parsed(ColumnType::Text.convert(array, zone)?, &Value::from_json)?, Type::ANY)
@@ -128,6 +111,17 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
         }
         _ => (parsed(ColumnType::Text.convert(array, zone)?, &|it| Ok(it.into()))?, Type::STRING),
     })
+}
+
+/// Returns the ISO 8601 text of intervals.
+fn durations(intervals: &ArrayRef) -> ArrayRef {
+    let texts = intervals.as_primitive::<IntervalMonthDayNanoType>().iter().map(|it| {
+        let (it, second) = (it?, 1_000_000_000);
+        let (sign, nanos) =
+            (if it.nanoseconds < 0 { "-" } else { "" }, it.nanoseconds.unsigned_abs());
+        Some(format!("P{}M{}DT{sign}{}.{:09}S", it.months, it.days, nanos / second, nanos % second))
+    });
+    Arc::new(texts.collect::<StringArray>())
 }
 
 /// Fails unless a number is the shortest text of a float and, if it is a large integer, also the value of that float.

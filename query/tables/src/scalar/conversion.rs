@@ -66,6 +66,9 @@ impl ColumnType {
             return super::tensor::convert(values, to);
         }
         if let Some(tensors) = TensorColumn::of(values) {
+            if self.is_number() {
+                return super::tensor::to_number(&tensors, self);
+            }
             return self.convert(&(Arc::new(tensors.texts()) as _), time_zone);
         }
         if self == Self::Jsonb {

@@ -1,9 +1,11 @@
-//! Converts texts, numbers and lists to vectors and tensors.
+//! Converts texts, numbers and lists to vectors and tensors, and tensors to numbers.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _};
-use datafusion::arrow::compute::cast;
+use datafusion::arrow::array::{
+    Array as _, ArrayRef, AsArray as _, Float64Array, StringArray, new_empty_array,
+};
+use datafusion::arrow::compute::{cast, concat};
 use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type, Int64Type};
 use pyralog_engine::tensors::{self, TensorColumn};
 use pyralog_tensor::{Element, Number, Tensor, TensorType};
@@ -58,6 +60,24 @@ pub(super) fn convert(values: &ArrayRef, to: TensorType) -> Result<ArrayRef> {
     let row =
         |row| values.is_valid(row).then(|| Ok(nested(values.slice(row, 1), element)?.cast(to)?));
     tensors::collect(to, (0..values.len()).map(row).map(Option::transpose))
+}
+
+/// Converts tensors without axes. The text of an `f32` would have too few digits for a wider type.
+pub(super) fn to_number(column: &TensorColumn<'_>, to: ColumnType) -> Result<ArrayRef> {
+    let zone = Arc::default();
+    let mut numbers = vec![new_empty_array(&to.arrow(&zone))];
+    for tensor in column.values() {
+        let tensor = tensor?;
+        if tensor.as_ref().is_some_and(|it| !it.shape().is_empty()) {
+            return Err(fail("22000", format!("only a tensor without axes can be cast to {to}")));
+        }
+        let exact: ArrayRef = match tensor.map(|it| it.get(0)) {
+            Some(Number::Float(float)) => Arc::new(Float64Array::from(vec![float])),
+            integer => Arc::new(StringArray::from(vec![integer.map(|it| it.to_string())])),
+        };
+        numbers.push(to.convert(&exact, &zone)?);
+    }
+    concat(&numbers.iter().map(|it| &**it).collect::<Vec<_>>()).map_err(arrow)
 }
 
 pub(crate) fn list_item(data_type: &DataType) -> Option<&FieldRef> {

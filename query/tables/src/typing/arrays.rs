@@ -20,7 +20,7 @@ impl Typer<'_> {
     /// Casts a list, a vector, or the text of an array literal, to an array of this type.
     pub(super) fn cast_array(&self, mut value: Expr, to: ColumnType) -> Expr {
         if self.tensor_type(&value).is_some() {
-            value = self.array_literal(value);
+            value = self.array_literal(value, to);
         }
         let element = match to {
             Char(_) => padded::padded_type(DataType::Utf8),

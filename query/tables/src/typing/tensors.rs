@@ -7,7 +7,7 @@ pub(crate) mod syntax;
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array, Int64Array, StringArray};
+use datafusion::arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
@@ -205,15 +205,23 @@ impl Typer<'_> {
     }
 
     /// Converts a vector, or a tensor with one axis, to the text of an array literal.
-    pub(super) fn array_literal(&self, value: Expr) -> Expr {
-        self.call(("array_literal", Text), vec![value], |values| {
-            let texts = Text.convert(&values[0], &Arc::default())?;
-            let texts = texts.as_string::<i32>().iter();
-            Ok(Arc::new(
-                texts
-                    .map(|it| Some(it?.replace('[', "{").replace(']', "}")))
-                    .collect::<StringArray>(),
-            ))
+    pub(super) fn array_literal(&self, value: Expr, element: ColumnType) -> Expr {
+        // The text of a narrower float would have too few digits for these types.
+        let is_exact = element == Double || element.is_integer();
+        self.call((format!("{element}_array_literal"), Text), vec![value], move |values| {
+            let column = TensorColumn::of(&values[0]).ok_or_else(|| no_function("on tensors"))?;
+            let texts = column.texts();
+            let literal = |(tensor, text): (Result<Option<Tensor<'_>>>, Option<&str>)| {
+                let Some(tensor) = tensor?.filter(|it| is_exact && it.shape().len() == 1) else {
+                    return Ok(text.map(|it| it.replace('[', "{").replace(']', "}")));
+                };
+                let digits = tensor.numbers().map(|it| match it {
+                    Number::Float(float) => float.to_string(),
+                    Number::Integer(integer) => integer.to_string(),
+                });
+                Ok(Some(format!("{{{}}}", digits.collect::<Vec<_>>().join(","))))
+            };
+            Ok(Arc::new(column.values().zip(&texts).map(literal).collect::<Result<StringArray>>()?))
         })
     }
 
