@@ -134,7 +134,7 @@ def _check(parameter: object) -> None:
     if parameter is not None and not isinstance(parameter, str | int | float):
         raise TypeError(f"a parameter cannot be a {type(parameter).__name__}: pass text, and cast it in the query")
     # JSON has no NaN or infinity, and the server would round a larger integer to a float.
-    is_too_large = isinstance(parameter, int) and not -(2**63) <= parameter < 2**64
+    is_too_large = isinstance(parameter, int) and abs(parameter) >= 10**38
     if is_too_large or (isinstance(parameter, float) and not math.isfinite(parameter)):
         raise UsageError(f"a parameter cannot be {parameter}: pass text, and cast it in the query")
 
@@ -142,7 +142,7 @@ def _check(parameter: object) -> None:
 def _server_error(status: int, body: bytes) -> Error:
     kind = {401: AccessError, 403: AccessError, 503: RetriableError}.get(status, QueryError)
     with suppress(ValueError, LookupError, TypeError):  # A proxy may respond in another format.
-        fields = json.loads(body)["error"]
-        hint = f"\nhint: {fields['hint']}" if "hint" in fields else ""
-        return kind(fields["message"] + hint, fields["code"], fields.get("sqlstate"))
+        answer = json.loads(body)
+        hint = f"\nhint: {answer['hint']}" if "hint" in answer else ""
+        return kind(answer["error"]["message"] + hint, answer["error"]["code"], answer.get("sqlstate"))
     return kind(f"HTTP status {status}: {body[:200].decode(errors='replace')}")

@@ -67,11 +67,11 @@ def test_a_result_reaches_pyarrow_pandas_and_polars(
 
 def test_parameters_keep_their_values(queries: pyralog.QueryClient) -> None:
     rng = random.Random(1)
-    values: list[str | float | None] = [None, True, -(2**63), 2**64 - 1, "'$1\\\u0000ü😀", 5e-324, 1e308]
+    values: list[str | float | None] = [None, True, -(2**63), 10**38 - 1, "'$1\\\u0000ü😀", 5e-324, 1e308]
     values += [rng.random() * 10 ** rng.randrange(-20, 20) for _ in range(200)]
     columns = ", ".join(f"${number} AS c{number}" for number in range(1, len(values) + 1))
     assert list(queries.query(f"SELECT {columns}", *values).to_pylist()[0].values()) == values
-    for value in (2**64, float("nan")):
+    for value in (10**38, float("nan")):
         with pytest.raises(pyralog.UsageError):
             queries.query("SELECT $1", value)
     with pytest.raises(TypeError):
@@ -88,13 +88,11 @@ def test_cypher_and_sparql(queries: pyralog.QueryClient) -> None:
 def test_a_failed_query_raises_the_error_of_the_server(queries: pyralog.QueryClient) -> None:
     with pytest.raises(pyralog.QueryError, match="missing") as raised:
         queries.query("SELECT * FROM missing")
-    assert raised.value.sqlstate == "42P01"
+    assert (raised.value.code, raised.value.sqlstate) == ("InvalidQuery", "42P01")
+    with pytest.raises(pyralog.QueryError, match="hint: "):
+        queries.query("SELECT * FROM my-topic")
     with pytest.raises(pyralog.QueryError, match="read-only"):
         queries.query("CREATE TABLE t (a INT)")
-    body = b'{"error":{"code":"InvalidQuery","message":"no table","sqlstate":"42P01"}}'
-    with responding(b"HTTP/1.1 400 Bad\r\n\r\n" + body) as mock, pytest.raises(pyralog.QueryError) as raised:
-        mock.query("")
-    assert (raised.value.code, raised.value.sqlstate) == ("InvalidQuery", "42P01")
     with responding(b"HTTP/1.1 503 Busy\r\n\r\n<html>") as mock, pytest.raises(pyralog.RetriableError):
         mock.query("")
 
