@@ -16,6 +16,8 @@ use crate::syntax::Direction;
 /// The memory of a remembered count.
 const ENTRY_BYTES: usize = 64;
 
+const FILTER_ENTRIES: usize = 2048;
+
 impl TrailEdge {
     /// Returns whether an expansion from `node` in `direction` could follow this relationship.
     fn may_leave(&self, node: i64, direction: Direction) -> bool {
@@ -87,7 +89,8 @@ impl Context<'_> {
             return hops.len().try_into().map_err(|_| Error::overflow());
         }
         self.budget().spend(hops.len())?;
-        let returning = if walk.trail.is_empty() { self.returning(tail, from)? } else { None };
+        let returning =
+            if walk.trail.is_empty() { self.returning(tail, from, &hops)? } else { None };
         let Some(returning) = returning else {
             return sum(hops.iter().map(|&hop| self.count_after(tail, from, hop, walk)));
         };
@@ -130,9 +133,9 @@ impl Context<'_> {
         count
     }
 
-    /// Returns the sorted nodes from which the second relationship of a chain can return to `from`. After any other neighbor,
-    /// the count does not depend on the first relationship. Returns `None` for a chain for which that does not hold.
-    fn returning(&self, tail: &[Expand], from: i64) -> Result<Option<Vec<i64>>> {
+    /// Returns sorted nodes that include the neighbors from which the second relationship of a chain can return to `from`. After any
+    /// other neighbor, the count does not depend on the first relationship. Returns `None` for a chain for which that does not hold.
+    fn returning(&self, tail: &[Expand], from: i64, hops: &[Hop]) -> Result<Option<Vec<i64>>> {
         let direction = tail[0].direction;
         let is_one_way =
             direction != Direction::Either && tail.iter().all(|it| it.direction == direction);
@@ -141,8 +144,15 @@ impl Context<'_> {
             [_] => Some(Vec::new()),
             [_, _] if is_one_way => Some(Vec::new()),
             [_, second, _] if is_one_way => {
-                let hops = self.reader.hops(from, direction.reversed(), &second.kinds, &[])?;
-                let mut nodes: Vec<_> = hops.iter().map(|it| it.node).collect();
+                // A filter on the low bits of ids drops most other nodes, which spares the sort and the searches.
+                let mut may_be_neighbor = [false; FILTER_ENTRIES];
+                for hop in hops {
+                    may_be_neighbor[filter_entry(hop.node)] = true;
+                }
+                let back = self.reader.hops(from, direction.reversed(), &second.kinds, &[])?;
+                let nodes = back.iter().map(|it| it.node);
+                let mut nodes: Vec<_> =
+                    nodes.filter(|it| may_be_neighbor[filter_entry(*it)]).collect();
                 nodes.sort_unstable();
                 Some(nodes)
             }
@@ -176,6 +186,10 @@ impl Context<'_> {
         self.budget().reserve(ENTRY_BYTES)?;
         compute().inspect(|count| known.insert(node, *count))
     }
+}
+
+fn filter_entry(node: i64) -> usize {
+    usize::try_from(node.unsigned_abs() % FILTER_ENTRIES as u64).unwrap_or(0)
 }
 
 fn sum(mut counts: impl Iterator<Item = Result<i64>>) -> Result<i64> {
