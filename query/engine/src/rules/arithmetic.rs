@@ -16,6 +16,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
+use datafusion::logical_expr::binary::comparison_coercion;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
@@ -182,14 +183,16 @@ impl ExprPlanner for ExactArithmetic {
         }
         match &expr.op {
             BinaryOperator::Custom(name) if name == PLAIN_NUMERIC => {
-                return exact_cast(plain_numeric(expr.left, schema), schema)
-                    .map(PlannerResult::Planned);
+                return Ok(PlannerResult::Planned(exact_cast(
+                    plain_numeric(expr.left, schema),
+                    schema,
+                )));
             }
             BinaryOperator::Custom(name) if name == EXACT_NUMBER => {
-                return exact_cast(expr.left, schema).map(PlannerResult::Planned);
+                return Ok(PlannerResult::Planned(exact_cast(expr.left, schema)));
             }
             BinaryOperator::Custom(name) if name == TRUNCATED || name == ROUNDED => {
-                let value = with_places(expr.left, &expr.right, schema)?;
+                let value = with_places(expr.left, &expr.right, schema);
                 let value =
                     if name == TRUNCATED { before_truncation(value, schema) } else { value };
                 return Ok(PlannerResult::Planned(value));
@@ -241,15 +244,15 @@ impl ExprPlanner for ExactArithmetic {
 }
 
 /// Gives an expression with a quotient the places that a function rounds it to.
-fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Result<Expr> {
+fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Expr {
     if let Some(ScalarValue::Int64(Some(places))) = places.as_literal()
         && let Ok(places) = i8::try_from((*places).min(DECIMAL128_MAX_SCALE.into()))
         && decimal_scale(&value, schema).is_some_and(|it| it < places)
-        && value.exists(|it| Ok(Step::Precise.argument(it).is_some()))?
+        && has_quotient(&value)
     {
-        return Ok(value + cast(lit(0), wide_decimal(places)));
+        return value + cast(lit(0), wide_decimal(places));
     }
-    Ok(value)
+    value
 }
 
 /// Checks a long integer, which becomes a double, and gives a decimal a digit for the carry of `floor` and `ceil`.
@@ -294,7 +297,7 @@ fn is_whole_days(interval: &Expr) -> bool {
 }
 
 /// Makes a cast to an integer round text, and a cast to a decimal use all places of a quotient.
-fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Result<Expr> {
+fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     if let Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field }) =
         &mut converted
     {
@@ -302,11 +305,26 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Result<Expr> {
             if value.get_type(schema).is_ok_and(|it| it.is_string()) {
                 **value = Step::RoundText.of(std::mem::take(&mut **value));
             }
-        } else if value.exists(|it| Ok(Step::Precise.argument(it).is_some()))? {
+        } else if has_quotient(value) {
             **value = Step::Precise.of(std::mem::take(&mut **value));
         }
     }
-    Ok(converted)
+    converted
+}
+
+/// Returns the type of a value. That of a `CASE` of exact numbers has the places of all its branches.
+fn coerced_type(value: &Expr, schema: &DFSchema) -> Result<DataType> {
+    let Expr::Case(case) = value else { return value.get_type(schema) };
+    let mut branches = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
+    branches.try_fold(value.get_type(schema)?, |common, branch| {
+        let own = coerced_type(branch, schema)?;
+        let is_exact = own.is_decimal() && (common.is_decimal() || common.is_integer());
+        Ok(comparison_coercion(&common, &own).filter(|_| is_exact).unwrap_or(common))
+    })
+}
+
+fn has_quotient(value: &Expr) -> bool {
+    value.exists(|it| Ok(Step::Precise.argument(it).is_some())).unwrap_or(false)
 }
 
 /// Makes a cast to `NUMERIC` keep all digits of a decimal or a literal, and a `CAST` fail if it would round other text.
@@ -319,7 +337,7 @@ fn plain_numeric(mut converted: Expr, schema: &DFSchema) -> Expr {
         return converted;
     };
     let literal = value.as_literal().and_then(|it| fraction_digits(it.try_as_str()??));
-    match (literal.map(i8::try_from), value.get_type(schema)) {
+    match (literal.map(i8::try_from), coerced_type(value, schema)) {
         (Some(Ok(scale)), _) if scale <= DECIMAL_DEFAULT_SCALE => {}
         (Some(Ok(scale)), _) if scale < DECIMAL128_MAX_PRECISION.cast_signed() => {
             return convert(

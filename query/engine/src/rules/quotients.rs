@@ -171,7 +171,7 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
     let is_exact =
         |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer() || it.is_decimal());
     if is_exact(&left) && is_exact(right) && decimal_scale(&left, schema).unwrap_or(0) < least {
-        cast(left, wide_decimal(least))
+        left + cast(lit(0), wide_decimal(least))
     } else {
         left
     }
