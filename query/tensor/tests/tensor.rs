@@ -1,4 +1,4 @@
-//! The stored format, type names and malformed input. The judges compare results with pgvector and `NumPy`.
+//! The stored format, type names and malformed input. `query/tables/judge` compares results with pgvector and `NumPy`.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -137,7 +137,7 @@ impl Entry {
         self.stage != Stage::Deleted
     }
 
-    /// Returns the event that moves this version to a stage, unless it is there.
+    /// Returns the event that moves this version to a stage, unless it already has that stage.
     pub(super) fn move_to(&self, stage: Stage) -> Option<Event> {
         let Version { name, version, .. } = &self.facts;
         (self.stage != stage).then(|| Event::Stage { name: name.clone(), version: *version, stage })

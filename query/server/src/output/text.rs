@@ -14,7 +14,7 @@ pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
     /// Padded values.
     Padded(StringArray),
-    /// Vectors or tensors. A binary format never asks for their text, so it is made on request.
+    /// Vectors or tensors. Their text is made on request, because a binary format needs none.
     Tensors(TensorColumn<'a>),
     /// Objects and lists, as JSON.
     Nested(NullableEncoder<'a>),

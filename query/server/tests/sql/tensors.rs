@@ -1,4 +1,4 @@
-//! Vectors and tensors together with the other features. The judges compare their operations with pgvector and `NumPy`.
+//! Vectors and tensors together with the other features. `query/tables/judge` compares them with pgvector and `NumPy`.
 
 use pyralog_shard::DataConfig;
 
