@@ -1,0 +1,1 @@
+//! Full-text and nearest-neighbor indexes over immutable sets of rows.
