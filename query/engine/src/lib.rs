@@ -49,6 +49,7 @@ mod repeated;
 mod rules;
 mod scan;
 mod schema;
+pub mod search;
 pub mod session;
 pub mod settings;
 mod spill;

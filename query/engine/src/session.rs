@@ -43,6 +43,7 @@ use crate::json::functions::{self as json_functions, JsonPlanner};
 use crate::limits::RUNS_MAX;
 use crate::rules;
 use crate::scan::records_read;
+use crate::search::settings::SearchSettings;
 use crate::settings::Settings;
 use crate::spill::Encrypting;
 use crate::statement::{analyzed, exclude_value_column};
@@ -226,7 +227,7 @@ impl Session {
         if let Some(zone) = time_zone::setting(statement) {
             return self.set_time_zone(&zone);
         }
-        if self.prepared.change(statement)? {
+        if self.prepared.change(statement)? || SearchSettings::execute(statement, &self.context)? {
             return Ok(());
         }
         let (written, statement) = (statement, &self.with_views(statement)?);

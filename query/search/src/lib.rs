@@ -1,1 +1,18 @@
 //! Full-text and nearest-neighbor indexes over immutable sets of rows.
+//!
+//! An index only proposes candidates. The query evaluates its conditions and distances on their rows again. This package does no
+//! I/O, and depends on neither Arrow nor the query engine.
+//!
+//! `docs/models/search.md` is the manual, and `docs/internals/decisions/0036-search.md` gives the reasons for the design.
+#![forbid(unsafe_code)]
+
+pub mod limits;
+pub mod text;
+
+mod error;
+mod method;
+mod vector;
+
+pub use error::{Result, SearchError};
+pub use method::{Hnsw, Method, Metric, integer};
+pub use vector::{Round, VectorIndex};

@@ -209,7 +209,9 @@ fn checked(operator: Operator, [left, right]: [f64; 2], element: Element) -> Res
     }
 }
 
-fn floats(vector: &Tensor<'_>) -> Vec<f32> {
+/// Returns the elements of a vector.
+#[must_use]
+pub fn floats(vector: &Tensor<'_>) -> Vec<f32> {
     let data = vector.data();
     match vector.element() {
         F32 => data.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it)).collect(),

@@ -24,6 +24,7 @@ use crate::limits::{EXPANDED_BYTES_MAX, SQL_BYTES_MAX, VARIABLE_BYTES_MAX, VARIA
 use crate::output::{Format, Printer};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
+use pyralog_engine::search::settings::SearchSettings;
 use pyralog_engine::session::{Session, Views};
 
 const TIME_ZONE: &str = "TimeZone";
@@ -74,7 +75,7 @@ impl Variables {
         let value = self.local.get(&name).or_else(|| self.session.get(&name));
         match value {
             None if name == ISOLATION => self.get(DEFAULT_ISOLATION),
-            None => Some(REPORTED[reported(&name)?].1),
+            None => default_of(&name),
             Some(value) => Some(value),
         }
     }
@@ -94,7 +95,10 @@ impl Variables {
             return Ok(());
         }
         let initial = self.initial.get(&name).map(String::as_str);
-        let value = value.or(initial).or(known.map(|index| REPORTED[index].1)).unwrap_or_default();
+        let value = value.or(initial).or(default_of(&name)).unwrap_or_default();
+        if SearchSettings::default_of(&name).is_some() {
+            SearchSettings::default().with(&name, value)?;
+        }
         let is_full = self.session.len() + self.local.len() >= VARIABLES_MAX;
         if name.len() + value.len() > VARIABLE_BYTES_MAX || (is_full && self.get(&name).is_none()) {
             let text = format!(
@@ -154,9 +158,19 @@ impl Variables {
         posix_offset(name).map_or_else(|| name.into(), Arc::from)
     }
 
+    pub(super) fn search(&self) -> SearchSettings {
+        SearchSettings::VARIABLES.iter().fold(SearchSettings::default(), |all, (name, _)| {
+            self.get(name).and_then(|value| all.with(name, value).ok()).unwrap_or(all)
+        })
+    }
+
     pub(super) fn statement_timeout(&self) -> Option<Duration> {
         duration(self.get(STATEMENT_TIMEOUT)?).filter(|timeout| !timeout.is_zero())
     }
+}
+
+fn default_of(name: &str) -> Option<&'static str> {
+    reported(name).map(|index| REPORTED[index].1).or(SearchSettings::default_of(name))
 }
 
 /// The session of a connection. Clones share its state.
@@ -240,7 +254,10 @@ impl ConnectionSession {
             return Ok(self.is_postgres); // Only `BEGIN` and `SET TRANSACTION` change it.
         }
         let is_zone = name.eq_ignore_ascii_case(TIME_ZONE);
-        if !self.is_postgres && !is_zone && !name.eq_ignore_ascii_case(STATEMENT_TIMEOUT) {
+        let has_effect = is_zone
+            || name.eq_ignore_ascii_case(STATEMENT_TIMEOUT)
+            || SearchSettings::default_of(&name.to_lowercase()).is_some();
+        if !self.is_postgres && !has_effect {
             return Ok(false);
         }
         let texts: Option<Vec<String>> = values.iter().map(text).collect();
@@ -253,7 +270,7 @@ impl ConnectionSession {
         self.set(&name, value.as_deref(), scope).map(|()| true)
     }
 
-    /// Gives a new engine session the time zone and the views of the connection.
+    /// Gives a new engine session the variables and the views of the connection.
     ///
     /// # Errors
     /// Fails if the engine rejects the time zone, or if the statement uses views too often.
@@ -266,6 +283,7 @@ impl ConnectionSession {
         if self.is_postgres || variables.session.contains_key(&TIME_ZONE.to_lowercase()) {
             session.set_time_zone(&variables.time_zone())?;
         }
+        variables.search().apply_to(session.context());
         let views = self.views.lock().await.clone();
         check_expansion(&views, statement)?;
         *session.views_mut() = views;

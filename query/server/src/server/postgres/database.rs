@@ -214,7 +214,8 @@ impl Connection {
         self.check_rights(arrival).await?;
         let (forms, tables) = (self.forms(codes.to_vec(), columns), self.tables());
         let (time_zone, rights) = (&forms.time_zone, &self.user.rights);
-        let request = PointRequest { parameters: values, time_zone, rights, arrival };
+        let search = self.session.variables.read(Variables::search);
+        let request = PointRequest { parameters: values, time_zone, search, rights, arrival };
         let outcome = match point {
             PointStatement::Table(shape, _) => Box::pin(tables.run_point(shape, request)).await?,
             PointStatement::Graph(query) => Box::pin(tables.run_point_cypher(query, request)).await,

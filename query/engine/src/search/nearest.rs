@@ -1,0 +1,262 @@
+//! Tells a scan that its query only wants the rows that are nearest to a vector.
+//!
+//! The plan keeps its filter, its sort and its limit. The scan gets a [`Nearest`] among its filters, and may then omit rows that are
+//! probably too far away. A provider with a suitable index proceeds as follows:
+//!
+//! 1. For each [`pyralog_search::Round`], it reads that many candidates, until [`Nearest::wanted`] of them satisfy the
+//!    [`RowCondition`].
+//! 2. It returns those rows, and all rows that the index does not cover.
+//!
+//! If the rounds end first, it returns all rows. A selective filter therefore costs time, but neither rows nor recall.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{AsArray as _, RecordBatch};
+use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::logical_expr::expr_rewriter::unnormalize_col;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{
+    BinaryExpr, ColumnarValue, Expr, LogicalPlan, Operator, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility, lit,
+};
+use datafusion::physical_expr::PhysicalExpr;
+use pyralog_search::Metric;
+use pyralog_tensor::vector::floats;
+
+use super::settings::SearchSettings;
+use crate::Function;
+use crate::tensors::{self, TensorColumn};
+
+/// The functions that compute the distances of indexes.
+const DISTANCES: [(&str, Metric); 3] = [
+    ("l2_distance", Metric::L2),
+    ("cosine_distance", Metric::Cosine),
+    ("vector_negative_inner_product", Metric::InnerProduct),
+];
+
+/// The window functions whose results do not depend on later rows.
+const RANKS: [&str; 3] = ["row_number", "rank", "dense_rank"];
+
+/// A request for the nearest rows. As a filter, it is true for every row.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Nearest {
+    /// The distance by which the query sorts.
+    pub metric: Metric,
+    /// The vector of a row, as an expression over the columns of the scan.
+    pub operand: Expr,
+    /// The number of rows that the query needs.
+    pub wanted: usize,
+    /// The candidates that a search keeps.
+    pub ef_search: usize,
+    query: ScalarValue,
+    /// All conditions between the scan and the sort.
+    condition: Option<Expr>,
+    signature: Signature,
+}
+
+/// The condition that the wanted rows must satisfy.
+pub struct RowCondition {
+    /// The columns that it reads, as ascending positions in the schema of the table.
+    pub columns: Vec<usize>,
+    condition: Option<Arc<dyn PhysicalExpr>>,
+}
+
+/// Returns the metric of a distance between two vectors, and its operands.
+#[must_use]
+pub fn distance(expr: &Expr) -> Option<(Metric, [&Expr; 2])> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    // `DataFusion` has a function for lists with one of these names.
+    Function::result_of(call)?;
+    let [left, right] = &call.args[..] else { return None };
+    DISTANCES.iter().find(|it| it.0 == call.name()).map(|it| (it.1, [left, right]))
+}
+
+/// Returns the operand of a cast to a vector type, or else the expression itself.
+#[must_use]
+pub fn without_vector_cast(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::ScalarFunction(call)
+            if let [value] = &call.args[..]
+                && let Some(result) = Function::result_of(call)
+                && tensors::type_of(result.data_type())
+                    .is_some_and(|it| it.to_string() == call.name()) =>
+        {
+            without_vector_cast(value)
+        }
+        _ => expr,
+    }
+}
+
+impl Nearest {
+    /// Returns the request among the filters of a scan.
+    #[must_use]
+    pub fn of(filters: &[Expr]) -> Option<&Self> {
+        filters.iter().find_map(|filter| match filter {
+            Expr::ScalarFunction(call) => call.func.inner().downcast_ref(),
+            _ => None,
+        })
+    }
+
+    /// Returns the vector that the rows must be near, unless it is null.
+    #[must_use]
+    pub fn query(&self) -> Option<Vec<f32>> {
+        let array = self.query.to_array().ok()?;
+        Some(floats(&TensorColumn::of(&array)?.get(0).ok()??))
+    }
+
+    /// Plans the condition for a table with this schema. Returns `None` if it cannot be evaluated apart from the query.
+    #[must_use]
+    pub fn condition(&self, session: &dyn Session, schema: &Schema) -> Option<RowCondition> {
+        let Some(condition) = &self.condition else {
+            return Some(RowCondition { columns: Vec::new(), condition: None });
+        };
+        let columns = condition.column_refs().into_iter().map(|it| schema.index_of(&it.name).ok());
+        let mut columns = columns.collect::<Option<Vec<_>>>()?;
+        columns.sort_unstable();
+        let schema = DFSchema::try_from(schema.project(&columns).ok()?).ok()?;
+        let condition = crate::guard_operands(condition.clone(), &schema).ok()?;
+        let condition = Some(session.create_physical_expr(condition, &schema).ok()?);
+        Some(RowCondition { columns, condition })
+    }
+}
+
+impl RowCondition {
+    /// Counts the rows that satisfy the condition, in a batch that has [`Self::columns`]. Returns `None` if it fails; the query then
+    /// reports that failure.
+    #[must_use]
+    pub fn count(&self, rows: &RecordBatch) -> Option<usize> {
+        let Some(condition) = &self.condition else { return Some(rows.num_rows()) };
+        let holds = condition.evaluate(rows).ok()?.into_array(rows.num_rows()).ok()?;
+        Some(holds.as_boolean_opt()?.true_count())
+    }
+}
+
+impl ScalarUDFImpl for Nearest {
+    fn name(&self) -> &'static str {
+        "nearest"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Boolean)
+    }
+
+    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        Ok(ColumnarValue::Scalar(true.into()))
+    }
+}
+
+/// What the nodes above have said about the wanted rows, in terms of the columns of the current node.
+struct Demand {
+    /// The first key of the sort, and those of the windows below it. They must all be the same distance.
+    keys: Vec<Expr>,
+    conditions: Vec<Expr>,
+    wanted: usize,
+    ef_search: usize,
+}
+
+/// Adds a [`Nearest`] to each scan whose rows are sorted by a distance and then limited. The plan must be optimized.
+pub(crate) fn rewrite(plan: LogicalPlan, session: &dyn Session) -> Result<LogicalPlan> {
+    let SearchSettings { ef_search, uses_indexes } = SearchSettings::of(session.config());
+    let rewritten = plan.transform_down_with_subqueries(|node| {
+        let LogicalPlan::Sort(sort) = &node else { return Ok(Transformed::no(node)) };
+        let key = sort.expr.first().filter(|it| uses_indexes && it.asc && !it.nulls_first);
+        let input = key.zip(sort.fetch).and_then(|(key, wanted)| {
+            Demand { keys: vec![key.expr.clone()], conditions: Vec::new(), wanted, ef_search }
+                .push(&sort.input)
+        });
+        match input {
+            Some(input) => node.map_children(|_| Ok(Transformed::yes(input.clone()))),
+            None => Ok(Transformed::no(node)),
+        }
+    });
+    Ok(rewritten?.data)
+}
+
+impl Demand {
+    /// Returns a node with the request added to its scan, if the steps in between allow that.
+    fn push(mut self, node: &LogicalPlan) -> Option<LogicalPlan> {
+        if let LogicalPlan::TableScan(scan) = node {
+            let mut scan = Some(scan.clone()).filter(|it| it.fetch.is_none())?;
+            scan.filters.push(ScalarUDF::from(self.request()?).call(Vec::new()));
+            return Some(LogicalPlan::TableScan(scan));
+        }
+        let input = *node.inputs().first()?;
+        let sources: Vec<_> = match node {
+            LogicalPlan::Projection(it) => it.expr.clone(),
+            LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) | LogicalPlan::Window(_) => {
+                input.schema().columns().into_iter().map(Expr::Column).collect()
+            }
+            _ => return None,
+        };
+        for expr in self.keys.iter_mut().chain(&mut self.conditions) {
+            *expr = resolve(std::mem::take(expr), node.schema(), &sources).ok()?;
+        }
+        match node {
+            LogicalPlan::Filter(filter) => self.conditions.push(filter.predicate.clone()),
+            LogicalPlan::Window(window) => {
+                let keys = window.window_expr.iter().map(rank_key).collect::<Option<Vec<_>>>();
+                self.keys.extend(keys.filter(|_| self.conditions.is_empty())?);
+            }
+            _ => {}
+        }
+        let input = self.push(input)?;
+        Some(node.clone().map_children(|_| Ok(Transformed::yes(input.clone()))).ok()?.data)
+    }
+
+    fn request(self) -> Option<Nearest> {
+        let plain = |expr: Expr| unnormalize_col(expr.unalias_nested().data);
+        let keys: Vec<_> = self.keys.into_iter().map(plain).collect();
+        let (metric, operands) = distance(&keys[0])?;
+        let ([operand, Expr::Literal(query, _)] | [Expr::Literal(query, _), operand]) = operands
+        else {
+            return None;
+        };
+        let condition = conjunction(self.conditions).map(plain);
+        if keys.iter().any(|it| *it != keys[0]) || condition.as_ref().is_some_and(Expr::is_volatile)
+        {
+            return None;
+        }
+        Some(Nearest {
+            metric,
+            operand: operand.clone(),
+            wanted: self.wanted,
+            ef_search: self.ef_search,
+            query: query.clone(),
+            condition,
+            signature: Signature::nullary(Volatility::Volatile),
+        })
+    }
+}
+
+/// Replaces each column of a schema with the expression at its position.
+fn resolve(expr: Expr, schema: &DFSchema, sources: &[Expr]) -> Result<Expr> {
+    let resolved = expr.transform_up(|expr| {
+        let Expr::Column(column) = &expr else { return Ok(Transformed::no(expr)) };
+        match sources.get(schema.index_of_column(column)?) {
+            Some(source) => Ok(Transformed::yes(source.clone())),
+            None => plan_err!("{column} is the result of a window function"),
+        }
+    });
+    Ok(resolved?.data)
+}
+
+/// Returns the first sort key of a window function that numbers all rows.
+fn rank_key(call: &Expr) -> Option<Expr> {
+    let Expr::WindowFunction(call) = call.clone().unalias_nested().data else { return None };
+    let key = call.params.order_by.first().filter(|it| it.asc && !it.nulls_first)?;
+    let key = match &key.expr {
+        // The analyzer adds zero to a float in a window.
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) if **right == lit(0.0) => {
+            left
+        }
+        key => key,
+    };
+    (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty()).then(|| key.clone())
+}

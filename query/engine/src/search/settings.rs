@@ -1,0 +1,103 @@
+//! The variables with which a session trades the speed of a vector search for its recall. They have the names that pgvector uses.
+
+use std::sync::Arc;
+
+use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::sql::parser::{ResetStatement, Statement};
+use datafusion::sql::sqlparser::ast::{Expr, Set, Statement as Sql};
+use pyralog_search::integer;
+use pyralog_search::limits::{EF_SEARCH, EF_SEARCH_DEFAULT};
+
+use crate::failure::Failure;
+use crate::statement::dotted;
+
+const EF_SEARCH_NAME: &str = "hnsw.ef_search";
+const ENABLED_NAME: &str = "enable_indexscan";
+
+/// The values of the variables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SearchSettings {
+    /// The candidates that a search in a vector index keeps.
+    pub ef_search: usize,
+    /// Whether queries use search indexes. Without them, every vector search is exact.
+    pub uses_indexes: bool,
+}
+
+impl Default for SearchSettings {
+    fn default() -> Self {
+        Self { ef_search: EF_SEARCH_DEFAULT, uses_indexes: true }
+    }
+}
+
+impl SearchSettings {
+    /// The names of the variables, and their defaults.
+    pub const VARIABLES: [(&str, &str); 2] = [(EF_SEARCH_NAME, "64"), (ENABLED_NAME, "on")];
+
+    /// Returns the values of a session.
+    #[must_use]
+    pub fn of(config: &SessionConfig) -> Self {
+        config.get_extension::<Self>().map(|it| *it).unwrap_or_default()
+    }
+
+    /// Makes these the values of a session.
+    pub fn apply_to(self, context: &SessionContext) {
+        context.state_ref().write().config_mut().set_extension(Arc::new(self));
+    }
+
+    /// Returns the default of a variable, if it is one of [`Self::VARIABLES`].
+    #[must_use]
+    pub fn default_of(name: &str) -> Option<&'static str> {
+        Self::VARIABLES.iter().find(|it| it.0 == name).map(|it| it.1)
+    }
+
+    /// Returns the values after a change of one of [`Self::VARIABLES`].
+    ///
+    /// # Errors
+    /// Fails if the value is invalid.
+    pub fn with(self, name: &str, value: &str) -> Result<Self, Failure> {
+        Ok(match (name, &*value.to_lowercase()) {
+            (EF_SEARCH_NAME, "default") => Self { ef_search: EF_SEARCH_DEFAULT, ..self },
+            (EF_SEARCH_NAME, _) => Self { ef_search: integer(name, value, &EF_SEARCH)?, ..self },
+            (_, "default" | "on" | "true" | "yes" | "1") => Self { uses_indexes: true, ..self },
+            (_, "off" | "false" | "no" | "0") => Self { uses_indexes: false, ..self },
+            _ => {
+                return Err(
+                    Failure::usage(format!("{name} must be on or off")).with_sqlstate("22023")
+                );
+            }
+        })
+    }
+
+    /// Executes a `SET` or `RESET` of one of the variables. Returns `false` for any other statement.
+    pub(crate) fn execute(
+        statement: &Statement,
+        context: &SessionContext,
+    ) -> Result<bool, Failure> {
+        let (name, value) = match statement {
+            Statement::Statement(sql)
+                if let Sql::Set(Set::SingleAssignment { variable, values, .. }) = &**sql
+                    && let [value] = &values[..] =>
+            {
+                (variable, plain_text(value))
+            }
+            Statement::Reset(ResetStatement::Variable(name)) => (name, "default".to_owned()),
+            _ => return Ok(false),
+        };
+        let name = dotted(name).to_lowercase();
+        if Self::default_of(&name).is_none() {
+            return Ok(false);
+        }
+        let old = Self::of(context.state_ref().read().config());
+        old.with(&name, &value)?.apply_to(context);
+        Ok(true)
+    }
+}
+
+/// Returns a name or a literal without its quotes.
+pub(super) fn plain_text(expr: &Expr) -> String {
+    match expr {
+        Expr::Identifier(name) => name.value.clone(),
+        Expr::Value(it) if let Some(text) = it.value.clone().into_string() => text,
+        other => other.to_string(),
+    }
+}
