@@ -156,7 +156,8 @@ impl QueryPlanner for RepeatedPlanner {
         plan: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan = crate::search::nearest::rewrite(plan.clone(), session)?;
+        let plan = crate::search::text::count_collections(plan.clone(), session).await?;
+        let plan = crate::search::nearest::rewrite(plan, session)?;
         let plan = wrap_aggregations(crate::guards::rewrite(plan)?)?;
         let mut rows = HashMap::new();
         plan.apply_with_subqueries(|node| {

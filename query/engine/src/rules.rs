@@ -101,6 +101,8 @@ pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
 /// Returns all analyzer rules, in order.
 pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
+        // The collection of a call is planned separately, so it must not have passed the other rules.
+        Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
         Arc::new(Rule("values_as_union", values::rewrite)),
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
@@ -149,7 +151,7 @@ impl AnalyzerRule for Rule {
 }
 
 /// Rewrites every subexpression of a node, from the leaves up, and preserves the names of the node's columns.
-fn rewrite_expressions(
+pub(crate) fn rewrite_expressions(
     node: LogicalPlan,
     mut rewrite: impl FnMut(Expr) -> Result<Expr>,
 ) -> Result<LogicalPlan> {

@@ -3,3 +3,4 @@
 pub mod definition;
 pub mod nearest;
 pub mod settings;
+pub mod text;

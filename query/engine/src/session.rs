@@ -183,6 +183,7 @@ impl Session {
         let functions = json_functions::all()
             .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
             .chain([rules::sign()])
+            .chain(crate::search::text::functions())
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
         state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());

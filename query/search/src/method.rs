@@ -70,7 +70,11 @@ impl Method {
                 (Self::Hnsw(it), "ef_construction") => {
                     it.ef_construction = integer(name, value, &EF_CONSTRUCTION)?;
                 }
-                _ => return Err(invalid(format!("an index of the kind {using} has no option `{name}`"))),
+                _ => {
+                    return Err(invalid(format!(
+                        "an index of the kind {using} has no option `{name}`"
+                    )));
+                }
             }
         }
         Ok(Some(method))
@@ -103,7 +107,8 @@ impl Method {
 }
 
 fn metric(operator_class: Option<&str>) -> Result<Metric> {
-    let class = operator_class.and_then(|it| it.strip_prefix("vector_").or(it.strip_prefix("halfvec_")));
+    let class =
+        operator_class.and_then(|it| it.strip_prefix("vector_").or(it.strip_prefix("halfvec_")));
     let found = OPERATOR_CLASSES.iter().find(|it| Some(it.0) == class);
     found.map(|it| it.1).ok_or_else(|| {
         error(

@@ -54,7 +54,8 @@ impl Round {
     pub fn next(self, passed: usize) -> Option<Self> {
         let factor = (2 * self.wanted).div_ceil(passed.max(1)).clamp(2, 16);
         let count = (self.count * factor).min(self.count_max);
-        let may_suffice = count * (passed + 1) >= self.count * self.wanted || count < self.count_max;
+        let may_suffice =
+            count * (passed + 1) >= self.count * self.wanted || count < self.count_max;
         (count > self.count && may_suffice).then_some(Self { count, ..self })
     }
 }
@@ -95,7 +96,8 @@ impl VectorIndex {
     /// Returns the size in memory, approximately.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let node = self.graph.dimensions() * if self.graph.scalar_kind() == ScalarKind::F16 { 2 } else { 4 };
+        let node = self.graph.dimensions()
+            * if self.graph.scalar_kind() == ScalarKind::F16 { 2 } else { 4 };
         self.graph.size() * (node + 8 * self.graph.connectivity()) + 64 * self.rows()
     }
 
@@ -121,7 +123,8 @@ impl VectorIndex {
             nodes.iter().try_for_each(|(key, point)| graph.add(*key, point).map_err(internal))
         };
         std::thread::scope(|scope| {
-            let threads: Vec<_> = nodes.chunks(share).map(|it| scope.spawn(move || add(it))).collect();
+            let threads: Vec<_> =
+                nodes.chunks(share).map(|it| scope.spawn(move || add(it))).collect();
             threads.into_iter().try_for_each(|it| it.join().map_err(|_| internal("a panic"))?)
         })
     }
@@ -138,7 +141,9 @@ impl VectorIndex {
     /// Returns what the graph stores for a vector, or else its entry.
     fn point(&self, vector: &[f32]) -> std::result::Result<Vec<f32>, u64> {
         // The kernels assume finite numbers.
-        if vector.len() != self.graph.dimensions() || !vector.iter().all(|it| it.abs() <= self.element_max) {
+        if vector.len() != self.graph.dimensions()
+            || !vector.iter().all(|it| it.abs() <= self.element_max)
+        {
             return Err(IRREGULAR);
         }
         if self.metric != Metric::Cosine {
