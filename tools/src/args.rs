@@ -18,6 +18,7 @@ mod model;
 mod operate;
 mod produce;
 mod proof;
+mod search;
 mod sequence;
 mod sql;
 mod tls;
@@ -54,6 +55,7 @@ pub(crate) use operate::{
 };
 pub(crate) use produce::{Compression, InputFormat, ProduceArgs};
 pub(crate) use proof::{AuditArgs, KeyArgs, NotarizeArgs, VerifyArgs};
+pub(crate) use search::SearchArgs;
 pub(crate) use sequence::{
     CounterCreateArgs, CounterListArgs, CounterModeArg, CounterNextArgs, CounterRaiseArgs,
     CounterStatArgs, IdCommand, IdDecodeArgs, IdFormat, IdNextArgs, ObeliskCommand,
@@ -160,6 +162,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Query logs and files with SQL
     Sql(SqlArgs),
+    /// Find the records of a log that contain words
+    Search(SearchArgs),
     /// Create an example database with generated data
     Example(ExampleArgs),
     /// Import, version, promote and export machine-learning models

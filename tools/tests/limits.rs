@@ -20,6 +20,9 @@ mod tables;
 #[expect(unreachable_pub, reason = "the module belongs to a library")]
 #[path = "../../query/tensor/src/limits.rs"]
 mod tensor;
+#[expect(unreachable_pub, reason = "the module belongs to a library")]
+#[path = "../../query/search/src/text/limits.rs"]
+mod text;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -146,7 +149,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 41] = [
+const DATABASES: [(&str, u64, &str); 49] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -182,6 +185,14 @@ const DATABASES: [(&str, u64, &str); 41] = [
     ("Levels of operators in a Cypher expression", graph::EXPRESSION_HEIGHT_MAX as u64, ""),
     ("String, list or map in Cypher", graph::VALUE_BYTES_MAX as u64, "bytes"),
     ("Nesting of a list or map in Cypher", graph::VALUE_DEPTH_MAX as u64, ""),
+    ("Full-text query", text::QUERY_BYTES_MAX as u64, "bytes"),
+    ("Words of a full-text query", text::QUERY_WORDS_MAX as u64, ""),
+    ("Nesting of a full-text query", text::QUERY_DEPTH_MAX as u64, ""),
+    ("Edits of a fuzzy word", text::EDITS_MAX as u64, ""),
+    ("Characters of a fuzzy word", text::FUZZY_CHARS_MAX as u64, ""),
+    ("Part of a word that a search compares", text::WORD_BYTES_MAX as u64, "bytes"),
+    ("Words of a snippet", text::SNIPPET_WORDS_MAX as u64, ""),
+    ("Marker of a snippet", text::MARKER_BYTES_MAX as u64, "bytes"),
     ("Dimensions of a vector", tensor::DIMENSIONS_MAX as u64, ""),
     ("Axes of a tensor", tensor::RANK_MAX as u64, ""),
     ("Elements of a tensor", tensor::ELEMENTS_MAX as u64, ""),

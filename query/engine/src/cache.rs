@@ -9,13 +9,15 @@ use crate::copied::Footers;
 use crate::derived::DerivedRoot;
 use crate::inference::LogSchema;
 use crate::limits::CACHED_SCHEMAS_MAX;
+use crate::search::log_index::OpenIndexes;
 
-/// The schemas of logs and the footers of their columnar copies. Clones share their content.
+/// The schemas of logs, the footers of their columnar copies, and their open indexes. Clones share their content.
 #[derive(Clone, Debug, Default)]
 pub struct QueryCache {
     /// The schemas by log identity. They may be newer than those in the catalog.
     schemas: SharedCell<BTreeMap<String, LogSchema>>,
     pub(crate) footers: Footers,
+    pub(crate) indexes: OpenIndexes,
     /// The directory for the derived files of encrypted logs, once one has been read. It is `None` if it is not writable.
     encrypted: Arc<OnceLock<Option<Arc<DerivedRoot>>>>,
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the name of a view or table, in lower case | the statement that defines it |
 //! | `schema/1/` and the identity of a log | its [`LogSchema`], as JSON |
+//! | `indexes/1/` and the identity of a log | its [`IndexDefinition`]s, as JSON |
 //!
 //! The `1` is the version of the value's format. Every reader ignores the entries that it cannot decode.
 
@@ -11,12 +12,15 @@ use std::collections::BTreeMap;
 
 use pyralog_client::{Client, ClientError, ErrorCode, LogConfig, StateLog, VIEWS_LOG};
 use pyralog_state::{Follower, State, StateRecord};
+use serde::de::DeserializeOwned;
 
 use crate::inference::LogSchema;
 use crate::limits::CATALOG_ATTEMPTS_MAX;
 use crate::materialized::definitions::Definition;
+use crate::search::log_index::IndexDefinition;
 
 const SCHEMA_PREFIX: &str = "schema/1/";
+const INDEXES_PREFIX: &str = "indexes/1/";
 
 /// A change to the catalog.
 pub(crate) enum Change<'a> {
@@ -24,6 +28,8 @@ pub(crate) enum Change<'a> {
     Definition(String, Option<&'a str>),
     /// Sets or removes the schema of the log with this identity.
     Schema(String, Option<LogSchema>),
+    /// Replaces the indexes of the log with this identity.
+    Indexes(String, Vec<IndexDefinition>),
 }
 
 impl Change<'_> {
@@ -33,6 +39,10 @@ impl Change<'_> {
             Self::Schema(log, schema) => {
                 let encode = |it| serde_json::to_vec(&it).expect("a schema has no map keys");
                 (format!("{SCHEMA_PREFIX}{log}"), schema.map(encode))
+            }
+            Self::Indexes(log, all) => {
+                let encode = || serde_json::to_vec(&all).expect("a definition has no map keys");
+                (format!("{INDEXES_PREFIX}{log}"), (!all.is_empty()).then(encode))
             }
         };
         StateRecord { key: key.into(), value, header: None }
@@ -103,7 +113,7 @@ impl Catalog {
     }
 
     pub(crate) fn schema(&self, log: &str) -> LogSchema {
-        decode_schema(self.0.get(&format!("{SCHEMA_PREFIX}{log}")).map(Vec::as_slice))
+        decode(self.0.get(&format!("{SCHEMA_PREFIX}{log}")).map(Vec::as_slice))
     }
 
     /// Reads the schema of one log through the key index, without the rest of the catalog.
@@ -111,10 +121,21 @@ impl Catalog {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub(crate) async fn read_schema(client: &Client, log: &str) -> Result<LogSchema, ClientError> {
-        match client.latest(VIEWS_LOG, format!("{SCHEMA_PREFIX}{log}").as_bytes()).await {
-            Err(ClientError::UnknownLog { .. }) => Ok(LogSchema::default()),
-            latest => Ok(decode_schema(latest?.as_ref().and_then(|it| it.record().value))),
-        }
+        read_entry(client, &format!("{SCHEMA_PREFIX}{log}")).await
+    }
+
+    /// Returns the indexes by the identities of their logs.
+    pub(crate) fn indexes(&self) -> BTreeMap<&str, Vec<IndexDefinition>> {
+        let entries = self.0.iter().filter_map(|(key, json)| Some((key.strip_prefix(INDEXES_PREFIX)?, decode(Some(json)))));
+        entries.collect()
+    }
+
+    /// Reads the indexes of one log, like [`Self::read_schema`].
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub(crate) async fn read_indexes(client: &Client, log: &str) -> Result<Vec<IndexDefinition>, ClientError> {
+        read_entry(client, &format!("{INDEXES_PREFIX}{log}")).await
     }
 
     /// Returns the identities of the logs that have a schema.
@@ -123,6 +144,13 @@ impl Catalog {
     }
 }
 
-fn decode_schema(json: Option<&[u8]>) -> LogSchema {
+async fn read_entry<T: Default + DeserializeOwned>(client: &Client, key: &str) -> Result<T, ClientError> {
+    match client.latest(VIEWS_LOG, key.as_bytes()).await {
+        Err(ClientError::UnknownLog { .. }) => Ok(T::default()),
+        latest => Ok(decode(latest?.as_ref().and_then(|it| it.record().value))),
+    }
+}
+
+fn decode<T: Default + DeserializeOwned>(json: Option<&[u8]>) -> T {
     json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
 }

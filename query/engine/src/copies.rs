@@ -105,7 +105,7 @@ impl Copies {
     }
 }
 
-/// Starts a background process that writes the copies of a log, so that the current query does not wait for them.
+/// Starts a background process that writes the copies and indexes of a log, so that the current query does not wait for them.
 pub(crate) fn copy_in_background(settings: &Settings, log: &str) -> io::Result<()> {
     let program = std::env::current_exe()?;
     if program.file_stem().is_none_or(|name| name != "pyralog-query") {
@@ -157,7 +157,7 @@ impl Session {
         Ok(())
     }
 
-    /// Writes the missing copies of a log, or refreshes the materialized view of this name.
+    /// Writes the missing index files and copies of a log, or refreshes the materialized view of this name.
     pub(crate) async fn copy(&mut self, name: &str, sink: &mut impl Sink) -> Result<(), Failure> {
         let Some(ResolvedTable::Log(log, _)) = self.find_log(name, None).await? else {
             if self.refresh(name).await? {
@@ -170,10 +170,13 @@ impl Session {
             return Err(Failure::usage(format!("`{name}` cannot have columnar copies"))
                 .hint("copies require a cache directory, and a log that is on disk and synced"));
         };
+        let has_indexes = Box::pin(self.update_indexes(&log)).await?;
         self.clean_copies().await?;
-        let written =
-            write_copies(log, copies, self.single_stream_state(), self.settings().threads);
-        write_count(sink, written.await.map_err(|error| explain(&error))?)
+        match write_copies(log, copies, self.single_stream_state(), self.settings().threads).await {
+            // A log of plain text has indexes, but no copies.
+            Err(DataFusionError::Plan(_)) if has_indexes => write_count(sink, 0),
+            written => write_count(sink, written.map_err(|error| explain(&error))?),
+        }
     }
 
     /// Starts copying a query's logs in the background, if the query has read at least one chunk's worth of records.

@@ -1,5 +1,5 @@
-//! Derived data: immutable files, each computed from the records of one *span* of offsets. Columnar copies and the states
-//! of materialized views are such files. A query combines them with the records that no file covers.
+//! Derived data: immutable files, each computed from the records of one *span* of offsets. Columnar copies, search indexes
+//! and the states of materialized views are such files. A query combines them with the records that no file covers.
 //!
 //! A span of level 0 has [`SPAN_RECORDS`] offsets, and a span of a higher level consists of [`SPAN_PARTS`] spans of the
 //! level below. Every span starts at a multiple of its length. Two spans are therefore either disjoint or nested, so a
@@ -95,7 +95,7 @@ pub(crate) struct DerivedFiles {
     stored: BTreeSet<Span>,
 }
 
-fn hash(value: impl Hash) -> u64 {
+pub(crate) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()

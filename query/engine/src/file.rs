@@ -225,10 +225,6 @@ impl RecordSource for Files {
         &self.name
     }
 
-    fn is_log(&self) -> bool {
-        false
-    }
-
     fn projected(&self, columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {
         let names = columns.iter().map(|column| match &column.source {
             Source::Field(path, _) => path.first().cloned(),

@@ -15,6 +15,7 @@ use crate::error::external;
 use crate::failure::{Failure, Status, explain};
 use crate::found::ResolvedTable;
 use crate::log::Log;
+use crate::search::text::has_scores;
 use crate::session::{Session, Sink};
 use crate::usage::Extent;
 
@@ -39,7 +40,10 @@ impl Sink for CollectedRows {
 
 /// Rejects a plan that cannot be evaluated incrementally.
 fn check(plan: &LogicalPlan) -> Result<bool, Failure> {
-    if grows(plan) {
+    if has_scores(plan) {
+        let failure = Failure::usage("a query with bm25 cannot be followed");
+        return Err(failure.hint("each new record changes the scores of all earlier ones"));
+    } else if grows(plan) {
         return Ok(true);
     }
     let failure = Failure::usage("only a query that filters and projects rows can be followed");

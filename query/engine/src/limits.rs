@@ -173,5 +173,28 @@ pub const MERGED_BYTES_MAX: u64 = 64 << 20;
 /// The level of the largest states. Each covers 2^28 records, so even the largest logs need only hundreds.
 pub const SPAN_LEVEL_MAX: u32 = 4;
 
+/// The maximum number of search indexes of a log. Each reads the whole log to be built.
+pub const LOG_INDEXES_MAX: usize = 16;
+
+/// The maximum length in bytes of the name of a log's index, and of the path of its field. It fits a log's name and a suffix.
+pub const INDEX_NAME_BYTES_MAX: usize = 512;
+
+/// The memory that the build of one index file may take: that of 65,536 vectors of 512 dimensions. A larger span is split, and a
+/// span that is still too large stays unindexed.
+pub const INDEX_BUILD_BYTES_MAX: usize = 256 << 20;
+
+/// The maximum total size of the open index files of a process, unless the memory limit of a query is lower. It fits the term
+/// dictionaries of about 50 million log lines that each have a unique id.
+pub const OPEN_INDEX_BYTES_MAX: usize = 1 << 30;
+
+/// The number of records between two candidates above which a scan seeks. Reading this many takes about as long as the request.
+pub const POINT_GAP_RECORDS: u64 = 256;
+
+/// The size of one read of a scan that only wants some records, unless a batch is larger.
+pub const POINT_READ_BYTES: u32 = 32 << 10;
+
+/// The number of candidates in a chunk from which a scan reads its columnar copy. That takes about as long as this many seeks.
+pub const COPY_CANDIDATES_MIN: usize = 64;
+
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);

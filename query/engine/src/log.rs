@@ -20,10 +20,11 @@ use crate::copies::Copies;
 use crate::derived::{DerivedRoot, DerivedSource, SegmentVersion};
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::limits::{CHUNK_RECORDS, REQUESTS_MAX, SPAN_RECORDS, STREAM_RECORDS_MIN};
+use crate::limits::{CHUNK_RECORDS, POINT_GAP_RECORDS, POINT_READ_BYTES, REQUESTS_MAX, SPAN_RECORDS, STREAM_RECORDS_MIN};
 use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
 use crate::registry::Registry;
+use crate::search::log_index::LogIndexes;
 use crate::table::RecordSource;
 
 /// A log and the snapshot of it that a query reads.
@@ -45,6 +46,8 @@ pub(crate) struct Log {
     /// The columnar copies, or `None` if the log must not have copies.
     pub(crate) copies: Option<Copies>,
     pub(crate) registry: Registry,
+    /// The search indexes, or `None` if the log was not opened for a statement.
+    pub(crate) indexes: Option<LogIndexes>,
 }
 
 /// Returns the globally unique id of a log, which is also used as a directory name.
@@ -107,6 +110,7 @@ impl Log {
             derived: None,
             copies: None,
             registry,
+            indexes: None,
         })
     }
 
@@ -209,17 +213,26 @@ impl Log {
         ranges: Vec<PartitionRange>,
         streams: usize,
     ) -> Vec<Arc<dyn ScanTask>> {
-        let task = |pieces| -> Arc<dyn ScanTask> {
-            Arc::new(LogScanTask {
-                client: self.client.clone(),
-                log: self.name.clone(),
-                derived: self.derived.clone(),
-                pieces,
-                copies: self.copies.clone(),
-                registry: self.registry.clone(),
-            })
-        };
+        let task = |pieces| -> Arc<dyn ScanTask> { Arc::new(self.task(pieces)) };
         divide_ranges(ranges, streams).into_iter().map(task).collect()
+    }
+
+    /// Returns a task that reads these ranges.
+    pub(crate) fn task(&self, pieces: Vec<PartitionRange>) -> LogScanTask {
+        let (derived, copies) = (self.derived.clone(), self.copies.clone());
+        LogScanTask { derived, pieces, copies, ..self.empty_task() }
+    }
+
+    /// Returns a task that reads the records at these offsets, which must be in ascending order.
+    pub(crate) fn point_task(&self, partition: u32, offsets: Arc<[u64]>) -> LogScanTask {
+        let ends = offsets.first().zip(offsets.last());
+        let pieces = ends.map(|(first, last)| PartitionRange::new(partition, *first..last + 1));
+        LogScanTask { pieces: pieces.into_iter().collect(), only: Some(offsets), ..self.empty_task() }
+    }
+
+    fn empty_task(&self) -> LogScanTask {
+        let (client, log, registry) = (self.client.clone(), self.name.clone(), self.registry.clone());
+        LogScanTask { client, log, derived: None, pieces: Vec::new(), only: None, copies: None, registry }
     }
 
     /// Returns the parts of the snapshot that can have records within `bounds`.
@@ -251,8 +264,8 @@ impl RecordSource for Log {
         &self.name
     }
 
-    fn is_log(&self) -> bool {
-        true
+    fn as_log(&self) -> Option<&Log> {
+        Some(self)
     }
 
     async fn tasks(&self, bounds: &ScanBounds, streams: usize) -> Result<Vec<Arc<dyn ScanTask>>> {
@@ -298,6 +311,8 @@ pub(crate) struct LogScanTask {
     log: String,
     pub(crate) derived: Option<DerivedSource>,
     pub(crate) pieces: Vec<PartitionRange>,
+    /// The offsets to read within the only piece, or `None` to read all.
+    only: Option<Arc<[u64]>>,
     copies: Option<Copies>,
     registry: Registry,
 }
@@ -321,7 +336,8 @@ impl ScanTask for LogScanTask {
     fn start(&self) -> BoxStream<'static, Result<Batch>> {
         let (client, log) = (self.client.clone(), self.log.clone());
         let pieces = self.pieces.iter().rev().cloned().collect();
-        let state = (RangeReader { client, log, pieces, source: None }, self.registry.decoder());
+        let reader = RangeReader { client, log, pieces, only: self.only.clone(), source: None };
+        let state = (reader, self.registry.decoder());
         let batches = stream::try_unfold(state, async |(mut reader, mut decoder)| {
             let Some(mut batch) = reader.next().await.map_err(external)? else { return Ok(None) };
             decoder.decode(&mut batch).await?;
@@ -342,7 +358,7 @@ impl ScanTask for LogScanTask {
             let (client, log, registry) =
                 (self.client.clone(), self.log.clone(), self.registry.clone());
             let records =
-                Self { client, log, derived: None, pieces: vec![piece], copies: None, registry };
+                Self { client, log, derived: None, pieces: vec![piece], only: None, copies: None, registry };
             Part { copy, records: Box::new(records) }
         });
         let parts: Vec<Part> = parts.collect();
@@ -356,6 +372,7 @@ struct RangeReader {
     log: String,
     /// The remaining ranges, in reverse order.
     pieces: Vec<PartitionRange>,
+    only: Option<Arc<[u64]>>,
     /// The source of the current range, once reading has started.
     source: Option<Source>,
 }
@@ -369,14 +386,16 @@ enum Source {
 
 impl RangeReader {
     async fn next(&mut self) -> Result<Option<Batch>, ClientError> {
+        let read_bytes = self.only.as_ref().map(|_| POINT_READ_BYTES);
         while let Some(piece) = self.pieces.last_mut() {
             let (partition, Range { start, end }) = (piece.partition, piece.offsets.clone());
             let batch = match &mut self.source {
                 None => {
                     let file = self.client.open_file(&self.log, partition, start).await?;
                     self.source = Some(match file {
+                        Some(file) if let Some(bytes) = read_bytes => Source::File(file.with_read_bytes(bytes as usize)),
                         Some(file) => Source::File(file),
-                        None => Source::Server(read(&self.client, &self.log, piece).await?),
+                        None => Source::Server(read(&self.client, &self.log, piece, read_bytes).await?),
                     });
                     continue;
                 }
@@ -387,7 +406,7 @@ impl RangeReader {
                         self.source = if file.is_done() {
                             None
                         } else {
-                            let server = read(&self.client, &self.log, piece).await?;
+                            let server = read(&self.client, &self.log, piece, read_bytes).await?;
                             Some(Source::Server(server))
                         };
                         continue;
@@ -396,12 +415,18 @@ impl RangeReader {
                 }
                 Some(Source::Server(consumer)) => consumer.next().await?,
             };
-            if batch.as_ref().is_none_or(|batch| batch.offsets().end >= end) {
+            let position = batch.as_ref().map_or(end, |batch| batch.offsets().end);
+            if position >= end {
                 self.source = None;
                 self.pieces.pop();
+            } else if let Some(only) = &self.only
+                && let next = only[only.partition_point(|it| *it < position.get())]
+                && next > position.get() + POINT_GAP_RECORDS
+            {
+                (piece.offsets.start, self.source) = (next.into(), None);
             }
             if let Some(batch) = batch.filter(|batch| batch.offsets().start < end) {
-                return Ok(Some(Batch::fetched(batch, end)));
+                return Ok(Some(Batch::fetched(batch, end, self.only.clone())));
             }
         }
         Ok(None)
@@ -412,8 +437,9 @@ impl RangeReader {
 ///
 /// # Errors
 /// Fails if the log does not exist, or with a connection, timeout or server error.
-async fn read(client: &Client, log: &str, piece: &PartitionRange) -> Result<Consumer, ClientError> {
+async fn read(client: &Client, log: &str, piece: &PartitionRange, read_bytes: Option<u32>) -> Result<Consumer, ClientError> {
     let config = ConsumerConfig {
+        bytes_max: read_bytes.unwrap_or(ConsumerConfig::default().bytes_max),
         partitions: vec![piece.partition],
         stop: Stop::AtEnd,
         ..ConsumerConfig::default()

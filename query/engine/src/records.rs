@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use datafusion::common::{Result, exec_err};
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use pyralog_client::{FetchedBatch, Offset};
 
 use crate::bounds::ScanBounds;
@@ -35,6 +35,8 @@ pub(crate) enum Batch {
     Fetched {
         batch: FetchedBatch,
         end: Offset,
+        /// The offsets of the wanted records in ascending order, or `None` if all are wanted.
+        only: Option<Arc<[u64]>>,
         /// One entry per record, or none if no value is in the schema registry's wire format.
         decoded: Vec<Decoded>,
         documents: Vec<u8>,
@@ -79,8 +81,8 @@ impl Lines {
 
 impl Batch {
     /// Returns the records of `batch` before `end`, not yet decoded.
-    pub(crate) fn fetched(batch: FetchedBatch, end: Offset) -> Self {
-        Self::Fetched { batch, end, decoded: Vec::new(), documents: Vec::new() }
+    pub(crate) fn fetched(batch: FetchedBatch, end: Offset, only: Option<Arc<[u64]>>) -> Self {
+        Self::Fetched { batch, end, only, decoded: Vec::new(), documents: Vec::new() }
     }
 
     /// Returns the number of records, including those at or after the end offset.
@@ -102,10 +104,14 @@ impl Batch {
     /// Calls `take` for each record in order, until it returns `false`.
     pub(crate) fn each(&self, mut take: impl FnMut(&Record<'_>) -> bool) {
         match self {
-            Self::Fetched { batch, end, decoded, documents } => {
+            Self::Fetched { batch, end, only, decoded, documents } => {
                 let partition = i32::try_from(batch.partition().get()).unwrap_or(i32::MAX);
                 let mut decoded = decoded.iter();
                 for record in batch.records().take_while(|record| record.offset < *end) {
+                    let decoded = decoded.next();
+                    if only.as_ref().is_some_and(|it| it.binary_search(&record.offset.get()).is_err()) {
+                        continue;
+                    }
                     let record = Record {
                         partition,
                         offset: i64::try_from(record.offset.get()).unwrap_or(i64::MAX),
@@ -113,7 +119,7 @@ impl Batch {
                         key: record.key,
                         headers: record.headers,
                         value: record.value,
-                        decoded: match decoded.next() {
+                        decoded: match decoded {
                             None | Some(Decoded::Unchanged) => None,
                             Some(Decoded::Document(range)) => Some(Ok(&documents[range.clone()])),
                             Some(Decoded::Unavailable(reason)) => Some(Err(reason)),
@@ -168,6 +174,12 @@ pub(crate) trait ScanTask: Debug + Display + Send + Sync {
     /// Splits the task at the boundaries of its columnar copies. Returns nothing if it has no copies.
     fn parts(&self) -> Vec<Part> {
         Vec::new()
+    }
+
+    /// Returns the parts that a scan reads instead of calling [`Self::start`], if there are any.
+    fn part_stream(&self) -> Option<BoxStream<'static, Part>> {
+        let parts = self.parts();
+        (!parts.is_empty()).then(|| stream::iter(parts).boxed())
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::arrow::temporal_conversions::timestamp_us_to_datetime;
 use datafusion::common::stats::{Precision, Statistics};
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -25,7 +25,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
 };
 use futures_util::StreamExt as _;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::{self, BoxStream, Fuse};
 use memchr::memchr;
 use memchr::memmem::Finder;
 
@@ -75,6 +75,29 @@ impl Scan {
         let properties = properties(&output.schema, tasks.len());
         let metrics = ExecutionPlanMetricsSet::new();
         Self { name, output, bounds, conditions, fetch, tasks, properties, metrics }
+    }
+
+    /// Reads columns of the records of one task, outside a plan.
+    pub(crate) fn read(
+        name: &str,
+        columns: Vec<TableColumn>,
+        bounds: ScanBounds,
+        task: Arc<dyn ScanTask>,
+    ) -> SendableRecordBatchStream {
+        let fields: Vec<_> = columns.iter().map(|column| Arc::clone(&column.field)).collect();
+        let output = Output { columns, schema: Arc::new(Schema::new(fields)) };
+        Self::new(name.to_owned(), output, (bounds, Arc::default(), None), vec![task]).stream(0)
+    }
+
+    fn stream(&self, stream: usize) -> SendableRecordBatchStream {
+        let scan_stream = ScanStream::new(self, stream);
+        let batches = stream::try_unfold(scan_stream, async |mut scan_stream| {
+            let batch = scan_stream.next().await?;
+            give_way().await;
+            Ok::<_, DataFusionError>(batch.map(|batch| (batch, scan_stream)))
+        });
+        let schema = Arc::clone(&self.output.schema);
+        Box::pin(RecordBatchStreamAdapter::new(schema, batches))
     }
 
     /// Returns the scan's task, if it has exactly one and that task reads a log.
@@ -191,14 +214,7 @@ impl ExecutionPlan for Scan {
     leaf_plan_methods!("a scan has no children");
 
     fn execute(&self, stream: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let scan_stream = ScanStream::new(self, stream);
-        let batches = stream::try_unfold(scan_stream, async |mut scan_stream| {
-            let batch = scan_stream.next().await?;
-            give_way().await;
-            Ok::<_, DataFusionError>(batch.map(|batch| (batch, scan_stream)))
-        });
-        let schema = Arc::clone(&self.output.schema);
-        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, batches)))
+        Ok(self.stream(stream))
     }
 
     /// Estimates the number of rows of a log, so that a join builds its hash table from the smaller input.
@@ -273,8 +289,8 @@ struct ScanStream {
     /// Searchers for the substrings that the bounds require. The one that most recently failed is tried first.
     words: Vec<Finder<'static>>,
     output: Output,
-    /// The parts to read after the current records or copy, in reverse order.
-    parts: Vec<Part>,
+    /// The parts to read after the current records or copy.
+    parts: Fuse<BoxStream<'static, Part>>,
     records: BoxStream<'static, Result<Batch>>,
     /// The copy that is being read.
     copy: Option<CopyReader>,
@@ -322,17 +338,17 @@ impl ScanStream {
             copied: MetricBuilder::new(&scan.metrics).counter("rows_copied", stream),
             skipped: MetricBuilder::new(&scan.metrics).counter("rows_skipped", stream),
         };
-        let mut parts = scan.tasks[stream].parts();
-        parts.reverse();
-        let records =
-            if parts.is_empty() { scan.tasks[stream].start() } else { stream::empty().boxed() };
+        let (parts, records) = match scan.tasks[stream].part_stream() {
+            Some(parts) => (parts, stream::empty().boxed()),
+            None => (stream::empty().boxed(), scan.tasks[stream].start()),
+        };
         Self {
             name: scan.name.clone(),
             bounds: scan.bounds.clone(),
             conditions: Arc::clone(&scan.conditions),
             words: scan.bounds.words.iter().map(|word| Finder::new(word).into_owned()).collect(),
             output: scan.output.clone(),
-            parts,
+            parts: parts.fuse(),
             records,
             copy: None,
             gather: BatchBuilder::new(Arc::clone(schema), columns),
@@ -360,7 +376,7 @@ impl ScanStream {
                 self.metrics.baseline.record_output(batch.num_rows());
                 return Ok(Some(batch));
             }
-            let Some(part) = self.parts.pop() else { break };
+            let Some(part) = self.parts.next().await else { break };
             if let Some(copy) = &part.copy {
                 let Self { output, bounds, conditions, .. } = self;
                 let request = ScanRequest { output, bounds, conditions };

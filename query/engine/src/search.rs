@@ -1,6 +1,7 @@
 //! Full-text search and the search for nearest neighbors.
 
 pub mod definition;
+pub(crate) mod log_index;
 pub mod nearest;
 pub mod settings;
 pub mod text;

@@ -53,6 +53,7 @@ use crate::usage::{Ambiguous, Extent, Usage};
 pub use crate::views::{Definition, Definitions, Views};
 pub use embedding::{Rewrites, SchemaProbe, StatementRewrite};
 use missing::{hint_from_logs, is_missing_field};
+pub(crate) use rights::catalog_client;
 pub use rights::{ServerAccount, rights};
 
 /// The name of the SQL catalog that contains the logs and the tables created by statements.
@@ -231,7 +232,9 @@ impl Session {
         if self.prepared.change(statement)? || SearchSettings::execute(statement, &self.context)? {
             return Ok(());
         }
-        let (written, statement) = (statement, &self.with_views(statement)?);
+        let listing = Box::pin(self.index_listing(statement)).await?;
+        let written = listing.as_ref().unwrap_or(statement);
+        let statement = &self.with_views(written)?;
         if let Some(insert) = Insert::of(statement)?
             && !self.context.table_exist(insert.log.as_str()).unwrap_or(false)
         {
@@ -254,6 +257,7 @@ impl Session {
         let mut tables = self.find_tables(statement).await?;
         let read = self.run_on(statement, &mut tables, &mut |_| Ok(true), sink).await?;
         self.make_copies(&tables, read);
+        self.extend_indexes(&tables);
         Ok(())
     }
 
@@ -290,7 +294,8 @@ impl Session {
     /// # Errors
     /// Fails if the statement cannot be planned.
     pub async fn describe(&mut self, statement: &Statement) -> Result<Description, Failure> {
-        let statement = self.with_views(statement)?;
+        let listing = Box::pin(self.index_listing(statement)).await?;
+        let statement = self.with_views(listing.as_ref().unwrap_or(statement))?;
         let mut tables = self.find_tables(&statement).await?;
         let mut described = None;
         let mut inspect = |plan: &LogicalPlan| {

@@ -12,9 +12,11 @@ use datafusion::physical_plan::ExecutionPlan;
 
 use crate::bounds::ScanBounds;
 use crate::condition::Condition;
+use crate::log::Log;
 use crate::records::ScanTask;
 use crate::scan::{Output, Scan};
 use crate::schema::TableColumn;
+use crate::search::log_index::{ScanRequest, indexed_tasks};
 
 /// A source of records: a log or a set of files.
 #[async_trait]
@@ -22,8 +24,10 @@ pub(crate) trait RecordSource: Debug + Send + Sync {
     /// Returns the display name, which is also unique among the sources.
     fn name(&self) -> &str;
 
-    /// Returns whether the records have partitions, offsets and times.
-    fn is_log(&self) -> bool;
+    /// Returns the log, if the records have partitions, offsets and times.
+    fn as_log(&self) -> Option<&Log> {
+        None
+    }
 
     /// Returns a source that is cheaper to read because it needs to provide only `columns`, if there is one.
     fn projected(&self, _columns: &[TableColumn]) -> Option<Arc<dyn RecordSource>> {
@@ -64,7 +68,7 @@ impl TableProvider for RecordTable {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let pushdown = |filter: &&Expr| {
-            if self.origin.is_log() && ScanBounds::default().narrow(filter) {
+            if self.origin.as_log().is_some() && ScanBounds::default().narrow(filter) {
                 return TableProviderFilterPushDown::Exact;
             }
             TableProviderFilterPushDown::Inexact
@@ -82,10 +86,10 @@ impl TableProvider for RecordTable {
         let (mut bounds, mut conditions) = (ScanBounds::default(), Vec::new());
         let columns = DFSchema::try_from(Arc::clone(&self.schema))?;
         for filter in filters {
-            if self.origin.is_log() && bounds.narrow(filter) {
+            if self.origin.as_log().is_some() && bounds.narrow(filter) {
                 continue;
             }
-            bounds.note(filter, self.origin.is_log());
+            bounds.note(filter, self.origin.as_log().is_some());
             let condition = state.create_physical_expr(filter.clone(), &columns);
             // An invalid condition is ignored here, and fails in the filter that evaluates it.
             conditions.extend(
@@ -94,11 +98,19 @@ impl TableProvider for RecordTable {
                     .and_then(|condition| Condition::new(condition, (&self.columns, &self.schema))),
             );
         }
+        let request = ScanRequest { session: state, columns: &self.columns, schema: &columns, filters, bounds: &bounds };
+        let indexed = match self.origin.as_log() {
+            Some(log) => Box::pin(indexed_tasks(log, request)).await?,
+            None => None,
+        };
         let all = (0..self.columns.len()).collect();
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
         let origin = self.origin.projected(&columns).unwrap_or_else(|| Arc::clone(&self.origin));
-        let tasks = origin.tasks(&bounds, state.config().target_partitions()).await?;
+        let tasks = match indexed {
+Some(tasks) => tasks,
+None => origin.tasks(&bounds, state.config().target_partitions()).await?,
+};
         let schema = Arc::new(self.schema.project(indexes)?);
         let output = Output { columns, schema };
         let name = self.origin.name().to_owned();

@@ -6,7 +6,7 @@ import { bytes, count, element } from "./dom.js";
 import { Grid } from "./grid.js";
 import { pretty } from "./json.js";
 import { errorBox, poll, quoted, sqlPage, table, update } from "./page.js";
-import { inTimeOrder, read, search, size, textPattern } from "./records.js";
+import { hasWordIndex, highlight, inTimeOrder, read, search, size } from "./records.js";
 import { runNext } from "./sql.js";
 
 /** The number of records on a page, across all partitions. */
@@ -21,6 +21,8 @@ const MERGED_MAX = 32;
 /** The maximum length of a search text, which keeps its regular expression small. */
 const SEARCH_LENGTH_MAX = 200;
 
+const PLACEHOLDERS = { literal: "Keys, values and headers  /", words: 'word "a phrase" prefix* -not  /' };
+
 /** The bucket sizes for counting by time, in milliseconds and as SQL intervals. @type {[number, string][]} */
 const BUCKETS = [[1, "1 millisecond"], [10, "10 milliseconds"], [100, "100 milliseconds"], [1e3, "1 second"], [1e4, "10 seconds"],
   [6e4, "1 minute"], [6e5, "10 minutes"], [3.6e6, "1 hour"], [2.16e7, "6 hours"], [8.64e7, "1 day"], [6.048e8, "7 days"]];
@@ -30,7 +32,7 @@ const BUCKETS = [[1, "1 millisecond"], [10, "10 milliseconds"], [100, "100 milli
  *   failed: boolean, damaged_ranges: number }} Partition
  * @typedef {import("./records.js").LogRecord} LogRecord
  * @typedef {import("./records.js").OffsetRange} OffsetRange
- * @typedef {{ text: string, total: number, pages: OffsetRange[][], remaining: OffsetRange[] }} Search
+ * @typedef {{ text: string, isWords: boolean, total: number, pages: OffsetRange[][], remaining: OffsetRange[] }} Search
  *   `pages` holds the ranges that were unsearched at the start of each page, up to the current page.
  */
 
@@ -40,6 +42,8 @@ export function showLog(page, log, signal) {
   const link = element("a", { class: "button", href: sqlPage(`SELECT *\nFROM ${quoted(log)}\nLIMIT 100`), click: runNext }, "Query");
   page.append(element("div", { class: "bar" }, element("h1", {}, log), link, countByMenu(view)), ...view.elements);
   view.go();
+  // If the request fails, the user can still choose the kind of search.
+  hasWordIndex(log, signal).then((hasIndex) => hasIndex && !view.search && !view.words.checked && view.words.click(), () => undefined);
   poll(1000, signal, () => view.appendNewRecords());
 }
 
@@ -56,9 +60,10 @@ class LogView {
   choice = element("select", { "aria-label": "Partition", hidden: true, change: () => (this.search ? this.startSearch() : this.go()) });
   from = element("input", { placeholder: "Offset or time, such as 1h ago", "aria-label": "Start at an offset or a time" });
   text = element("input", {
-    type: "search", placeholder: "Keys, values and headers  /", "aria-label": "Search text", "data-key": "/", maxlength: SEARCH_LENGTH_MAX,
+    type: "search", placeholder: PLACEHOLDERS.literal, "aria-label": "Search text", "data-key": "/", maxlength: SEARCH_LENGTH_MAX,
     input: () => this.search && !this.text.value && this.go(),
   });
+  words = element("input", { type: "checkbox", change: () => this.changeSearchKind() });
   follow = element("input", { type: "checkbox", change: () => this.follow.checked && this.search && this.go() });
   older = element("button", { click: () => this.turn(-1) }, "Older");
   newer = element("button", { click: () => this.turn(1) }, "Newer");
@@ -72,7 +77,7 @@ class LogView {
   constructor(log, signal) {
     this.log = log;
     this.signal = signal;
-    const cell = (/** @type {string | null} */ text, /** @type {number} */ lead) => excerpt(text ?? "", this.search?.text, lead);
+    const cell = (/** @type {string | null} */ text, /** @type {number} */ lead) => excerpt(text ?? "", this.search, lead);
     /** @type {import("./grid.js").Column<LogRecord>[]} */
     const columns = [
       { name: "Partition", width: 8, isNumber: true, cell: (record) => record.partition },
@@ -88,7 +93,8 @@ class LogView {
     const form = (input, label, submit) =>
       element("form", { submit: (/** @type {Event} */ event) => { event.preventDefault(); submit(); } }, input, element("button", {}, label));
     this.elements = [
-      element("div", { class: "bar" }, this.choice, form(this.text, "Search", () => this.startSearch()), form(this.from, "Go", () => this.go()),
+      element("div", { class: "bar" }, this.choice, form(this.text, "Search", () => this.startSearch()),
+        element("label", { title: "Search the values for whole words, which an index makes fast" }, this.words, "Words"), form(this.from, "Go", () => this.go()),
         element("div", { class: "bar" }, this.older, this.newer, element("label", {}, this.follow, "Follow"))),
       element("div", { class: "bar status" }, this.status, this.cancel),
       this.problem,
@@ -190,6 +196,11 @@ class LogView {
     });
   }
 
+  changeSearchKind() {
+    this.text.placeholder = this.words.checked ? PLACEHOLDERS.words : PLACEHOLDERS.literal;
+    if (this.search) this.startSearch();
+  }
+
   startSearch() {
     const text = this.text.value;
     if (!text) return this.go();
@@ -197,7 +208,7 @@ class LogView {
     this.from.value = "";
     this.run(async (signal) => {
       const ranges = (await this.refresh(signal)).map(({ partition, low, high }) => ({ partition, start: low, end: high }));
-      this.search = { text, total: size(ranges), pages: [ranges], remaining: ranges };
+      this.search = { text, isWords: this.words.checked, total: size(ranges), pages: [ranges], remaining: ranges };
       await this.searchPage(this.search, signal);
     });
   }
@@ -207,7 +218,7 @@ class LogView {
     state.remaining = state.pages[state.pages.length - 1];
     this.showRecords([]);
     this.drawControls();
-    for await (const { records, remaining } of search(this.log, state.text, state.remaining, PAGE, signal)) {
+    for await (const { records, remaining } of search(this.log, state, state.remaining, PAGE, signal)) {
       state.remaining = remaining;
       if (records.length > 0) {
         this.grid.show(inTimeOrder([...this.grid.rows, ...records]));
@@ -265,9 +276,9 @@ function countByMenu(view) {
   return menu;
 }
 
-/** Returns the start of `text`, or the first match preceded by about `lead` characters. @param {string} text @param {string | undefined} wanted @param {number} lead */
+/** Returns the start of `text`, or the first match preceded by about `lead` characters. @param {string} text @param {Search | null} wanted @param {number} lead */
 function excerpt(text, wanted, lead) {
-  const match = wanted && new RegExp(textPattern(wanted)).exec(text);
+  const match = wanted && highlight(wanted).exec(text);
   if (!match) return text.slice(0, 300);
   const [start, end] = [match.index > 2 * lead ? match.index - lead : 0, match.index + match[0].length];
   return element("span", {}, start > 0 && "…", text.slice(start, match.index), element("mark", {}, match[0]), text.slice(end, end + 300));

@@ -6,11 +6,16 @@ import { quoted } from "./page.js";
 /** The number of offsets that one search query scans. Each query reports progress and shows its matches. */
 const SEARCH_WINDOW = 200_000;
 
+/** After a search for words that took less than this many milliseconds, as it does with an index, the next window is larger. */
+const QUICK_MS = 150;
+const WINDOW_GROWTH = 8;
+
 /** Headers are selected as two lists, because a JSON object would lose duplicate names and null values. */
 const COLUMNS = "_partition, _offset, _time, _key, map_keys(_headers) AS names, map_values(_headers) AS headers, value";
 
 /**
  * @typedef {{ partition: number, offset: number, time: string, key: string | null, headers: [string, string | null][], value: string | null }} LogRecord
+ * @typedef {{ text: string, isWords: boolean }} SearchText A full-text query of the values, or else a literal text in any part of a record.
  * @typedef {{ partition: number, start: number, end: number }} OffsetRange The end is exclusive.
  */
 
@@ -31,19 +36,22 @@ export async function read(log, ranges, signal) {
  * Yields the matches of each query together with the ranges that remain to be searched.
  *
  * @param {string} log
- * @param {string} text
+ * @param {SearchText} wanted
  * @param {OffsetRange[]} ranges
  * @param {number} limit
  * @param {AbortSignal} signal
  */
-export async function* search(log, text, ranges, limit, signal) {
+export async function* search(log, { text, isWords }, ranges, limit, signal) {
   const remaining = [...ranges];
+  const widths = ranges.map(() => SEARCH_WINDOW);
   for (let found = 0; found < limit && size(remaining) > 0;) {
     const share = Math.ceil((limit - found) / remaining.filter(({ start, end }) => start < end).length);
     for (const [index, range] of remaining.entries()) {
       if (range.start >= range.end) continue;
-      const window = { ...range, start: Math.max(range.start, range.end - SEARCH_WINDOW) };
-      const result = await searchWindow(select(log, window), text, share, signal);
+      const window = { ...range, start: Math.max(range.start, range.end - widths[index]) };
+      const started = performance.now();
+      const result = await (isWords ? searchWords : searchWindow)(select(log, window), text, share, signal);
+      if (isWords && performance.now() - started < QUICK_MS) widths[index] = Math.min(widths[index] * WINDOW_GROWTH, range.end);
       const records = toRecords(result);
       const isPartial = result.isTruncated || records.length === share;
       remaining[index] = { ...range, end: isPartial ? records[records.length - 1].offset : window.start };
@@ -55,6 +63,16 @@ export async function* search(log, text, ranges, limit, signal) {
 
 /** Returns the number of offsets in `ranges`. @param {OffsetRange[]} ranges */
 export const size = (ranges) => ranges.reduce((sum, { start, end }) => sum + end - start, 0);
+
+/** Returns whether a search for words in a log would use an index. @param {string} log @param {AbortSignal} signal */
+export async function hasWordIndex(log, signal) {
+  const { rows } = await query(`SHOW INDEXES FROM ${quoted(log)}`, signal);
+  return rows.some((row) => row[2] === "USING inverted (value) WITH (tokenizer='default')");
+}
+
+/** @param {string} selection @param {string} text @param {number} limit @param {AbortSignal} signal */
+const searchWords = (selection, text, limit, signal) =>
+  query(`${selection} AND match(value, $1) ORDER BY _offset DESC LIMIT ${limit}`, signal, [text]);
 
 /** @param {string} selection @param {string} text @param {number} limit @param {AbortSignal} signal */
 async function searchWindow(selection, text, limit, signal) {
@@ -81,7 +99,14 @@ async function searchWindow(selection, text, limit, signal) {
  *
  * @param {string} text
  */
-export const textPattern = (text) => `(${pattern(text, (form) => form.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"))})`;
+const textPattern = (text) => `(${pattern(text, (form) => form.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"))})`;
+
+/** Returns a regular expression for the part of a match to highlight. @param {SearchText} wanted */
+export function highlight({ text, isWords }) {
+  if (!isWords) return new RegExp(textPattern(text));
+  const words = (text.match(/[\p{L}\p{N}]+/gu) ?? []).filter((word) => !["AND", "OR", "NOT"].includes(word));
+  return new RegExp(`(?<![A-Za-z0-9])(?:${words.map(textPattern).join("|") || "(?!)"})`);
+}
 
 /** Matches each character in either case, and also as a JSON escape such as `\u00fc`. @param {string} text @param {(form: string) => string} encode */
 function pattern(text, encode) {

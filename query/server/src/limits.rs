@@ -115,7 +115,7 @@ pub const VARIABLES_MAX: usize = 64;
 /// Bytes of a variable's name and value. Application names and time zones have fewer than 64.
 pub const VARIABLE_BYTES_MAX: usize = 1024;
 
-/// The interval at which the server refreshes materialized views and removes the columnar copies of deleted records.
+/// The interval at which the server refreshes materialized views and indexes, and removes the columnar copies of deleted records.
 pub const REFRESH_PAUSE: Duration = Duration::from_secs(20);
 
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.

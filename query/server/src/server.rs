@@ -265,7 +265,7 @@ async fn serve_http(stream: TcpStream, certificates: Certificates, routes: Route
     connection.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
 }
 
-/// Periodically refreshes materialized views, and removes the columnar copies of deleted records.
+/// Periodically refreshes materialized views and the indexes of logs, and removes the columnar copies of deleted records.
 async fn refresh(shared: &Shared) {
     let mut has_warned = false;
     loop {
@@ -280,7 +280,8 @@ async fn refresh(shared: &Shared) {
                     let mut session =
                         Session::with_client(client, shared.settings.clone(), &shared.cache)?;
                     session.clean_copies().await?;
-                    session.refresh_all().await
+                    session.refresh_all().await?;
+                    Box::pin(session.refresh_indexes()).await
                 };
                 // The next query on the log or view reports the error.
                 bridge::bounded(None, pending(), refreshed).await.ok();

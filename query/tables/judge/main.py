@@ -22,12 +22,14 @@ import sparql
 import speed
 import tensor_files
 import tensors
+import text
+import text_speed
 import vectors
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
-JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files)}
-BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed)}
+JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, text)}
+BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed)}
 
 
 def interrupt(*_: object) -> None:
@@ -40,15 +42,19 @@ def main() -> int:
     parser.add_argument("--program", default="target/debug/pyralog", help="pyralog-query must be beside it")
     parser.add_argument("--postgres", action="store_true", help="judge a second PostgreSQL instead of Pyralog")
     parser.add_argument("--pgvector", type=Path, help="vectors: the prefix of a PostgreSQL that has pgvector")
-    for name, default, text in (
+    for name, default, meaning in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, vectors: the first seed"),
+        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, text, vectors: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
         ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
         ("graphs", 6, "cypher: the number of graphs, each with 80 queries and 9 updates"),
         ("tensors", 1000, "tensors: the number of random expressions"),
+        ("documents", 8500, "text: the records of the log"),
+        ("searches", 2, "text: the queries for each column at each stage"),
+        ("lines", 10_000_000, "text_speed: the records of the log"),
+        ("partitions", 1, "text_speed: its partitions"),
         ("transactions", 1400, "faults: the number of transactions"),
         ("kills", 6, "faults: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),
@@ -59,7 +65,7 @@ def main() -> int:
         ("wide-rows", 3_000_000, "speed: the rows of the step `memory`"),
         ("people", 100_000, "graph_speed, rdf_speed: the people, each with 24 relationships or 10 triples"),
     ):
-        parser.add_argument(f"--{name}", type=int, default=default, help=text)
+        parser.add_argument(f"--{name}", type=int, default=default, help=meaning)
     parser.add_argument("--steps", nargs="+", choices=speed.STEPS, default=speed.STEPS, help="speed: what to measure")
     options = parser.parse_args()
     judges = JUDGES | BENCHMARKS
@@ -80,7 +86,8 @@ def main() -> int:
                 if options.postgres:
                     ours = start_postgres(stack, *settings, installation=installation)
                 else:
-                    ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1)
+                    nodes, shards = 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1
+                    ours = start_pyralog(stack, program, nodes, shards, text.SETTINGS if name == "text" else ())
                 failures = judges[name](ours.create_database(name), theirs.create_database(name), options)
             except Exception:
                 traceback.print_exc()

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -158,7 +158,9 @@ def start_postgres(stack: ExitStack, *settings: str, installation: Path | None =
     return System([port, port], faults=[crash])
 
 
-def start_pyralog(stack: ExitStack, program: str, node_count: int, shards: int = 1) -> System:
+def start_pyralog(
+    stack: ExitStack, program: str, node_count: int, shards: int = 1, settings: Sequence[str] = ()
+) -> System:
     """Start the nodes and two query servers. Only one shard is supported in a cluster: each needs its own port."""
 
     def run(*arguments: str) -> str:
@@ -177,7 +179,7 @@ def start_pyralog(stack: ExitStack, program: str, node_count: int, shards: int =
         data = ["--data-dir", str(directory / "data")]
         addresses.append(f"127.0.0.1:{free_port() if node_count > 1 else 0}")
         serve = [program, "serve", *data, "--shards", str(shards), "--name", f"node{index}", "--listen", addresses[-1]]
-        serve += ["--http", "off", "--kafka", "off", "--redis", "off"]
+        serve += ["--http", "off", "--kafka", "off", "--redis", "off", *(f"--set={it}" for it in settings)]
         if node_count > 1:
             serve += ["--set", f"cluster.listen=127.0.0.1:{free_port()}"]
             if index == 0:

@@ -4,6 +4,7 @@ mod attempts;
 mod compound;
 mod control;
 mod graph;
+mod log_index;
 mod online;
 mod point_cypher;
 mod rdf;

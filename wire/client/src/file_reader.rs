@@ -70,6 +70,7 @@ pub struct FileReader {
     decoder: Decoder,
     /// The buffer of the last read, kept for reuse.
     spare: Buffer,
+    read_bytes: usize,
 }
 
 /// The reason why parsing a buffer stopped.
@@ -104,7 +105,14 @@ impl FileReader {
             ready: VecDeque::new(),
             decoder: Decoder::default(),
             spare: Buffer::default(),
+            read_bytes: FILE_READ_BYTES,
         })
+    }
+
+    /// Reads the file in pieces of this size, unless a batch is larger. Small pieces suit a reader that needs few records.
+    #[must_use]
+    pub fn with_read_bytes(self, bytes: usize) -> Self {
+        Self { read_bytes: bytes.clamp(HEADER_BYTES, FILE_READ_BYTES), ..self }
     }
 
     /// Returns the offset of the next record to read.
@@ -129,7 +137,7 @@ impl FileReader {
 
     /// Reads and parses at least one more batch or commit mark.
     fn read(&mut self) -> Option<()> {
-        let (mut bytes, before) = (FILE_READ_BYTES, self.position);
+        let (mut bytes, before) = (self.read_bytes, self.position);
         loop {
             let read = self.load(bytes).ok().filter(|_| key_of(&self.file) == Some(self.key))?;
             let stopped = self.parse_items(&read);

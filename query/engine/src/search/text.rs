@@ -26,7 +26,7 @@ use crate::error::external;
 use crate::failure::Failure;
 use statistics::Collection;
 pub use statistics::StatisticsRequest;
-pub(crate) use statistics::{bind_collections, count_collections};
+pub(crate) use statistics::{bind_collections, count_collections, has_scores};
 
 /// The position of the number of words among the arguments of `snippet`. All other arguments are texts.
 const WORDS_ARGUMENT: usize = 3;

@@ -18,6 +18,7 @@ use crate::log::Log;
 use crate::materialized::definitions::Definition;
 use crate::moment;
 use crate::registry::Registry;
+use crate::search::log_index::LogIndexes;
 
 /// The account of a query server, which reads the catalog on behalf of users who may not read all of it.
 #[async_trait]
@@ -34,6 +35,23 @@ pub async fn rights(client: &Client) -> Result<Rights, ClientError> {
     match client.rights().await {
         Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Rights::of_everybody()),
         rights => rights,
+    }
+}
+
+/// Returns a client that has `permission` on the catalog, and its rights. This is `client`, or else that of the query server.
+pub(crate) async fn catalog_client(
+    client: Client,
+    server_account: Option<Arc<dyn ServerAccount>>,
+    permission: Permission,
+) -> Result<Option<(Client, Rights)>, Failure> {
+    let is_allowed = |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
+    let own = (client.clone(), rights(&client).await.map_err(refused)?);
+    match server_account.filter(|_| !is_allowed(&own)) {
+        None => Ok(Some(own).filter(is_allowed)),
+        Some(account) => match account.client().await {
+            Err(failure) if failure.is_refusal() => Ok(None), // The server has warned its operator.
+            client => Ok(Some(client?).filter(is_allowed)),
+        },
     }
 }
 
@@ -75,7 +93,9 @@ impl Session {
         };
         rights.require(permission, Scope::Log, &log.name)?;
         let registry = Registry::new(log.client.clone(), self.server_account.clone());
-        Ok(Some(Log { registry, ..log }))
+        let accounts = (log.client.clone(), self.server_account.clone());
+        let indexes = LogIndexes::new(accounts, log.identity.clone(), self.cache.indexes.clone());
+        Ok(Some(Log { registry, indexes: Some(indexes), ..log }))
     }
 
     /// Fails unless the account has `permission` on the name of a log that was not found. Only such an account may
@@ -117,22 +137,18 @@ impl Session {
         Ok(all)
     }
 
-    /// Returns a client that has `permission` on the catalog, and its rights. This is the session's own client, or else
-    /// the query server's client.
-    pub(super) async fn catalog_client(
+    /// Returns the session's [`catalog_client`].
+    pub(crate) async fn catalog_client(
         &mut self,
         permission: Permission,
     ) -> Result<Option<(Client, Rights)>, Failure> {
-        let is_allowed =
-            |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
-        let own = (self.client().await.map_err(refused)?.clone(), self.rights().await?);
-        match self.server_account.clone().filter(|_| !is_allowed(&own)) {
-            None => Ok(Some(own).filter(is_allowed)),
-            Some(account) => match account.client().await {
-                Err(failure) if failure.is_refusal() => Ok(None), // The server has warned its operator.
-                client => Ok(Some(client?).filter(is_allowed)),
-            },
-        }
+        let client = self.client().await.map_err(refused)?.clone();
+        catalog_client(client, self.server_account.clone(), permission).await
+    }
+
+    /// Returns whether the session belongs to a query server, whose process outlives its statements.
+    pub(crate) fn is_served(&self) -> bool {
+        self.server_account.is_some()
     }
 
     /// Returns the account's current rights.

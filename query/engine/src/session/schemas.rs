@@ -71,6 +71,11 @@ impl Session {
         Ok(is_complete)
     }
 
+    /// Returns a schema that holds all records of a log.
+    pub(crate) async fn complete_schema(&mut self, log: &Log) -> Result<RecordSchema> {
+        Ok(self.log_schema(log, &Extent::All).await?.0)
+    }
+
     /// Returns a schema that holds the records of `extent`, and whether it holds the log's whole snapshot.
     async fn log_schema(&mut self, log: &Log, extent: &Extent) -> Result<(RecordSchema, bool)> {
         let stored = within(CATALOG_WAIT, self.stored_schema(log)).await.flatten();

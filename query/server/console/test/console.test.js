@@ -147,6 +147,20 @@ test("search finds matches on both sides of the boundary between two queries", a
   assert.deepEqual(await page.locator(".grid td:nth-child(2)").allTextContents(), offsets.map(String));
 });
 
+test("a search for words works without an index, and is the default with one", async () => {
+  run("log", "create", "words", "--partitions", "1");
+  produce("words", ["disk full", "diskette", "Disk is not full", "it's full"]);
+  await open("logs/words");
+  assert.equal(parseInt(await search("disk")), 3);
+  await page.getByLabel("Words", { exact: true }).check();
+  assert.equal(parseInt(await search("disk")), 2);
+  run("sql", "CREATE INDEX ON words USING inverted (value)");
+  await page.reload();
+  await page.getByPlaceholder("prefix*").waitFor();
+  assert.equal(await search('full -"is not"'), "2 matches. Searched 4 of 4 records.");
+  assert.deepEqual(await page.locator(".grid mark").allTextContents(), ["full", "full"]);
+});
+
 test("a line has gaps at an outage and at null values", async () => {
   await runQuery("SELECT to_timestamp(value * 3600) AS hour, nullif(value, 20) AS n FROM generate_series(0, 21) WHERE value NOT BETWEEN 8 AND 11");
   assert.deepEqual(await segments(), [[8, 8, 1]]);

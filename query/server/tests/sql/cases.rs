@@ -104,6 +104,11 @@ fn strings_and_intervals_follow_the_time_zone() {
 }
 
 #[test]
+fn texts_are_searched_and_ranked() {
+    golden("search.slt");
+}
+
+#[test]
 fn numbers_keep_the_digits_that_a_double_lacks() {
     golden("digits.slt");
 }

@@ -88,7 +88,7 @@ fn copies_give_the_same_results_as_the_log() {
 }
 
 /// Lists the files below a directory, except for locks.
-fn derived_files(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn derived_files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| derived_files(&entry.unwrap().path())).collect(),
         Err(_) if path.is_file() && !path.ends_with("lock") => vec![path.to_owned()],

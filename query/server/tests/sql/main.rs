@@ -30,3 +30,4 @@ mod schemas;
 mod server;
 mod short;
 mod tensors;
+mod text_indexes;

@@ -83,6 +83,11 @@ fn every_example_of_tensors_works() {
 }
 
 #[test]
+fn every_example_of_search_works() {
+    check("models/search.md");
+}
+
+#[test]
 fn every_join_across_models_works() {
     check("models/joins.md");
 }

@@ -91,6 +91,9 @@ impl Connection {
         if let Some(statement) = super::graph::index_statement(sql)? {
             return Box::pin(self.write(session, &statement, sink)).await;
         }
+        if let Some(tag) = Box::pin(self.change_log_indexes(session, sql)).await? {
+            return Ok(Some(Outcome::done(tag)));
+        }
         if let Some(elsewhere) = Box::pin(self.outside(session, sql)).await? {
             return match elsewhere {
                 Outside::Engine(sql) => {

@@ -91,17 +91,23 @@ impl ScalarUDFImpl for StatisticsRequest {
     }
 }
 
+/// Returns whether a plan that has not been analyzed calls `bm25`.
+pub(crate) fn has_scores(plan: &LogicalPlan) -> bool {
+    matches!(plan.apply_with_subqueries(stop_at_score), Ok(TreeNodeRecursion::Stop))
+}
+
+fn stop_at_score(node: &LogicalPlan) -> Result<TreeNodeRecursion> {
+    node.apply_expressions(|expr| {
+        expr.apply(|it| match FunctionKind::of(it) {
+            Some((FunctionKind::Score, _)) => Ok(TreeNodeRecursion::Stop),
+            _ => Ok(TreeNodeRecursion::Continue),
+        })
+    })
+}
+
 /// Gives each call of `bm25` in a node its collection.
 pub(crate) fn bind_collections(node: LogicalPlan) -> Result<LogicalPlan> {
-    let is_unbound = |it: &Expr| Ok(matches!(FunctionKind::of(it), Some((FunctionKind::Score, _))));
-    let search = |it: &Expr| {
-        Ok(if it.exists(is_unbound)? {
-            TreeNodeRecursion::Stop
-        } else {
-            TreeNodeRecursion::Continue
-        })
-    };
-    if node.apply_expressions(search)? != TreeNodeRecursion::Stop {
+    if stop_at_score(&node)? != TreeNodeRecursion::Stop {
         return Ok(node);
     }
     let original = node.clone();
