@@ -16,18 +16,22 @@ import graph_speed
 import hermitage
 import jena
 import migrations
+import models
+import neighbors
 import orm
 import rdf_speed
 import sparql
 import speed
 import tensor_files
 import tensors
+import vector_speed
 import vectors
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
 JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files)}
-BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed)}
+JUDGES |= {it.__name__: it.judge for it in (neighbors, models)}
+BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, vector_speed)}
 
 
 def interrupt(*_: object) -> None:
@@ -49,14 +53,16 @@ def main() -> int:
         ("datasets", 12, "jena: the number of datasets, each with 25 queries, 2 updates and 100 expressions"),
         ("graphs", 6, "cypher: the number of graphs, each with 80 queries and 9 updates"),
         ("tensors", 1000, "tensors: the number of random expressions"),
+        ("neighbors", 3000, "neighbors: the vectors of a table"),
         ("transactions", 1400, "faults: the number of transactions"),
-        ("kills", 6, "faults: the number of kills; six include every process"),
+        ("kills", 6, "faults, models: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),
         ("scale", 16, "speed: pgbench's scale"),
         ("clients", 16, "speed: pgbench's clients"),
         ("seconds", 20, "speed: the duration of a pgbench run"),
         ("rows", 10_000_000, "speed: the rows to load and scan"),
         ("wide-rows", 3_000_000, "speed: the rows of the step `memory`"),
+        ("vectors", 200_000, "vector_speed: the vectors to search"),
         ("people", 100_000, "graph_speed, rdf_speed: the people, each with 24 relationships or 10 triples"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=text)
@@ -80,7 +86,8 @@ def main() -> int:
                 if options.postgres:
                     ours = start_postgres(stack, *settings, installation=installation)
                 else:
-                    ours = start_pyralog(stack, program, 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1)
+                    nodes = 3 if name in ("faults", "models") else 1
+                    ours = start_pyralog(stack, program, nodes, 0 if name in BENCHMARKS else 1)
                 failures = judges[name](ours.create_database(name), theirs.create_database(name), options)
             except Exception:
                 traceback.print_exc()

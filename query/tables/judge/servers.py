@@ -97,6 +97,7 @@ class System:
     database: str = "postgres"
     faults: list[Callable[[], None]] = field(default_factory=list)
     query_servers: list[Process] = field(default_factory=list)
+    created: list[str] = field(default_factory=list)
 
     def url(self, server: int = 0) -> str:
         return f"postgresql://{USER}@127.0.0.1:{self.ports[server]}/{self.database}"
@@ -111,6 +112,7 @@ class System:
     def create_database(self, name: str) -> "System":
         with self.connect() as connection:
             connection.execute(f"CREATE DATABASE {name}")
+        self.created.append(name)
         return System(self.ports, name, self.faults, self.query_servers)
 
 
@@ -209,7 +211,7 @@ def restart_after_failover(node: Process, system: System) -> None:
     """Kill a node, and restart it once the other nodes have committed a transaction without it."""
     node.stop()
     for _ in wait("a commit without the killed node"):
-        with suppress(psycopg.Error), System(system.ports, "faults").connect() as connection:
+        with suppress(psycopg.Error), System(system.ports, system.created[-1]).connect() as connection:
             connection.execute("UPDATE heartbeat SET beats = beats + 1")
             break
     node.start()

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{Field, Schema};
 use datafusion::sql::sqlparser::ast::Expr;
 use pyralog_engine::bridge::SharedCell;
+use pyralog_search::{Method, Metric};
 use serde::{Deserialize, Serialize};
 
 use crate::category::Category;
@@ -70,6 +71,9 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// The indexes. The first is the primary key, whose entries hold the rows.
     pub indexes: Vec<Index>,
+    /// The full-text and vector indexes.
+    #[serde(default)]
+    pub search_indexes: Vec<SearchIndex>,
     /// The `CHECK` constraints: their SQL expressions by name.
     pub checks: BTreeMap<String, String>,
     /// The foreign keys.
@@ -148,6 +152,17 @@ pub struct Index {
     pub is_unique: bool,
     /// Whether the index was declared as a constraint, instead of by `CREATE INDEX`.
     pub is_constraint: bool,
+}
+
+/// The definition of a full-text or vector index. It has no entries in the database.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SearchIndex {
+    /// The name.
+    pub name: String,
+    /// The indexed column. An expression is an internal generated column.
+    pub slot: usize,
+    /// The kind and its options.
+    pub method: Method,
 }
 
 /// The definition of a foreign key.
@@ -409,6 +424,23 @@ impl Table {
             )
         };
         self.visible().filter(|it| is_named(it.1)).map(|it| it.0).collect()
+    }
+
+    /// Returns whether an index of any kind has this name.
+    pub(crate) fn has_index(&self, name: &str) -> bool {
+        self.indexes.iter().any(|it| it.name.as_deref() == Some(name))
+            || self.search_indexes.iter().any(|it| it.name == name)
+    }
+
+    /// Returns whether an index of any kind has a column.
+    pub(crate) fn is_indexed(&self, slot: usize) -> bool {
+        self.indexes.iter().any(|it| it.slots.contains(&slot))
+            || self.search_indexes.iter().any(|it| it.slot == slot)
+    }
+
+    pub(crate) fn vector_index(&self, slot: usize, metric: Metric) -> Option<&SearchIndex> {
+        let fits = |it: &&SearchIndex| matches!(it.method, Method::Hnsw(options) if options.metric == metric);
+        self.search_indexes.iter().filter(|it| it.slot == slot).find(fits)
     }
 
     pub(crate) fn unique_index(&self, slots: &[usize]) -> Option<&Index> {

@@ -1,7 +1,6 @@
 //! Parquet files that speed up scans of large tables.
 //!
-//! A file holds a table as of one offset, with the key of each row. A scan masks the rows that have changed since then, and
-//! reads their current versions from the LSM tree. The file is written again once 2 % of the table has changed.
+//! A file has the key of each row, for the mask that [`crate::derived`] describes. It is written again once 2 % of the table has changed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -35,6 +34,7 @@ use tokio::sync::Mutex;
 use crate::access::Access;
 use crate::catalog::Model;
 use crate::cell::{Bytes, StorageId};
+use crate::derived::Origin;
 use crate::error::{Result, arrow, storage};
 use crate::limits::{
     BATCH_ROWS, COLUMNAR_CHANGES_DIVISOR, COLUMNAR_CHANGES_MAX, COLUMNAR_GROUP_BYTES,
@@ -55,9 +55,8 @@ pub(crate) struct Columnar {
 /// A file named `GENERATION-ID-OFFSET-ROWS.parquet`. Its columns are named by slot, so that they survive a rename.
 struct ColumnarFile {
     path: PathBuf,
-    generation: String,
+    origin: Origin,
     id: StorageId,
-    offset: u64,
     rows: u64,
     is_obsolete: AtomicBool,
 }
@@ -112,9 +111,9 @@ impl Drop for ColumnarFile {
 
 impl ColumnarFile {
     fn new(folder: &Path, snapshot: &Snapshot, id: StorageId, rows: u64) -> Self {
-        let (generation, offset) = (snapshot.generation().to_owned(), snapshot.offset);
-        let path = folder.join(format!("{generation}-{}-{offset}-{rows}.parquet", id.0));
-        Self { path, generation, id, offset, rows, is_obsolete: AtomicBool::new(false) }
+        let origin = Origin::of(snapshot);
+        let path = folder.join(format!("{}-{}-{}-{rows}.parquet", origin.generation, id.0, origin.offset));
+        Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) }
     }
 
     fn parse(path: PathBuf) -> Option<Self> {
@@ -124,19 +123,8 @@ impl ColumnarFile {
         };
         let (id, offset, rows) =
             (StorageId(id.parse().ok()?), offset.parse().ok()?, rows.parse().ok()?);
-        Some(Self {
-            generation: generation.to_owned(),
-            id,
-            offset,
-            rows,
-            path,
-            is_obsolete: AtomicBool::new(false),
-        })
-    }
-
-    fn serves(&self, snapshot: &Snapshot) -> bool {
-        self.generation == snapshot.generation()
-            && (snapshot.horizon..=snapshot.offset).contains(&self.offset)
+        let origin = Origin { generation: generation.to_owned(), offset };
+        Some(Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) })
     }
 }
 
@@ -171,12 +159,11 @@ impl Columnar {
     pub(crate) fn find(&self, scan: &TableScan) -> Result<Option<MaskedFile>> {
         let (transaction, id) = (&scan.transaction, scan.table.primary().id);
         let file = self.files.read(|files| files.get(&id).cloned());
-        let Some(file) = file.filter(|it| it.serves(&transaction.snapshot) && it.path.exists())
+        let Some(file) = file.filter(|it| it.origin.serves(&transaction.snapshot) && it.path.exists())
         else {
             return Ok(None);
         };
-        let committed = transaction.snapshot.changes(id, file.offset);
-        let keys = committed.chain(transaction.changes(id).map(|change| change.map(|it| it.0)));
+        let keys = file.origin.changed_keys(transaction, id);
         let keys: Vec<Bytes> = keys.take(COLUMNAR_CHANGES_MAX + 1).collect::<Result<_>>()?;
         if keys.len() as u64 > file.rows / COLUMNAR_CHANGES_DIVISOR && !transaction.has_changed(id)
         {
@@ -265,12 +252,12 @@ impl Columnar {
     pub(crate) fn keep_current(&self, latest: &Snapshot, horizon: u64) {
         let (Some(folder), Ok(_turn)) = (&self.folder, self.writing.try_lock()) else { return };
         for (id, file) in self.files.read(Clone::clone) {
-            let is_used = file.serves(latest)
+            let is_used = file.origin.serves(latest)
                 && latest.catalog.tables.values().any(|it| it.primary().id == id);
-            if is_used && file.offset >= horizon {
+            if is_used && file.origin.offset >= horizon {
                 continue;
             }
-            let moved = (is_used && latest.changes(id, file.offset).next().is_none())
+            let moved = (is_used && latest.changes(id, file.origin.offset).next().is_none())
                 .then(|| ColumnarFile::new(folder, latest, id, file.rows));
             self.replace(id, moved.filter(|moved| fs::hard_link(&file.path, &moved.path).is_ok()));
         }

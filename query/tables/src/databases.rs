@@ -25,6 +25,7 @@ use crate::images::ImageCache;
 use crate::limits::{BLOCK_CACHE_DIVISOR, HISTORY_DEFAULT, PLANNERS_MAX};
 use crate::point::PlanCache;
 use crate::rdf::cache::Demand;
+use crate::search::SearchFiles;
 use crate::shared_read::SharedRead;
 use crate::storage::{Database, StoreOptions};
 
@@ -54,6 +55,7 @@ pub(crate) struct OpenDatabase {
     pub(crate) name: String,
     pub(crate) storage: Database,
     pub(crate) columnar: Columnar,
+    pub(crate) search: SearchFiles,
     pub(crate) images: ImageCache,
     pub(crate) quad_demand: Demand,
     pub(crate) plans: PlanCache,
@@ -197,13 +199,15 @@ impl Databases {
         let options = StoreOptions { folder: self.folder(), cache_bytes };
         let storage = Database::open(client, log, &options, &self.runtime).await?;
         let folder = &storage.follower.folder;
-        let columnar = Columnar::open((!folder.is_encrypted).then(|| folder.path.join("columns")));
+        let plain = |name| (!folder.is_encrypted).then(|| folder.path.join(name));
+        let (columnar, search) = (Columnar::open(plain("columns")), SearchFiles::new(plain("search"), &self.settings));
         let (plans, gate, relayed) = Default::default();
         let prefetches = SharedRead::gathering();
         let database = Arc::new(OpenDatabase {
             name: name.clone(),
             storage,
             columnar,
+            search,
             images: ImageCache::new(self.settings.memory),
             quad_demand: Demand::default(),
             plans,

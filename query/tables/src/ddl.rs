@@ -18,8 +18,9 @@ use datafusion::sql::sqlparser::ast::{
     TruncateIdentityOption, WrappedCollection,
 };
 use pyralog_engine::bridge::wait_for;
+use pyralog_engine::search::definition::search_index;
 
-use crate::catalog::{Column, Fill, Index, Model, Privilege, Table};
+use crate::catalog::{Column, Fill, Index, Model, Privilege, SearchIndex, Table};
 use crate::cell::StorageId;
 use crate::column_type::ColumnType;
 use crate::dialect::{checked, last_name, parse_expression, table_name};
@@ -109,10 +110,7 @@ impl<'a> Ddl<'a> {
     /// Returns whether a table or index has this name.
     fn is_taken(&self, name: &str) -> bool {
         let mut tables = self.transaction.catalog.tables.values();
-        tables.any(|table| {
-            table.name == name
-                || table.indexes.iter().any(|index| index.name.as_deref() == Some(name))
-        })
+        tables.any(|table| table.name == name || table.has_index(name))
     }
 
     fn unused(&self, name: String) -> Result<String> {
@@ -189,10 +187,17 @@ impl<'a> Ddl<'a> {
         if create.if_not_exists && name.as_ref().is_some_and(|name| self.is_taken(name)) {
             return Ok(());
         }
+        if let Some((method, expr)) = search_index(create)? {
+            let slot = self.indexed_slot(&mut table, expr)?;
+            let name = self.index_name(&table, name, &[slot], "idx")?;
+            table.search_indexes.push(SearchIndex { name, slot, method });
+            return self.redefine(Some(&old), table, &[]).map(drop);
+        }
         if let Some(method) =
             create.using.as_ref().filter(|it| !matches!(it, IndexType::BTree | IndexType::Hash))
         {
-            return Err(unsupported(format!("the index method {method}")));
+            return Err(unsupported(format!("the index method {method}"))
+.hint("use btree, inverted for text, or hnsw for vectors"));
         }
         if create.nulls_distinct == Some(false) {
             return Err(unsupported("NULLS NOT DISTINCT"));
@@ -219,25 +224,17 @@ impl<'a> Ddl<'a> {
     }
 
     fn drop_index(&mut self, name: &str, may_be_missing: bool, cascades: bool) -> Result<()> {
-        let position = |table: &Arc<Table>| {
-            Some((
-                Arc::clone(table),
-                table.indexes.iter().position(|it| it.name.as_deref() == Some(name))?,
-            ))
+        let Some(old) = self.transaction.catalog.tables.values().find(|it| it.has_index(name)).cloned() else {
+            return if may_be_missing { Ok(()) } else { Err(fail("42704", format!("there is no index `{name}`"))) };
         };
-        match self.transaction.catalog.tables.values().find_map(position) {
-            None if may_be_missing => Ok(()),
-            None => Err(fail("42704", format!("there is no index `{name}`"))),
-            Some((table, index)) if table.indexes[index].is_constraint => {
-                Err(fail("2BP01", format!("`{name}` belongs to a constraint"))
-                    .hint("use ALTER TABLE … DROP CONSTRAINT"))
-            }
-            Some((old, index)) => {
-                let mut table = (*old).clone();
-                self.remove_indexes(&mut table, cascades, |it| it.id == old.indexes[index].id)?;
-                self.redefine(Some(&old), table, &[]).map(drop)
-            }
+        let (mut table, is_named) = ((*old).clone(), |it: &Index| it.name.as_deref() == Some(name));
+        if old.indexes.iter().any(|it| is_named(it) && it.is_constraint) {
+            return Err(fail("2BP01", format!("`{name}` belongs to a constraint"))
+                .hint("use ALTER TABLE … DROP CONSTRAINT"));
         }
+        table.search_indexes.retain(|it| it.name != name);
+        self.remove_indexes(&mut table, cascades, is_named)?;
+        self.redefine(Some(&old), table, &[]).map(drop)
     }
 
     fn drop_tables(&mut self, tables: &[Arc<Table>], cascades: bool) -> Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! connection --> ddl, change, point --> writer, access --> storage --> the database's log
-//!            \-> the engine --> provider --> access, columnar
+//!            \-> the engine --> provider --> access, columnar, search
 //! ```
 //!
 //! `docs/models/tables.md` is the manual, and `docs/internals/decisions/0030-databases.md` gives the reasons for the design.
@@ -25,6 +25,7 @@ mod connection;
 mod copy;
 mod databases;
 mod ddl;
+mod derived;
 mod dialect;
 mod error;
 mod execution;
@@ -45,6 +46,7 @@ mod row_subquery;
 mod rows;
 mod rules;
 mod scalar;
+mod search;
 mod select;
 mod sequence;
 mod shared_read;

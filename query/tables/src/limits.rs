@@ -132,6 +132,21 @@ pub const COLUMNAR_ROWS_MIN: u64 = 65_536;
 /// several hundred unchanged ones.
 pub const COLUMNAR_CHANGES_DIVISOR: u64 = 50;
 
+/// A search index is updated once queries have read this many changed rows for each of its own rows. That takes about as long.
+pub const SEARCH_DEMAND_FACTOR: usize = 4;
+
+/// A search index is also updated, without any query, once this fraction of its rows has changed.
+pub const SEARCH_CHANGES_DIVISOR: usize = 8;
+
+/// Rows that a search may read by their keys, however small the index is.
+pub const SEARCH_CHANGES_MIN: usize = 1024;
+
+/// A vector index is built anew, instead of extended, once this fraction of its rows has been superseded.
+pub const SEARCH_SUPERSEDED_DIVISOR: usize = 4;
+
+/// A scan ignores a full-text index that proposes more than this fraction of the rows.
+pub const SEARCH_MATCHES_DIVISOR: usize = 4;
+
 /// Changed rows up to which a scan uses a Parquet file. It holds their keys in memory.
 pub const COLUMNAR_CHANGES_MAX: usize = 1_000_000;
 

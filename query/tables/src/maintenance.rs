@@ -161,6 +161,7 @@ impl Databases {
             .saturating_sub(kept.as_micros());
         let horizon = latest.offset_at(oldest_us.try_into().unwrap_or(0))?.unwrap_or(0);
         database.columnar.keep_current(&latest, horizon);
+        database.search.keep_current(&latest, horizon);
         storage.follower.forget(horizon).await?;
         storage.follower.flush().await?;
         let recent =

@@ -2,13 +2,14 @@
 //! from plans that are cached by the shape of the statement.
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, LimitClause, Query, SelectItem, SetExpr, Statement as Sql, Value,
-    visit_expressions,
+    visit_expressions, visit_expressions_mut,
 };
 use pyralog_engine::bridge::SharedCell;
 
@@ -18,6 +19,7 @@ use crate::dialect::{contains, literal, parameter, parse_query, table_name};
 use crate::expression::{Planner, Scope};
 use crate::limits::{PLAN_SQL_BYTES_MAX, PLANS_MAX};
 use crate::lookup::{Lookup, Projection};
+use crate::search::point::{NearestSelect, distance_operands, sort_key};
 
 /// A statement on one table whose varying literals have been replaced with further parameters.
 #[derive(Debug)]
@@ -33,6 +35,7 @@ pub struct Shape {
 #[expect(clippy::large_enum_variant, reason = "a statement has one plan")]
 pub(crate) enum PointPlan {
     Select(PointSelect),
+    Nearest(NearestSelect),
     Change(Change),
 }
 
@@ -97,6 +100,24 @@ impl Lifter {
         }
     }
 
+    /// Lifts the text of each vector from which a distance is measured.
+    fn vectors(&mut self, query: &mut Query) {
+        let _flow: ControlFlow<()> = visit_expressions_mut(query, |expr| {
+            match distance_operands(expr).map(|it| it.1) {
+                Some(Expr::Cast { expr: text, .. }) => self.text(text),
+                Some(text) => self.text(text),
+                None => {}
+            }
+            ControlFlow::Continue(())
+        });
+    }
+
+    fn text(&mut self, expr: &mut Expr) {
+        if matches!(literal(expr), Some(ScalarValue::Utf8(_))) {
+            self.value(expr);
+        }
+    }
+
     fn condition(&mut self, expr: &mut Expr) {
         match expr {
             Expr::Nested(inner) => self.condition(inner),
@@ -126,10 +147,18 @@ impl Shape {
         let (table, mut lifter) =
             (table_name(table).ok()?, Lifter { first: parameters, literals: Vec::new() });
         match &mut sql {
-            Sql::Query(query) => match &mut *query.body {
-                SetExpr::Select(select) => lifter.condition(select.selection.as_mut()?),
-                _ => return None,
-            },
+            Sql::Query(query) => {
+                let is_search = sort_key(query).is_some();
+                let SetExpr::Select(select) = &mut *query.body else { return None };
+                match &mut select.selection {
+                    Some(condition) => lifter.condition(condition),
+                    None if is_search => {}
+                    None => return None,
+                }
+                if is_search {
+                    lifter.vectors(query);
+                }
+            }
             Sql::Delete(delete) => lifter.condition(delete.selection.as_mut()?),
             Sql::Update(update) => {
                 lifter.condition(update.selection.as_mut()?);
@@ -157,9 +186,9 @@ impl Shape {
                     | Expr::AllOp { .. }
             );
             if is_call && contains(expr, |it| parameter(it).is_some()) {
-                std::ops::ControlFlow::Break(())
+                ControlFlow::Break(())
             } else {
-                std::ops::ControlFlow::Continue(())
+                ControlFlow::Continue(())
             }
         };
         if parameters > 0 && visit_expressions(&sql, has_argument).is_break() {
@@ -184,7 +213,7 @@ impl PointPlan {
         parameters: &[DataType],
     ) -> Option<Self> {
         if let Sql::Query(query) = sql {
-            return PointSelect::plan(query, table, planner, parameters).map(Self::Select);
+            return Self::select(query, table, planner, parameters);
         }
         let change = Change::plan(sql, table, planner, parameters).ok()?;
         (change.lookup.is_some() || change.query.is_none()).then_some(Self::Change(change))
@@ -194,6 +223,7 @@ impl PointPlan {
     pub(crate) fn typed_parameters(&self, shape: &Shape, table: &Table) -> Vec<(usize, usize)> {
         let lookup = match self {
             Self::Select(select) => Some(&select.lookup),
+            Self::Nearest(_) => None,
             Self::Change(change) => change.lookup.as_ref(),
         };
         let compared = lookup
@@ -202,23 +232,21 @@ impl PointPlan {
             .filter_map(|(slot, value)| Some((value.parameter()?, *slot)));
         compared.chain(assigned_parameters(&shape.sql, table).unwrap_or_default()).collect()
     }
-}
 
-impl PointSelect {
-    fn plan(
+    fn select(
         query: &Query,
         table: &Table,
         planner: &Planner,
         parameters: &[DataType],
     ) -> Option<Self> {
         let select = query.body.as_select()?;
-        let ([from], Some(condition)) = (&select.from[..], &select.selection) else { return None };
+        let [from] = &select.from[..] else { return None };
         let limit = match &query.limit_clause {
-            None => usize::MAX,
+            None => None,
             Some(LimitClause::LimitOffset { limit: Some(limit), offset: None, limit_by })
                 if limit_by.is_empty() =>
             {
-                limit.to_string().parse().ok()?
+                Some(limit)
             }
             Some(_) => return None,
         };
@@ -226,17 +254,22 @@ impl PointSelect {
         let mut plain = parse_query("SELECT 1").ok()?;
         let SetExpr::Select(only) = &mut *plain.body else { return None };
         (only.projection, only.from, only.selection) =
-            (select.projection.clone(), select.from.clone(), Some(condition.clone()));
-        (plain.limit_clause, plain.locks) = (query.limit_clause.clone(), query.locks.clone());
+            (select.projection.clone(), select.from.clone(), select.selection.clone());
+        (plain.limit_clause, plain.locks, plain.order_by) = (query.limit_clause.clone(), query.locks.clone(), query.order_by.clone());
         let scope = Scope { planner, tables: &[(&plain_table(from)?.1, table)], parameters };
         // The engine names computed columns in its own way.
         let is_named = |item: &SelectItem| !matches!(item, SelectItem::UnnamedExpr(expr) if scope.slot(expr).is_none());
         if *plain != *query || !select.projection.iter().all(is_named) {
             return None;
         }
-        let (lookup, projection) =
-            (Lookup::plan(scope, condition)?, Projection::plan(scope, &select.projection).ok()?);
-        Some(Self { lookup, projection, limit, is_locking: !query.locks.is_empty() })
+        let (projection, is_locking) = (|| Projection::plan(scope, &select.projection).ok(), !query.locks.is_empty());
+        if query.order_by.is_some() {
+            let is_possible = !is_locking && !table.search_indexes.is_empty();
+            return NearestSelect::plan(scope, query, is_possible.then(projection)??).map(Self::Nearest);
+        }
+        let limit = limit.map_or(Some(usize::MAX), |it| it.to_string().parse().ok())?;
+        let lookup = Lookup::plan(scope, select.selection.as_ref()?)?;
+        Some(Self::Select(PointSelect { lookup, projection: projection()?, limit, is_locking }))
     }
 }
 

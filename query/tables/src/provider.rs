@@ -20,7 +20,7 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PhysicalExpr, PlanProperties,
 };
-use datafusion::prelude::SessionConfig;
+use pyralog_engine::bridge::run_blocking;
 use pyralog_engine::error::external;
 use pyralog_engine::padded::UNPADDED;
 
@@ -30,9 +30,10 @@ use crate::cell::{self, AFTER, Bytes};
 use crate::column_type::ColumnType;
 use crate::connection::{ShortMode, not_short};
 use crate::databases::OpenDatabase;
+use crate::derived::rows_of;
 use crate::error::{Result, arrow};
 use crate::expression::Planner;
-use crate::limits::{COLUMNAR_ROWS_MIN, SHORT_ROWS_MAX};
+use crate::limits::{COLUMNAR_ROWS_MIN, POINT_ROWS_MAX, SHORT_ROWS_MAX};
 use crate::rows;
 use crate::storage::{Entries, Isolation, Transaction};
 
@@ -106,12 +107,8 @@ impl TableProvider for TableScan {
         filters: &[Expr],
         _: Option<usize>,
     ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
-        let mut output = self.output();
-        if let Some(indexes) = projection {
-            let slots = indexes.iter().map(|index| output.slots[*index]).collect();
-            output = ScanOutput { slots, schema: Arc::new(output.schema.project(indexes)?) };
-        }
-        self.plan(&output, filters, session.config()).map_err(external)
+        let output = projection.map_or_else(|| Ok(self.output()), |it| self.output().project(it));
+        output.and_then(|output| self.plan(&output, filters, session)).map_err(external)
     }
 }
 
@@ -134,9 +131,9 @@ impl TableScan {
         &self,
         output: &ScanOutput,
         filters: &[Expr],
-        config: &SessionConfig,
+        session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Self { database, transaction, table, .. } = self;
+        let (Self { database, transaction, table, .. }, config) = (self, session.config());
         let mut bounds = Bounds::default();
         for (slot, bound) in
             filters.iter().flat_map(split_conjunction).filter_map(|it| self.bound(it))
@@ -147,6 +144,23 @@ impl TableScan {
         let mode = config.get_extension::<ShortMode>().map(|it| *it);
         let (is_whole, label) = (access.is_none(), self.label(access.as_ref()));
         let access = access.unwrap_or_else(|| Access::all(table));
+        let guard_all = || {
+            if transaction.isolation == Isolation::Serializable {
+                Access::all(table).guard(transaction);
+            }
+        };
+        if !table.search_indexes.is_empty()
+            && mode != Some(ShortMode::Describe)
+            && (is_whole || access.exceeds(transaction, POINT_ROWS_MAX as u64))
+            && let Some((index, keys)) = run_blocking(|| self.search(session, filters))?
+        {
+            if mode.is_some() && keys.len() as u64 > SHORT_ROWS_MAX {
+                return Err(not_short());
+            }
+            guard_all();
+            let (label, view) = (format!("SearchExec: table={}, index={index}", table.name), transaction.clone());
+            return output.stream(label, 1, move || rows_of(&view, keys.clone()));
+        }
         if mode == Some(ShortMode::Execute) && access.exceeds(transaction, SHORT_ROWS_MAX) {
             return Err(not_short());
         }
@@ -155,18 +169,11 @@ impl TableScan {
             && (is_whole || access.exceeds(transaction, COLUMNAR_ROWS_MIN))
             && let Some(file) = database.columnar.find(self)?
         {
-            if transaction.isolation == Isolation::Serializable {
-                Access::all(table).guard(transaction);
-            }
+            guard_all();
             let (stored, view) = (file.scan(output)?, transaction.clone());
             // The stream owns the file, which therefore outlives the plan.
             let label = format!("ChangedRowsExec: table={}", table.name);
-            let changed = output.stream(label, 1, move || {
-                let (view, keys) = (view.clone(), file.changed_keys());
-                Box::new(keys.into_iter().filter_map(move |key| {
-                    view.peek(&key).map(|row| Some((key, row?))).transpose()
-                }))
-            })?;
+            let changed = output.stream(label, 1, move || rows_of(&view, file.changed_keys()))?;
             return Ok(UnionExec::try_new(vec![stored, changed])?);
         }
         let scan = self.clone();
@@ -262,7 +269,7 @@ impl TableScan {
     }
 
     /// Returns the slot that stores the value of an expression.
-    fn slot(&self, expr: &Expr) -> Option<usize> {
+    pub(crate) fn slot(&self, expr: &Expr) -> Option<usize> {
         match expr {
             Expr::Column(column) => self.table.find_slot(&column.name),
             Expr::ScalarFunction(call) if call.name() == UNPADDED => self
@@ -300,6 +307,11 @@ impl TableScan {
 }
 
 impl ScanOutput {
+    pub(crate) fn project(&self, positions: &[usize]) -> Result<Self> {
+        let slots = positions.iter().map(|it| self.slots[*it]).collect();
+        Ok(Self { slots, schema: Arc::new(self.schema.project(positions).map_err(arrow)?) })
+    }
+
     /// Returns a plan that decodes `rows` into the first of its partitions. `EXPLAIN` shows it as `label`.
     fn stream(
         &self,
@@ -326,7 +338,7 @@ impl ScanOutput {
         Arc::new(RowStream { output: self.clone(), rows: Box::new(rows) })
     }
 
-    fn batch(&self, keys: &[Bytes], rows: &[Bytes]) -> Result<RecordBatch> {
+    pub(crate) fn batch(&self, keys: &[Bytes], rows: &[Bytes]) -> Result<RecordBatch> {
         let fields = self.slots.iter().zip(self.schema.fields());
         let stored: Vec<_> = fields
             .filter_map(|(slot, field)| Some(((*slot)?, field.data_type().clone())))

@@ -17,6 +17,7 @@ mod inference;
 mod loads;
 mod manual;
 mod materialized;
+mod neighbors;
 mod padding;
 mod parsers;
 mod postgres;

@@ -120,10 +120,6 @@ fn invalid_and_unsupported_uses_are_errors() {
     check_errors(
         &Shop::new(ITEMS),
         &[
-            (
-                "CREATE INDEX ON items USING hnsw (v vector_cosine_ops) WITH (m = 16)",
-                "hnsw is not supported",
-            ),
             ("CREATE INDEX ON items USING ivfflat (v vector_l2_ops)", "ivfflat is not supported"),
             ("CREATE UNIQUE INDEX ON items (t)", "a tensor in a key or an index"),
             ("SELECT '[0.5]'::vector(1, i8)", "must be an integer"),

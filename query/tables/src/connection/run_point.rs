@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use pyralog_client::Rights;
+use pyralog_engine::search::settings::SearchSettings;
 
 use super::attempts::Attempts;
 use super::{Connection, State, View};
@@ -24,6 +25,8 @@ pub struct PointRequest<'a> {
     pub parameters: &'a [ScalarValue],
     /// The time zone of the connection.
     pub time_zone: &'a Arc<str>,
+    /// Its variables for searches.
+    pub search: SearchSettings,
     /// The rights of the user.
     pub rights: &'a Rights,
     /// A point after the statement was received. It sees the commits that were acknowledged before.
@@ -102,7 +105,7 @@ impl Connection {
         shape: &Shape,
         request: PointRequest<'_>,
     ) -> Result<Option<Outcome>> {
-        let PointRequest { parameters, time_zone, rights, arrival } = request;
+        let PointRequest { parameters, time_zone, search, rights, arrival } = request;
         let state = &mut *self.state.lock().await;
         if self.known_table(state, &shape.table).is_none() {
             return Ok(None);
@@ -115,7 +118,7 @@ impl Connection {
         };
         if !shape.is_change() {
             let Some(view) = self.view_after(state, arrival).await? else { return Ok(None) };
-            return call.select(&view, state);
+            return call.select(&view, state, search);
         }
         let mut attempts = Attempts::new(self, state);
         loop {
@@ -131,7 +134,7 @@ impl Connection {
 impl PointPlan {
     fn privileges(&self) -> &'static [Privilege] {
         match self {
-            Self::Select(_) => &[Privilege::Select],
+            Self::Select(_) | Self::Nearest(_) => &[Privilege::Select],
             Self::Change(change) => change.privileges(),
         }
     }
@@ -155,10 +158,16 @@ impl PointCall<'_> {
         Inputs { rows: [&[], &[]], parameters: &self.parameters, time_us: view.transaction.time_us }
     }
 
-    fn select(&self, view: &View, state: &State) -> Result<Option<Outcome>> {
+    fn select(&self, view: &View, state: &State, search: SearchSettings) -> Result<Option<Outcome>> {
         let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
-        let (PointPlan::Select(select), inputs) = (&*plan, self.inputs(view)) else {
-            return Ok(None);
+        let inputs = self.inputs(view);
+        let select = match &*plan {
+            PointPlan::Select(select) => select,
+            PointPlan::Nearest(it) => {
+                let rows = it.run((view, state.read_isolation(false)), &table, search, inputs);
+                return Ok(rows.map(|rows| Outcome::table("SELECT", rows)));
+            }
+            PointPlan::Change(_) => return Ok(None),
         };
         let lookup = select.lookup.bind(&table, &self.planner, inputs)?;
         let Some(mut rows) = lookup.rows(

@@ -10,6 +10,7 @@ use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::resolve::resolve_table_references;
 use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Sql};
 use pyralog_engine::failure::{Failure, Status};
+use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::Session;
 
 use super::{Connection, View};
@@ -68,7 +69,9 @@ impl Connection {
             | (_, Some(Sql::Explain { .. } | Sql::Analyze(_))) => false,
             (_, Some(Sql::CreateTable(create))) => create.query.is_none(),
             (_, Some(Sql::AlterTable(alter))) => self.is_small(&alter.name).await,
-            (_, Some(Sql::CreateIndex(create))) => self.is_small(&create.table_name).await,
+            (_, Some(Sql::CreateIndex(create))) => {
+                !matches!(search_index(create), Ok(Some(_))) && self.is_small(&create.table_name).await
+            }
             (Statement::Sql(sql), _) => match resolve_table_references(sql, false) {
                 Ok((names, _)) => names.is_empty() || self.view_with(&names).await.is_some(),
                 Err(_) => false,

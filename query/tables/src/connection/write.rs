@@ -2,13 +2,16 @@
 
 use std::io::Read as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as EngineStatement;
 use datafusion::sql::sqlparser::ast::{CreateTable, ObjectName, ObjectType, Statement as Sql};
 use pyralog_client::{Permission, Rights};
 use pyralog_engine::failure::Failure;
+use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::{Session, Sink};
+use tokio::time::timeout;
 
 use super::attempts::Attempts;
 use super::read::query_statement;
@@ -16,7 +19,7 @@ use super::{Connection, Interface, State, View};
 use crate::catalog::{Fill, Model, Privilege, Table};
 use crate::change::{Action, Change, Clauses, listed_slots};
 use crate::copy::{CopyFrom, CopyParser};
-use crate::databases::{DEFAULT_DATABASE, DatabaseOptions};
+use crate::databases::{DEFAULT_DATABASE, DatabaseOptions, OpenDatabase};
 use crate::ddl::Ddl;
 use crate::dialect::{last_name, name, table_name};
 use crate::error::{Result, fail};
@@ -25,6 +28,7 @@ use crate::expression::Planner;
 use crate::feed::create_feed_log;
 use crate::graph::call::statement_arguments;
 use crate::provider::TableScan;
+use crate::search::SearchFiles;
 use crate::statement::Command;
 use crate::writer::Writer;
 
@@ -110,10 +114,26 @@ impl Connection {
         loop {
             let mut view = attempts.begin().await?.ok_or_else(|| self.missing_database())?;
             let result = Box::pin(self.attempt(session, sql, &mut view, (&planner, &rights))).await;
+            let indexed = view.searched_table(sql);
             if let Some(outcome) = attempts.end(view, result).await? {
+                if let Some((database, table)) = indexed {
+                    self.wait_for_index(session, &database, &table).await;
+                }
                 return Ok(Some(outcome));
             }
         }
+    }
+
+    /// Waits for the newest search index of a table. It is already defined, so the statement does not fail any more.
+    async fn wait_for_index(&self, session: &Session, database: &OpenDatabase, table: &Table) {
+        let Some(index) = table.search_indexes.last() else { return };
+        let patience = self.databases.settings.time.map_or(Duration::MAX, |it| it / 2);
+        let cause = match timeout(patience, SearchFiles::build(database, table, index)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(failure)) => format!("because {}", failure.message()),
+            Err(_) => "until it has been built in the background".to_owned(),
+        };
+        session.warn(format!("queries do not use `{}`, {cause}", index.name));
     }
 
     /// Decides what to do with a statement that concerns no table of a database.
@@ -245,6 +265,9 @@ impl Connection {
                     .transaction
                     .table(&analyze.table_name.as_ref().map(last_name).unwrap_or_default())?;
                 database.authorize(rights, &table, &[Privilege::Select])?;
+                for index in &table.search_indexes {
+                    SearchFiles::build(&database, &table, index).await?;
+                }
                 let scan = TableScan {
                     database: Arc::clone(&database),
                     planner: Arc::clone(planner),
@@ -369,6 +392,14 @@ impl Change {
 }
 
 impl View {
+    /// Returns the table to which a statement adds a search index.
+    fn searched_table(&self, sql: &Sql) -> Option<(Arc<OpenDatabase>, Arc<Table>)> {
+        let Sql::CreateIndex(create) = sql else { return None };
+        search_index(create).ok()??;
+        let table = self.transaction.catalog.tables.get(&table_name(&create.table_name).ok()?)?;
+        Some((Arc::clone(&self.database), Arc::clone(table)))
+    }
+
     async fn define(
         &mut self,
         command: &Command,

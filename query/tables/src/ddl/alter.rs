@@ -258,6 +258,7 @@ impl Ddl<'_> {
         }
         table.foreign_keys.retain(|key| !key.slots.contains(&slot));
         table.cluster_by.retain(|it| *it != slot);
+        table.search_indexes.retain(|it| it.slot != slot);
         table.columns[slot] = Column {
             name: None,
             is_required: false,

@@ -49,15 +49,12 @@ impl Ddl<'_> {
             }
             Alteration::RenameIndex { name, may_be_missing, new } => {
                 let old = table_name(name)?;
-                let has_index = |table: &&std::sync::Arc<Table>| {
-                    table.indexes.iter().any(|it| it.name.as_ref() == Some(&old))
-                };
                 match self
                     .transaction
                     .catalog
                     .tables
                     .values()
-                    .find(has_index)
+                    .find(|it| it.has_index(&old))
                     .map(|it| (**it).clone())
                 {
                     None if *may_be_missing => {}
@@ -81,6 +78,8 @@ impl Ddl<'_> {
         }
         if let Some(index) = table.indexes.iter_mut().find(|it| it.name.as_deref() == Some(old)) {
             index.name = Some(self.unused(new)?);
+        } else if let Some(index) = table.search_indexes.iter_mut().find(|it| it.name == old) {
+            index.name = self.unused(new)?;
         } else if let Some(key) = table.foreign_keys.iter_mut().find(|it| it.name == old) {
             key.name = new;
         } else if let Some(check) = table.checks.remove(old) {

@@ -49,7 +49,7 @@ impl Table {
     pub(crate) fn has_constraint(&self, name: &str) -> bool {
         self.checks.contains_key(name)
             || self.foreign_keys.iter().any(|it| it.name == name)
-            || self.indexes.iter().any(|it| it.name.as_deref() == Some(name))
+            || self.has_index(name)
     }
 }
 

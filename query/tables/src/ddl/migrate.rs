@@ -257,7 +257,7 @@ impl Ddl<'_> {
             table.columns[slot].column_type,
             ColumnType::Text | ColumnType::UNLIMITED_VARCHAR
         ) || table.columns[slot].fill != Fill::Null
-            || table.indexes.iter().any(|index| index.slots.contains(&slot))
+            || table.is_indexed(slot)
             || expressions.any(|it| it.slots().any(|used| used == slot))
         {
             return Err(fail(

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use pyralog_engine::failure::Failure;
+use pyralog_search::Method;
 
 use super::Ddl;
 use super::backfill::Rewrite;
 use crate::access::Access;
-use crate::catalog::{Column, Fill, Index, Table, push_cells};
+use crate::catalog::{Column, Fill, Index, Model, SearchIndex, Table, push_cells};
 use crate::cell::StorageId;
 use crate::column_type::ColumnType;
 use crate::error::{Result, fail};
@@ -29,6 +30,7 @@ impl Ddl<'_> {
         if old.is_some_and(|old| table.model.is_rdf() && !crate::rdf::keeps_quads(old, &table)) {
             return Err(crate::rdf::not_a_table(&table));
         }
+        table.search_indexes.iter().try_for_each(|it| check_search_index(&table, it))?;
         self.add_internals(&mut table)?;
         old.map_or(Ok(()), |old| check_feed_keys(old, &table))?;
         self.transaction.catalog.name_sequences(&mut table);
@@ -116,11 +118,9 @@ impl Ddl<'_> {
                     .push(existing.unwrap_or_else(|| Index::internal(key.slots.clone(), false)));
             }
         }
-        for (slot, column) in table.columns.iter_mut().enumerate() {
-            if column.name.is_none()
-                && !table.indexes.iter().any(|index| index.slots.contains(&slot))
-            {
-                column.fill = Fill::Dropped;
+        for slot in 0..table.columns.len() {
+            if table.columns[slot].name.is_none() && !table.is_indexed(slot) {
+                table.columns[slot].fill = Fill::Dropped;
             }
         }
         Ok(())
@@ -201,6 +201,19 @@ impl Ddl<'_> {
         }
         writer.finish()
     }
+}
+
+fn check_search_index(table: &Table, SearchIndex { name, slot, method }: &SearchIndex) -> Result<()> {
+    let needed = match (method, table.columns[*slot].column_type) {
+        _ if table.model == Model::Keyspace || table.model.is_rdf() => {
+            return Err(crate::error::unsupported("a search index on a keyspace or an RDF store"));
+        }
+        (Method::Inverted(_), ColumnType::Text | ColumnType::Varchar(_)) => return Ok(()),
+        (Method::Hnsw(_), ColumnType::Tensor(it)) if it.is_vector() && it.dimensions().is_some() => return Ok(()),
+        (Method::Inverted(_), _) => "text or varchar",
+        (Method::Hnsw(_), _) => "vector(n) or halfvec(n), with its dimensions",
+    };
+    Err(fail("42804", format!("the index `{name}` needs `{}` to have the type {needed}", table.label(*slot))))
 }
 
 /// Rejects a definition that would change the keys of a table's feed. Its consumers would keep the rows under the old keys.

@@ -53,7 +53,14 @@ pub(super) fn convert(values: &ArrayRef, to: TensorType) -> Result<ArrayRef> {
     }
     if values.data_type().is_string() {
         let texts = Text.convert(values, &Arc::default())?;
-        let parse = |text: Option<&str>| Ok(text.map(|it| Tensor::parse(it, to)).transpose()?);
+        // A parameter of a point statement is repeated for each row.
+        let mut last = (None, None);
+        let parse = |text: Option<_>| {
+            if last.0 != text {
+                last = (text, text.map(|it| Tensor::parse(it, to)).transpose()?);
+            }
+            Ok(last.1.clone())
+        };
         return tensors::collect(to, texts.as_string::<i32>().iter().map(parse));
     }
     let element = to.element().or(source_type(values.data_type()).and_then(TensorType::element));

@@ -104,7 +104,7 @@ fn advertised(folder: &Path) -> Option<(u64, i64)> {
 /// between them.
 fn clone_directory(source: &Path, target: &Path) -> io::Result<()> {
     fs::create_dir(target)?;
-    let is_immutable = source.ends_with("tables") || source.ends_with("columns");
+    let is_immutable = ["tables", "columns", "search"].iter().any(|it| source.ends_with(it));
     let entries = fs::read_dir(source)?.map(|it| it.map(|it| (it.path().is_dir(), it.file_name())));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
     entries.sort_unstable();

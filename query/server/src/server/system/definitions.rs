@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_tables::ColumnType;
-use pyralog_tables::catalog::{Catalog, Fill, ForeignKey, Index, ReferentialAction, Table};
+use pyralog_tables::catalog::{Catalog, Fill, ForeignKey, Index, ReferentialAction, SearchIndex, Table};
 use serde_json::{Value, json};
 
 use super::SCHEMA;
@@ -41,6 +41,10 @@ impl Definitions {
         let mut this =
             Self { database: database.to_owned(), namespace, table_names, ..Self::default() };
         this.add_vector_types();
+        for name in ["hnsw", "inverted"] {
+            let row = json!({ "oid": this.oid("method", name), "amname": name, "amtype": "i" });
+            this.add("pg_am", row);
+        }
         for table in catalog.tables.values() {
             this.add_table(table, catalog);
             for (slot, _) in table.visible() {
@@ -48,6 +52,12 @@ impl Definitions {
             }
             for (position, index) in table.indexes.iter().enumerate() {
                 this.add_index(table, index, position);
+            }
+            for SearchIndex { name, slot, method } in &table.search_indexes {
+                let type_name = table.columns[*slot].column_type.to_string();
+                let type_name = if type_name.starts_with("halfvec") { "halfvec" } else { "vector" };
+                let (using, clauses) = (method.name(), method.clauses(&element(table, *slot), type_name));
+                this.add_index_rows((table, name), &[*slot], (using, &clauses), json!({}));
             }
             for (name, check) in &table.checks {
                 let row = json!({ "conkey": numbers(table, &table.checked_slots(check)) });
@@ -142,7 +152,7 @@ impl Definitions {
 
     fn add_table(&mut self, table: &Table, catalog: &Catalog) {
         let (name, oid) = (&table.name, self.oid("table", &table.name));
-        let has_index = table.indexes.iter().any(|index| index.name.is_some());
+        let has_index = table.indexes.iter().any(|index| index.name.is_some()) || !table.search_indexes.is_empty();
         // psql looks for foreign keys only if a table has triggers, which implement them in `PostgreSQL`.
         let mut keys = catalog.tables.values().flat_map(|it| &it.foreign_keys);
         let has_triggers = !table.foreign_keys.is_empty() || keys.any(|key| key.parent == *name);
@@ -253,35 +263,10 @@ impl Definitions {
 
     fn add_index(&mut self, table: &Table, index: &Index, position: usize) {
         let Some(name) = &index.name else { return };
-        let mut index = index.clone();
-        index.slots.iter_mut().for_each(|slot| *slot = table.indexed_column(*slot));
-        let (oid, relation) = (self.index_oid(table, name), self.oid("table", &table.name));
-        let (count, numbers) = (index.slots.len(), numbers(table, &index.slots));
-        self.add_class(name, oid, json!({ "relkind": "i", "relam": BTREE, "relnatts": count }));
-        let row = json!({
-            "indexrelid": oid, "indrelid": relation, "indnatts": count, "indnkeyatts": count, "indkey": numbers,
-            "indisunique": index.is_unique, "indisprimary": position == 0, "indclass": vec![0; count],
-            "indoption": vec!["0"; count].join(" "), "indimmediate": true, "indisvalid": true,
-            "indisready": true, "indislive": true,
-        });
-        self.add("pg_index", row);
-        let (unique, columns) =
-            (if index.is_unique { "UNIQUE " } else { "" }, column_list(table, &index.slots));
-        let (index_name, table_name) = (quote(name), quote(&table.name));
-        let definition = format!(
-            "CREATE {unique}INDEX {index_name} ON {SCHEMA}.{table_name} USING btree {columns}"
-        );
-        self.add(
-            "pg_indexes",
-            json!({ "tablename": table.name, "indexname": name, "indexdef": definition }),
-        );
-        self.add_text("pg_get_indexdef", (oid, 0), definition);
-        for (at, slot) in index.slots.iter().enumerate() {
-            self.add_text("pg_get_indexdef", (oid, at + 1), element(table, *slot));
-            let column = &table.columns[*slot];
-            let row = json!({ "attname": column.name.as_deref().unwrap_or("expr") });
-            self.add_attribute((oid, at + 1), column.column_type, row);
-        }
+        let slots: Vec<_> = index.slots.iter().map(|slot| table.indexed_column(*slot)).collect();
+        let (numbers, columns) = (numbers(table, &slots), column_list(table, &slots));
+        let flags = json!({ "indisunique": index.is_unique, "indisprimary": position == 0 });
+        let oid = self.add_index_rows((table, name), &slots, ("btree", &format!("USING btree {columns}")), flags);
         if index.is_constraint || position == 0 {
             let kind = if position == 0 { "PRIMARY KEY" } else { "UNIQUE" };
             self.add_constraint(
@@ -290,9 +275,38 @@ impl Definitions {
                 &columns,
                 json!({ "conindid": oid, "conkey": numbers }),
             );
-            self.add_usage("key_column_usage", name, table, &index.slots);
-            self.add_usage("constraint_column_usage", name, table, &index.slots);
+            self.add_usage("key_column_usage", name, table, &slots);
+            self.add_usage("constraint_column_usage", name, table, &slots);
         }
+    }
+
+    /// Describes an index of any kind, and returns its OID. `flags` has the columns of `pg_index` that are true.
+    fn add_index_rows(&mut self, (table, name): (&Table, &str), slots: &[usize], (using, clauses): (&str, &str), flags: Value) -> i32 {
+        let (oid, relation, count) = (self.index_oid(table, name), self.oid("table", &table.name), slots.len());
+        let method = if using == "btree" { BTREE } else { self.oid("method", using) };
+        self.add_class(name, oid, json!({ "relkind": "i", "relam": method, "relnatts": count }));
+        let mut row = json!({
+            "indexrelid": oid, "indrelid": relation, "indnatts": count, "indnkeyatts": count, "indkey": numbers(table, slots),
+            "indisunique": false, "indisprimary": false, "indclass": vec![0; count],
+            "indoption": vec!["0"; count].join(" "), "indimmediate": true, "indisvalid": true,
+            "indisready": true, "indislive": true,
+        });
+        extend(&mut row, flags);
+        let unique = if row["indisunique"] == true { "UNIQUE " } else { "" };
+        self.add("pg_index", row);
+        let definition = format!("CREATE {unique}INDEX {} ON {SCHEMA}.{} {clauses}", quote(name), quote(&table.name));
+        self.add(
+            "pg_indexes",
+            json!({ "tablename": table.name, "indexname": name, "indexdef": definition }),
+        );
+        self.add_text("pg_get_indexdef", (oid, 0), definition);
+        for (at, slot) in slots.iter().enumerate() {
+            self.add_text("pg_get_indexdef", (oid, at + 1), element(table, *slot));
+            let column = &table.columns[*slot];
+            let row = json!({ "attname": column.name.as_deref().unwrap_or("expr") });
+            self.add_attribute((oid, at + 1), column.column_type, row);
+        }
+        oid
     }
 
     fn index_oid(&mut self, table: &Table, name: &str) -> i32 {

@@ -27,10 +27,11 @@ use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
 /// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
-const TABLES: [(&str, &str, &str); 17] = [
+const TABLES: [(&str, &str, &str); 18] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_type", ""),
+    ("pg_catalog", "pg_am", ""),
     ("pg_catalog", "pg_tables", ""),
     ("pg_catalog", "pg_attrdef", ""),
     ("pg_catalog", "pg_database", ""),
@@ -143,7 +144,7 @@ impl Overlay {
             "pg_class" => "relname",
             "pg_tables" => "tablename",
             "tables" | "columns" => "table_name",
-            "pg_attribute" | "pg_type" => return rows.collect().await,
+            "pg_attribute" | "pg_type" | "pg_am" => return rows.collect().await,
             _ => return Ok(Vec::new()),
         };
         let hidden = self.definitions.table_names.iter().map(lit).collect();

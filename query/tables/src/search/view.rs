@@ -1,0 +1,86 @@
+//! Finds the rows that a search must read.
+
+use std::sync::Arc;
+
+use pyralog_search::Round;
+use pyralog_search::text::{Statistics, TextQuery};
+
+use super::content::{Content, IndexedColumn};
+use crate::cell::Bytes;
+use crate::derived::rows_of;
+use crate::error::Result;
+use crate::limits::{SEARCH_CHANGES_MIN, SEARCH_MATCHES_DIVISOR};
+use crate::rows::batches;
+use crate::storage::Transaction;
+
+/// A search index as one transaction sees it.
+pub(crate) struct IndexView {
+    content: Arc<Content>,
+    /// The keys of the rows that the index does not cover, in order.
+    pub(crate) changed: Vec<Bytes>,
+    /// The outdated rows of the index, in order.
+    masked: Vec<u32>,
+}
+
+/// A search for the rows that are nearest to a vector.
+pub(crate) struct VectorSearch<'a> {
+    pub(crate) query: &'a [f32],
+    pub(crate) wanted: usize,
+    pub(crate) ef_search: usize,
+    /// Counts the rows that satisfy the query's condition, or returns `None` if that fails.
+    pub(crate) count: &'a dyn Fn(&[Bytes]) -> Option<usize>,
+    /// The number of candidates above which the search is abandoned.
+    pub(crate) candidates_max: usize,
+}
+
+impl IndexView {
+    pub(super) fn new(content: Arc<Content>, mut changed: Vec<Bytes>) -> Self {
+        changed.sort_unstable();
+        changed.dedup();
+        let mut masked: Vec<_> = changed.iter().filter_map(|it| content.numbers.get(it).copied()).collect();
+        masked.sort_unstable();
+        Self { content, changed, masked }
+    }
+
+    fn is_current(&self, row: u32) -> bool {
+        !self.content.keys[row as usize].is_empty() && self.masked.binary_search(&row).is_err()
+    }
+
+    fn keys(&self, rows: impl IntoIterator<Item = u32>) -> Vec<Bytes> {
+        let current = rows.into_iter().filter(|row| self.is_current(*row));
+        current.map(|row| self.content.keys[row as usize].clone()).collect()
+    }
+
+    /// Returns the keys of all rows that may match, or `None` if reading the whole table is faster.
+    pub(crate) fn matching(&self, query: &TextQuery) -> Result<Option<Vec<Bytes>>> {
+        let IndexedColumn::Text(index, _) = &self.content.column else { return Ok(None) };
+        let rows = index.candidates(query)?;
+        let is_selective = rows.len() <= self.content.rows() / SEARCH_MATCHES_DIVISOR + SEARCH_CHANGES_MIN;
+        Ok(is_selective.then(|| [self.keys(rows), self.changed.clone()].concat()))
+    }
+
+    /// Returns the statistics of the rows that have not changed.
+    pub(crate) fn statistics(&self, query: &TextQuery) -> Result<Option<Statistics>> {
+        let IndexedColumn::Text(index, _) = &self.content.column else { return Ok(None) };
+        Ok(Some(index.statistics(query, &self.masked)?))
+    }
+
+    /// Returns the keys of rows that probably include the wanted ones, or `None` if the query must read the whole table.
+    pub(crate) fn nearest(&self, view: &Transaction, search: &VectorSearch<'_>) -> Result<Option<Vec<Bytes>>> {
+        let IndexedColumn::Vectors(index) = &self.content.column else { return Ok(None) };
+        let mut next = Round::first(search.wanted, self.content.rows());
+        while let Some(round) = next.filter(|it| it.count <= search.candidates_max) {
+            let rows = index.search(search.query, round.count, search.ef_search, |row| self.is_current(row));
+            let (keys, mut passed) = (self.keys(rows), 0);
+            for batch in batches(rows_of(view, keys.clone())) {
+                let Some(count) = (search.count)(&batch?.1) else { return Ok(None) };
+                passed += count;
+            }
+            if passed >= search.wanted {
+                return Ok(Some([keys, self.keys(index.irregular_rows()), self.changed.clone()].concat()));
+            }
+            next = round.next(passed).filter(|_| keys.len() == round.count);
+        }
+        Ok(None)
+    }
+}
