@@ -112,7 +112,8 @@ impl Drop for ColumnarFile {
 impl ColumnarFile {
     fn new(folder: &Path, snapshot: &Snapshot, id: StorageId, rows: u64) -> Self {
         let origin = Origin::of(snapshot);
-        let path = folder.join(format!("{}-{}-{}-{rows}.parquet", origin.generation, id.0, origin.offset));
+        let path =
+            folder.join(format!("{}-{}-{}-{rows}.parquet", origin.generation, id.0, origin.offset));
         Self { path, origin, id, rows, is_obsolete: AtomicBool::new(false) }
     }
 
@@ -159,7 +160,8 @@ impl Columnar {
     pub(crate) fn find(&self, scan: &TableScan) -> Result<Option<MaskedFile>> {
         let (transaction, id) = (&scan.transaction, scan.table.primary().id);
         let file = self.files.read(|files| files.get(&id).cloned());
-        let Some(file) = file.filter(|it| it.origin.serves(&transaction.snapshot) && it.path.exists())
+        let Some(file) =
+            file.filter(|it| it.origin.serves(&transaction.snapshot) && it.path.exists())
         else {
             return Ok(None);
         };

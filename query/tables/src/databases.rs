@@ -200,7 +200,8 @@ impl Databases {
         let storage = Database::open(client, log, &options, &self.runtime).await?;
         let folder = &storage.follower.folder;
         let plain = |name| (!folder.is_encrypted).then(|| folder.path.join(name));
-        let (columnar, search) = (Columnar::open(plain("columns")), SearchFiles::new(plain("search"), &self.settings));
+        let (columnar, search) =
+            (Columnar::open(plain("columns")), SearchFiles::new(plain("search"), &self.settings));
         let (plans, gate, relayed) = Default::default();
         let prefetches = SharedRead::gathering();
         let database = Arc::new(OpenDatabase {

@@ -197,7 +197,7 @@ impl<'a> Ddl<'a> {
             create.using.as_ref().filter(|it| !matches!(it, IndexType::BTree | IndexType::Hash))
         {
             return Err(unsupported(format!("the index method {method}"))
-.hint("use btree, inverted for text, or hnsw for vectors"));
+                .hint("use btree, inverted for text, or hnsw for vectors"));
         }
         if create.nulls_distinct == Some(false) {
             return Err(unsupported("NULLS NOT DISTINCT"));
@@ -224,8 +224,14 @@ impl<'a> Ddl<'a> {
     }
 
     fn drop_index(&mut self, name: &str, may_be_missing: bool, cascades: bool) -> Result<()> {
-        let Some(old) = self.transaction.catalog.tables.values().find(|it| it.has_index(name)).cloned() else {
-            return if may_be_missing { Ok(()) } else { Err(fail("42704", format!("there is no index `{name}`"))) };
+        let Some(old) =
+            self.transaction.catalog.tables.values().find(|it| it.has_index(name)).cloned()
+        else {
+            return if may_be_missing {
+                Ok(())
+            } else {
+                Err(fail("42704", format!("there is no index `{name}`")))
+            };
         };
         let (mut table, is_named) = ((*old).clone(), |it: &Index| it.name.as_deref() == Some(name));
         if old.indexes.iter().any(|it| is_named(it) && it.is_constraint) {

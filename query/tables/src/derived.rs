@@ -40,5 +40,8 @@ impl Origin {
 /// Returns the rows that have these keys, without recording the read.
 pub(crate) fn rows_of(transaction: &Transaction, keys: Vec<Bytes>) -> Entries {
     let view = transaction.clone();
-    Box::new(keys.into_iter().filter_map(move |key| view.peek(&key).map(|row| Some((key, row?))).transpose()))
+    Box::new(
+        keys.into_iter()
+            .filter_map(move |key| view.peek(&key).map(|row| Some((key, row?))).transpose()),
+    )
 }

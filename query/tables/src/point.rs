@@ -255,17 +255,20 @@ impl PointPlan {
         let SetExpr::Select(only) = &mut *plain.body else { return None };
         (only.projection, only.from, only.selection) =
             (select.projection.clone(), select.from.clone(), select.selection.clone());
-        (plain.limit_clause, plain.locks, plain.order_by) = (query.limit_clause.clone(), query.locks.clone(), query.order_by.clone());
+        (plain.limit_clause, plain.locks, plain.order_by) =
+            (query.limit_clause.clone(), query.locks.clone(), query.order_by.clone());
         let scope = Scope { planner, tables: &[(&plain_table(from)?.1, table)], parameters };
         // The engine names computed columns in its own way.
         let is_named = |item: &SelectItem| !matches!(item, SelectItem::UnnamedExpr(expr) if scope.slot(expr).is_none());
         if *plain != *query || !select.projection.iter().all(is_named) {
             return None;
         }
-        let (projection, is_locking) = (|| Projection::plan(scope, &select.projection).ok(), !query.locks.is_empty());
+        let (projection, is_locking) =
+            (|| Projection::plan(scope, &select.projection).ok(), !query.locks.is_empty());
         if query.order_by.is_some() {
             let is_possible = !is_locking && !table.search_indexes.is_empty();
-            return NearestSelect::plan(scope, query, is_possible.then(projection)??).map(Self::Nearest);
+            return NearestSelect::plan(scope, query, is_possible.then(projection)??)
+                .map(Self::Nearest);
         }
         let limit = limit.map_or(Some(usize::MAX), |it| it.to_string().parse().ok())?;
         let lookup = Lookup::plan(scope, select.selection.as_ref()?)?;

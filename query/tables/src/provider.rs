@@ -158,7 +158,8 @@ impl TableScan {
                 return Err(not_short());
             }
             guard_all();
-            let (label, view) = (format!("SearchExec: table={}, index={index}", table.name), transaction.clone());
+            let (label, view) =
+                (format!("SearchExec: table={}, index={index}", table.name), transaction.clone());
             return output.stream(label, 1, move || rows_of(&view, keys.clone()));
         }
         if mode == Some(ShortMode::Execute) && access.exceeds(transaction, SHORT_ROWS_MAX) {

@@ -67,7 +67,16 @@ impl SearchFiles {
         self.entries.read(find).unwrap_or_else(|| {
             let (current, turn, demand, has_failed) = Default::default();
             let (name, folder, resources) = (recipe.name(), self.folder.clone(), self.resources);
-            let mut entry = Arc::new(Entry { recipe, name, folder, resources, current, turn, demand, has_failed });
+            let mut entry = Arc::new(Entry {
+                recipe,
+                name,
+                folder,
+                resources,
+                current,
+                turn,
+                demand,
+                has_failed,
+            });
             self.entries.change(|all| match find(all) {
                 Some(first) => entry = first,
                 None => all.push(Arc::clone(&entry)),
@@ -82,12 +91,14 @@ impl SearchFiles {
         transaction: &Transaction,
         (table, index): (&Table, &SearchIndex),
     ) -> Result<Option<IndexView>> {
-        let (entry, latest) = (database.search.entry(table, index), database.storage.follower.latest());
+        let (entry, latest) =
+            (database.search.entry(table, index), database.storage.follower.latest());
         let version = entry.current.read(Clone::clone).or_else(|| {
             let _turn = entry.turn.try_lock().ok()?;
             run_blocking(|| entry.load(&latest))
         });
-        let Some(Version { origin, content }) = version.filter(|it| it.origin.serves(&latest)) else {
+        let Some(Version { origin, content }) = version.filter(|it| it.origin.serves(&latest))
+        else {
             entry.update_later(latest);
             return Ok(None);
         };
@@ -97,7 +108,8 @@ impl SearchFiles {
         let rows = content.rows().max(SEARCH_CHANGES_MIN);
         let changed = origin.changed_keys(transaction, entry.recipe.id).take(rows + 1);
         let changed = changed.collect::<Result<Vec<_>>>()?;
-        let (demand, is_usable) = (entry.demand.fetch_add(changed.len(), Relaxed), changed.len() <= rows);
+        let (demand, is_usable) =
+            (entry.demand.fetch_add(changed.len(), Relaxed), changed.len() <= rows);
         if !is_usable || demand > rows * SEARCH_DEMAND_FACTOR {
             entry.update_later(latest);
         }
@@ -105,7 +117,11 @@ impl SearchFiles {
     }
 
     /// Brings an index up to date. The work continues if the future is dropped.
-    pub(crate) async fn build(database: &OpenDatabase, table: &Table, index: &SearchIndex) -> Result<()> {
+    pub(crate) async fn build(
+        database: &OpenDatabase,
+        table: &Table,
+        index: &SearchIndex,
+    ) -> Result<()> {
         let entry = database.search.entry(table, index);
         let turn = Arc::clone(&entry.turn).lock_owned().await;
         entry.start(database.storage.follower.latest(), turn).await.map_err(storage)?
@@ -114,8 +130,9 @@ impl SearchFiles {
     /// Prepares for the removal of the history before `horizon`. It also builds new indexes, and removes dropped ones.
     pub(crate) fn keep_current(&self, latest: &Arc<Snapshot>, horizon: u64) {
         let tables = latest.catalog.tables.values();
-        let defined: Vec<_> =
-            tables.flat_map(|table| table.search_indexes.iter().map(|it| self.entry(table, it))).collect();
+        let defined: Vec<_> = tables
+            .flat_map(|table| table.search_indexes.iter().map(|it| self.entry(table, it)))
+            .collect();
         for entry in &defined {
             let is_current = |Version { origin, content }: &Version| {
                 let changes_max = content.rows() / SEARCH_CHANGES_DIVISOR + SEARCH_CHANGES_MIN;
@@ -128,7 +145,9 @@ impl SearchFiles {
             }
         }
         // An index that is being built may belong to an open transaction.
-        let is_used = |it: &Arc<Entry>| defined.iter().any(|other| Arc::ptr_eq(it, other)) || it.turn.try_lock().is_err();
+        let is_used = |it: &Arc<Entry>| {
+            defined.iter().any(|other| Arc::ptr_eq(it, other)) || it.turn.try_lock().is_err()
+        };
         self.entries.change(|all| all.retain(is_used));
         for path in files(self.folder.as_deref()) {
             if !self.entries.read(|all| all.iter().any(|it| it.suffix(&path).is_some())) {
@@ -149,7 +168,11 @@ impl Entry {
     }
 
     fn path(&self, origin: &Origin) -> Option<PathBuf> {
-        Some(self.folder.as_ref()?.join(format!("{}-{}-{}", self.name, origin.generation, origin.offset)))
+        Some(
+            self.folder
+                .as_ref()?
+                .join(format!("{}-{}-{}", self.name, origin.generation, origin.offset)),
+        )
     }
 
     /// Returns the version in memory, or else reads a file that serves a snapshot. The caller has the turn.
@@ -158,7 +181,8 @@ impl Entry {
             let (generation, offset) = self.suffix(&path)?.rsplit_once('-')?;
             let origin = Origin { generation: generation.to_owned(), offset: offset.parse().ok()? };
             let bytes = origin.serves(snapshot).then(|| fs::read(&path).ok())??;
-            let version = Version { origin, content: Arc::new(Content::decode(self.recipe, &bytes)?) };
+            let version =
+                Version { origin, content: Arc::new(Content::decode(self.recipe, &bytes)?) };
             self.current.change(|it| *it = Some(version.clone()));
             Some(version)
         };
@@ -174,7 +198,11 @@ impl Entry {
     }
 
     /// Updates the index on a thread of its own, which does not delay the end of the process.
-    fn start(self: &Arc<Self>, snapshot: Arc<Snapshot>, turn: OwnedMutexGuard<()>) -> oneshot::Receiver<Result<()>> {
+    fn start(
+        self: &Arc<Self>,
+        snapshot: Arc<Snapshot>,
+        turn: OwnedMutexGuard<()>,
+    ) -> oneshot::Receiver<Result<()>> {
         let (entry, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         std::thread::spawn(move || {
             entry.has_failed.store(true, Relaxed); // It stays set after a panic.
@@ -189,17 +217,23 @@ impl Entry {
 
     fn update(&self, snapshot: Arc<Snapshot>) -> Result<()> {
         let (origin, old) = (Origin::of(&snapshot), self.load(&snapshot));
-        if old.as_ref().is_some_and(|it| it.origin.generation == origin.generation && it.origin.offset >= origin.offset) {
+        if old.as_ref().is_some_and(|it| {
+            it.origin.generation == origin.generation && it.origin.offset >= origin.offset
+        }) {
             return Ok(());
         }
         let old = old.filter(|it| it.origin.serves(&snapshot));
         let view = Transaction::new(snapshot, Isolation::Snapshot, 0);
         let (content, unchanged_file) = match old {
             None => (Arc::new(Content::build(self.recipe, &view, self.resources)?), None),
-            Some(old) => match old.origin.changed_keys(&view, self.recipe.id).collect::<Result<Vec<_>>>()? {
-                changed if changed.is_empty() => (old.content, self.path(&old.origin)),
-                changed => (Arc::new(old.content.updated(&view, changed, self.resources)?), None),
-            },
+            Some(old) => {
+                match old.origin.changed_keys(&view, self.recipe.id).collect::<Result<Vec<_>>>()? {
+                    changed if changed.is_empty() => (old.content, self.path(&old.origin)),
+                    changed => {
+                        (Arc::new(old.content.updated(&view, changed, self.resources)?), None)
+                    }
+                }
+            }
         };
         let path = self.path(&origin);
         self.current.change(|it| *it = Some(Version { origin, content: Arc::clone(&content) }));
@@ -214,11 +248,17 @@ impl Entry {
         if unchanged_file.is_some_and(|it| fs::rename(it, path).is_ok()) {
             return Ok(());
         }
-        let old: Vec<_> = files(self.folder.as_deref()).filter(|it| self.suffix(it).is_some()).collect();
+        let old: Vec<_> =
+            files(self.folder.as_deref()).filter(|it| self.suffix(it).is_some()).collect();
         let part = path.with_extension("part");
         path.parent().and_then(|it| fs::create_dir(it).ok()); // It usually exists.
         fs::remove_file(&part).ok(); // A clone of the store may share it.
-        fs::write(&part, content.encode()?).and_then(|()| fs::rename(&part, path)).map_err(storage)?;
-        old.iter().filter(|it| *it != path && **it != part).try_for_each(fs::remove_file).map_err(storage)
+        fs::write(&part, content.encode()?)
+            .and_then(|()| fs::rename(&part, path))
+            .map_err(storage)?;
+        old.iter()
+            .filter(|it| *it != path && **it != part)
+            .try_for_each(fs::remove_file)
+            .map_err(storage)
     }
 }

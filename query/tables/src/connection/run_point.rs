@@ -158,7 +158,12 @@ impl PointCall<'_> {
         Inputs { rows: [&[], &[]], parameters: &self.parameters, time_us: view.transaction.time_us }
     }
 
-    fn select(&self, view: &View, state: &State, search: SearchSettings) -> Result<Option<Outcome>> {
+    fn select(
+        &self,
+        view: &View,
+        state: &State,
+        search: SearchSettings,
+    ) -> Result<Option<Outcome>> {
         let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
         let inputs = self.inputs(view);
         let select = match &*plan {

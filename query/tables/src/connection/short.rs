@@ -70,7 +70,8 @@ impl Connection {
             (_, Some(Sql::CreateTable(create))) => create.query.is_none(),
             (_, Some(Sql::AlterTable(alter))) => self.is_small(&alter.name).await,
             (_, Some(Sql::CreateIndex(create))) => {
-                !matches!(search_index(create), Ok(Some(_))) && self.is_small(&create.table_name).await
+                !matches!(search_index(create), Ok(Some(_)))
+                    && self.is_small(&create.table_name).await
             }
             (Statement::Sql(sql), _) => match resolve_table_references(sql, false) {
                 Ok((names, _)) => names.is_empty() || self.view_with(&names).await.is_some(),

@@ -203,17 +203,27 @@ impl Ddl<'_> {
     }
 }
 
-fn check_search_index(table: &Table, SearchIndex { name, slot, method }: &SearchIndex) -> Result<()> {
+fn check_search_index(
+    table: &Table,
+    SearchIndex { name, slot, method }: &SearchIndex,
+) -> Result<()> {
     let needed = match (method, table.columns[*slot].column_type) {
         _ if table.model == Model::Keyspace || table.model.is_rdf() => {
             return Err(crate::error::unsupported("a search index on a keyspace or an RDF store"));
         }
         (Method::Inverted(_), ColumnType::Text | ColumnType::Varchar(_)) => return Ok(()),
-        (Method::Hnsw(_), ColumnType::Tensor(it)) if it.is_vector() && it.dimensions().is_some() => return Ok(()),
+        (Method::Hnsw(_), ColumnType::Tensor(it))
+            if it.is_vector() && it.dimensions().is_some() =>
+        {
+            return Ok(());
+        }
         (Method::Inverted(_), _) => "text or varchar",
         (Method::Hnsw(_), _) => "vector(n) or halfvec(n), with its dimensions",
     };
-    Err(fail("42804", format!("the index `{name}` needs `{}` to have the type {needed}", table.label(*slot))))
+    Err(fail(
+        "42804",
+        format!("the index `{name}` needs `{}` to have the type {needed}", table.label(*slot)),
+    ))
 }
 
 /// Rejects a definition that would change the keys of a table's feed. Its consumers would keep the rows under the old keys.

@@ -1,6 +1,9 @@
 //! The content of a search index: the keys of a table's rows, and an index of one of their columns.
 
 use std::collections::{BTreeSet, HashMap};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::sync::Arc;
 
 use pyralog_search::text::{TextBuilder, TextIndex};
 use pyralog_search::{Hnsw, Method, VectorIndex};
@@ -15,6 +18,9 @@ use crate::error::{Result, fail};
 use crate::limits::SEARCH_SUPERSEDED_DIVISOR;
 use crate::rows::batches;
 use crate::storage::{Entries, Transaction};
+
+/// The memory for a short key, which is in a list and in a map.
+const KEY_BYTES: usize = 3 * size_of::<Bytes>();
 
 /// All that determines the content besides the rows.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,13 +49,28 @@ pub(super) struct Content {
 
 pub(super) enum IndexedColumn {
     /// The index, and its encoding.
-    Text(TextIndex, Vec<u8>),
+    Text(TextIndex, Arc<[u8]>),
     Vectors(VectorIndex),
+}
+
+impl IndexedColumn {
+    fn text(encoded: Arc<[u8]>) -> Result<Self> {
+        let bytes = Arc::clone(&encoded);
+        let read = move |range: Range<usize>| {
+            bytes.get(range).map(<[u8]>::to_vec).ok_or(ErrorKind::UnexpectedEof.into())
+        };
+        Ok(Self::Text(TextIndex::open(encoded.len(), read)?, encoded))
+    }
 }
 
 impl Recipe {
     pub(super) fn of(table: &Table, SearchIndex { slot, method, .. }: &SearchIndex) -> Self {
-        Self { id: table.primary().id, slot: *slot, column_type: table.columns[*slot].column_type, method: *method }
+        Self {
+            id: table.primary().id,
+            slot: *slot,
+            column_type: table.columns[*slot].column_type,
+            method: *method,
+        }
     }
 
     /// Returns the start of the file's name. Another release may split words differently, so it does not use the file.
@@ -72,7 +93,8 @@ impl Resources {
         if bytes <= self.memory {
             return Ok(());
         }
-        let text = format!("the index needs more than the memory limit of {} MiB", self.memory >> 20);
+        let text =
+            format!("the index needs more than the memory limit of {} MiB", self.memory >> 20);
         Err(fail("53200", text).hint("raise the setting query.max_memory"))
     }
 }
@@ -93,37 +115,50 @@ impl Content {
         let tokenizer = match recipe.method {
             Method::Inverted(tokenizer) => tokenizer,
             Method::Hnsw(options) => {
-                return Self::with_vectors(recipe, (Vec::new(), recipe.empty_graph(options)?), rows, resources);
+                return Self::with_vectors(
+                    recipe,
+                    (Vec::new(), recipe.empty_graph(options)?),
+                    rows,
+                    resources,
+                );
             }
         };
-        let (mut keys, mut builder, mut bytes) = (Vec::new(), TextBuilder::new(tokenizer)?, 0);
+        let (mut keys, mut builder) = (Vec::new(), TextBuilder::new(tokenizer)?);
         for entry in rows {
             let (key, row) = entry?;
-            let text = cell::text(cell::cell(&row, recipe.slot));
-            // The index is smaller than its text.
-            bytes += 2 * size_of::<Bytes>() + key.len() + text.as_deref().map_or(0, str::len);
-            resources.check(bytes)?;
-            builder.add(text.as_deref())?;
+            builder.add(cell::text(cell::cell(&row, recipe.slot)).as_deref())?;
             keys.push(detached(&key));
+            resources.check(builder.bytes() + KEY_BYTES * keys.len())?;
         }
-        let encoded = builder.finish()?;
-        Ok(Self::new(recipe, keys, IndexedColumn::Text(TextIndex::from_bytes(encoded.clone())?, encoded)))
+        Ok(Self::new(recipe, keys, IndexedColumn::text(builder.finish()?.into())?))
     }
 
     /// Returns the content after some rows have changed. A graph takes far longer to build than to copy, so it is extended.
-    pub(super) fn updated(&self, view: &Transaction, changed: Vec<Bytes>, resources: Resources) -> Result<Self> {
+    pub(super) fn updated(
+        &self,
+        view: &Transaction,
+        changed: Vec<Bytes>,
+        resources: Resources,
+    ) -> Result<Self> {
         let (changed, mut keys) = (BTreeSet::from_iter(changed), self.keys.clone());
         for number in changed.iter().filter_map(|it| self.numbers.get(it)) {
             keys[*number as usize] = Bytes::empty();
         }
         let superseded = keys.iter().filter(|it| it.is_empty()).count();
         match (&self.column, self.recipe.method) {
-            (IndexedColumn::Vectors(old), Method::Hnsw(options)) if superseded <= keys.len() / SEARCH_SUPERSEDED_DIVISOR => {
+            (IndexedColumn::Vectors(old), Method::Hnsw(options))
+                if superseded <= keys.len() / SEARCH_SUPERSEDED_DIVISOR =>
+            {
                 let mut encoded = Vec::new();
                 old.encode(&mut encoded)?;
                 let graph = self.recipe.empty_graph(options)?.decode(&encoded)?;
                 drop(encoded);
-                Self::with_vectors(self.recipe, (keys, graph), rows_of(view, changed.into_iter().collect()), resources)
+                Self::with_vectors(
+                    self.recipe,
+                    (keys, graph),
+                    rows_of(view, changed.into_iter().collect()),
+                    resources,
+                )
             }
             _ => Self::build(self.recipe, view, resources),
         }
@@ -136,13 +171,16 @@ impl Content {
         resources: Resources,
     ) -> Result<Self> {
         let vector = |row: &Bytes| {
-            cell::tensor(cell::cell(row, recipe.slot)).map(|it| Ok(floats(&Tensor::decode(it)?))).transpose()
+            cell::tensor(cell::cell(row, recipe.slot))
+                .map(|it| Ok(floats(&Tensor::decode(it)?)))
+                .transpose()
         };
         for batch in batches(rows) {
             let (new_keys, rows) = batch?;
-            graph.extend(&rows.iter().map(vector).collect::<Result<Vec<_>>>()?, resources.threads)?;
+            graph
+                .extend(&rows.iter().map(vector).collect::<Result<Vec<_>>>()?, resources.threads)?;
             keys.extend(new_keys.iter().map(detached));
-            resources.check(graph.bytes() + 2 * size_of::<Bytes>() * keys.len())?;
+            resources.check(graph.bytes() + KEY_BYTES * keys.len())?;
         }
         Ok(Self::new(recipe, keys, IndexedColumn::Vectors(graph)))
     }
@@ -166,16 +204,21 @@ impl Content {
 
     /// Returns `None` if the bytes are damaged.
     pub(super) fn decode(recipe: Recipe, bytes: &[u8]) -> Option<Self> {
-        let (mut rest, _) = bytes.split_last_chunk::<32>().filter(|(all, hash)| blake3::hash(all) == **hash)?;
-        let length = |rest: &mut &[u8]| Some(u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?) as usize);
+        let (mut rest, _) =
+            bytes.split_last_chunk::<32>().filter(|(all, hash)| blake3::hash(all) == **hash)?;
+        let length = |rest: &mut &[u8]| {
+            Some(u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?) as usize)
+        };
         let mut keys = Vec::new();
         for _ in 0..length(&mut rest)? {
             let length = length(&mut rest)?;
             keys.push(Bytes::from(rest.split_off(..length)?));
         }
         let column = match recipe.method {
-            Method::Inverted(_) => IndexedColumn::Text(TextIndex::from_bytes(rest.to_vec()).ok()?, rest.to_vec()),
-            Method::Hnsw(options) => IndexedColumn::Vectors(recipe.empty_graph(options).ok()?.decode(rest).ok()?),
+            Method::Inverted(_) => IndexedColumn::text(rest.into()).ok()?,
+            Method::Hnsw(options) => {
+                IndexedColumn::Vectors(recipe.empty_graph(options).ok()?.decode(rest).ok()?)
+            }
         };
         Some(Self::new(recipe, keys, column))
     }

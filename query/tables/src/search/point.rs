@@ -53,26 +53,37 @@ pub(crate) fn distance_operands(expr: &mut Expr) -> Option<(&mut Expr, &mut Expr
 pub(crate) fn sort_key(query: &Query) -> Option<Expr> {
     let OrderByKind::Expressions(keys) = &query.order_by.as_ref()?.kind else { return None };
     let [key] = &keys[..] else { return None };
-    let mut named = query.body.as_select()?.projection.iter().filter_map(|item| match (item, &key.expr) {
-        (SelectItem::ExprWithAlias { expr, alias }, Expr::Identifier(it)) if name(alias) == name(it) => Some(expr),
-        _ => None,
-    });
+    let mut named =
+        query.body.as_select()?.projection.iter().filter_map(|item| match (item, &key.expr) {
+            (SelectItem::ExprWithAlias { expr, alias }, Expr::Identifier(it))
+                if name(alias) == name(it) =>
+            {
+                Some(expr)
+            }
+            _ => None,
+        });
     let mut expr = named.next().unwrap_or(&key.expr).clone();
-    let is_plain = key.options.asc != Some(false) && key.options.nulls_first != Some(true) && key.with_fill.is_none();
+    let is_plain = key.options.asc != Some(false)
+        && key.options.nulls_first != Some(true)
+        && key.with_fill.is_none();
     (is_plain && named.next().is_none() && distance_operands(&mut expr).is_some()).then_some(expr)
 }
 
 impl NearestSelect {
     /// Plans a query that has no other clauses. Returns `None` if it needs the engine.
     pub(crate) fn plan(scope: Scope<'_>, query: &Query, projection: Projection) -> Option<Self> {
-        let Some(LimitClause::LimitOffset { limit: Some(limit), .. }) = &query.limit_clause else { return None };
+        let Some(LimitClause::LimitOffset { limit: Some(limit), .. }) = &query.limit_clause else {
+            return None;
+        };
         let constant = |expr: &Expr, to: &str| {
-            let planned = scope.plan(&parse_expression(&format!("CAST({expr} AS {to})")).ok()?).ok()?;
+            let planned =
+                scope.plan(&parse_expression(&format!("CAST({expr} AS {to})")).ok()?).ok()?;
             (planned.slots().next().is_none() && !planned.is_volatile()).then_some(planned)
         };
         let mut key = sort_key(query)?;
         let planned = scope.plan(&key).ok()?;
-        let ((column, value), (metric, _)) = (distance_operands(&mut key)?, distance(planned.logical.as_ref()?)?);
+        let ((column, value), (metric, _)) =
+            (distance_operands(&mut key)?, distance(planned.logical.as_ref()?)?);
         let condition = match &query.body.as_select()?.selection {
             // The engine decides whether another index is more selective.
             Some(it) if Lookup::plan(scope, it).is_some() => return None,
@@ -99,12 +110,20 @@ impl NearestSelect {
     ) -> Option<RecordBatch> {
         let one = [Bytes::empty()];
         let [query, limit] = [&self.query, &self.limit].map(|it| it.evaluate(inputs.on(&one)).ok());
-        let query = floats(&TensorColumn::of(&query.filter(|_| settings.uses_indexes)?)?.get(0).ok()??);
-        let wanted = usize::try_from(limit?.as_primitive_opt::<Int64Type>()?.iter().next()??).ok()?;
+        let query =
+            floats(&TensorColumn::of(&query.filter(|_| settings.uses_indexes)?)?.get(0).ok()??);
+        let wanted =
+            usize::try_from(limit?.as_primitive_opt::<Int64Type>()?.iter().next()??).ok()?;
         let satisfying = |rows: &[Bytes]| -> Option<Vec<Bytes>> {
             let Some(condition) = &self.condition else { return Some(rows.to_vec()) };
             let holds = condition.test(inputs.on(rows)).ok()?;
-            Some(rows.iter().zip(&holds).filter(|it| it.1 == Some(true)).map(|it| it.0.clone()).collect())
+            Some(
+                rows.iter()
+                    .zip(&holds)
+                    .filter(|it| it.1 == Some(true))
+                    .map(|it| it.0.clone())
+                    .collect(),
+            )
         };
         let search = VectorSearch {
             query: &query,
@@ -114,13 +133,18 @@ impl NearestSelect {
             candidates_max: POINT_ROWS_MAX,
         };
         let index = SearchFiles::find(database, transaction, (table, &self.index)).ok()??;
-        let keys = index.nearest(transaction, &search).ok()?.filter(|it| it.len() <= 2 * POINT_ROWS_MAX)?;
-        let rows = rows_of(transaction, keys).map(|it| Some(it.ok()?.1)).collect::<Option<Vec<_>>>()?;
+        let keys = index
+            .nearest(transaction, &search)
+            .ok()?
+            .filter(|it| it.len() <= 2 * POINT_ROWS_MAX)?;
+        let rows =
+            rows_of(transaction, keys).map(|it| Some(it.ok()?.1)).collect::<Option<Vec<_>>>()?;
         let rows = satisfying(&rows).filter(|it| !it.is_empty())?;
         let distances = self.distance.evaluate(inputs.on(&rows)).ok()?;
         // At least `wanted` of the rows have a distance.
         let distances = distances.as_primitive_opt::<Float64Type>()?.iter().zip(rows);
-        let mut ranked: Vec<_> = distances.filter_map(|(distance, row)| Some((distance?, row))).collect();
+        let mut ranked: Vec<_> =
+            distances.filter_map(|(distance, row)| Some((distance?, row))).collect();
         ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
         let rows: Vec<_> = ranked.into_iter().take(wanted).map(|it| it.1).collect();
         if isolation == Isolation::Serializable {

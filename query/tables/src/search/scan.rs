@@ -4,6 +4,8 @@ use datafusion::catalog::Session;
 use datafusion::logical_expr::Expr;
 use pyralog_engine::search::nearest::{Nearest, without_vector_cast};
 use pyralog_engine::search::settings::SearchSettings;
+use pyralog_engine::search::text::{StatisticsRequest, TextSearch};
+use pyralog_search::Method;
 
 use super::{IndexView, SearchFiles, VectorSearch};
 use crate::catalog::SearchIndex;
@@ -17,13 +19,35 @@ type Candidates = Option<(String, Vec<Bytes>)>;
 impl TableScan {
     /// Returns `None` if no search index narrows the scan.
     pub(crate) fn search(&self, session: &dyn Session, filters: &[Expr]) -> Result<Candidates> {
-        if self.table.search_indexes.is_empty() || !SearchSettings::of(session.config()).uses_indexes {
+        if self.table.search_indexes.is_empty()
+            || !SearchSettings::of(session.config()).uses_indexes
+        {
             return Ok(None);
         }
-        match (self.matching(filters)?, Nearest::of(filters)) {
-            (None, Some(nearest)) => self.nearest(session, nearest),
-            (matching, _) => Ok(matching),
+        if let Some((request, search)) = StatisticsRequest::among(filters) {
+            let Some((name, view)) = self.text_view(&search)? else { return Ok(None) };
+            let Some(statistics) = view.statistics(&search.query)? else { return Ok(None) };
+            request.supply(statistics);
+            return Ok(Some((name, view.changed)));
         }
+        for search in TextSearch::among(filters) {
+            if let Some((name, view)) = self.text_view(&search)?
+                && let Some(keys) = view.matching(&search.query)?
+            {
+                return Ok(Some((name, keys)));
+            }
+        }
+        Nearest::of(filters).map_or(Ok(None), |it| self.nearest(session, it))
+    }
+
+    fn text_view(&self, search: &TextSearch<'_>) -> Result<Option<(String, IndexView)>> {
+        let (slot, method) =
+            (self.slot(search.operand), Method::Inverted(search.query.tokenizer()));
+        let mut indexes = self.table.search_indexes.iter();
+        let Some(index) = indexes.find(|it| Some(it.slot) == slot && it.method == method) else {
+            return Ok(None);
+        };
+        Ok(self.view(index)?.map(|view| (index.name.clone(), view)))
     }
 
     fn view(&self, index: &SearchIndex) -> Result<Option<IndexView>> {
@@ -32,12 +56,17 @@ impl TableScan {
 
     fn nearest(&self, session: &dyn Session, nearest: &Nearest) -> Result<Candidates> {
         let (operand, all) = (&nearest.operand, self.output());
-        let index = [operand, without_vector_cast(operand)].into_iter().find_map(|it| self.table.vector_index(self.slot(it)?, nearest.metric));
-        let (Some(index), Some(query), Some(condition)) = (index, nearest.query(), nearest.condition(session, &all.schema))
+        let index = [operand, without_vector_cast(operand)]
+            .into_iter()
+            .find_map(|it| self.table.vector_index(self.slot(it)?, nearest.metric));
+        let (Some(index), Some(query), Some(condition)) =
+            (index, nearest.query(), nearest.condition(session, &all.schema))
         else {
             return Ok(None);
         };
-        let (Some(view), columns) = (self.view(index)?, all.project(&condition.columns)?) else { return Ok(None) };
+        let (Some(view), columns) = (self.view(index)?, all.project(&condition.columns)?) else {
+            return Ok(None);
+        };
         let search = VectorSearch {
             query: &query,
             wanted: nearest.wanted,

@@ -37,7 +37,8 @@ impl IndexView {
     pub(super) fn new(content: Arc<Content>, mut changed: Vec<Bytes>) -> Self {
         changed.sort_unstable();
         changed.dedup();
-        let mut masked: Vec<_> = changed.iter().filter_map(|it| content.numbers.get(it).copied()).collect();
+        let mut masked: Vec<_> =
+            changed.iter().filter_map(|it| content.numbers.get(it).copied()).collect();
         masked.sort_unstable();
         Self { content, changed, masked }
     }
@@ -55,7 +56,8 @@ impl IndexView {
     pub(crate) fn matching(&self, query: &TextQuery) -> Result<Option<Vec<Bytes>>> {
         let IndexedColumn::Text(index, _) = &self.content.column else { return Ok(None) };
         let rows = index.candidates(query)?;
-        let is_selective = rows.len() <= self.content.rows() / SEARCH_MATCHES_DIVISOR + SEARCH_CHANGES_MIN;
+        let is_selective =
+            rows.len() <= self.content.rows() / SEARCH_MATCHES_DIVISOR + SEARCH_CHANGES_MIN;
         Ok(is_selective.then(|| [self.keys(rows), self.changed.clone()].concat()))
     }
 
@@ -66,18 +68,25 @@ impl IndexView {
     }
 
     /// Returns the keys of rows that probably include the wanted ones, or `None` if the query must read the whole table.
-    pub(crate) fn nearest(&self, view: &Transaction, search: &VectorSearch<'_>) -> Result<Option<Vec<Bytes>>> {
+    pub(crate) fn nearest(
+        &self,
+        view: &Transaction,
+        search: &VectorSearch<'_>,
+    ) -> Result<Option<Vec<Bytes>>> {
         let IndexedColumn::Vectors(index) = &self.content.column else { return Ok(None) };
         let mut next = Round::first(search.wanted, self.content.rows());
         while let Some(round) = next.filter(|it| it.count <= search.candidates_max) {
-            let rows = index.search(search.query, round.count, search.ef_search, |row| self.is_current(row));
+            let rows = index
+                .search(search.query, round.count, search.ef_search, |row| self.is_current(row));
             let (keys, mut passed) = (self.keys(rows), 0);
             for batch in batches(rows_of(view, keys.clone())) {
                 let Some(count) = (search.count)(&batch?.1) else { return Ok(None) };
                 passed += count;
             }
             if passed >= search.wanted {
-                return Ok(Some([keys, self.keys(index.irregular_rows()), self.changed.clone()].concat()));
+                return Ok(Some(
+                    [keys, self.keys(index.irregular_rows()), self.changed.clone()].concat(),
+                ));
             }
             next = round.next(passed).filter(|_| keys.len() == round.count);
         }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_tables::ColumnType;
-use pyralog_tables::catalog::{Catalog, Fill, ForeignKey, Index, ReferentialAction, SearchIndex, Table};
+use pyralog_tables::catalog::{
+    Catalog, Fill, ForeignKey, Index, ReferentialAction, SearchIndex, Table,
+};
 use serde_json::{Value, json};
 
 use super::SCHEMA;
@@ -56,7 +58,8 @@ impl Definitions {
             for SearchIndex { name, slot, method } in &table.search_indexes {
                 let type_name = table.columns[*slot].column_type.to_string();
                 let type_name = if type_name.starts_with("halfvec") { "halfvec" } else { "vector" };
-                let (using, clauses) = (method.name(), method.clauses(&element(table, *slot), type_name));
+                let (using, clauses) =
+                    (method.name(), method.clauses(&element(table, *slot), type_name));
                 this.add_index_rows((table, name), &[*slot], (using, &clauses), json!({}));
             }
             for (name, check) in &table.checks {
@@ -152,7 +155,8 @@ impl Definitions {
 
     fn add_table(&mut self, table: &Table, catalog: &Catalog) {
         let (name, oid) = (&table.name, self.oid("table", &table.name));
-        let has_index = table.indexes.iter().any(|index| index.name.is_some()) || !table.search_indexes.is_empty();
+        let has_index = table.indexes.iter().any(|index| index.name.is_some())
+            || !table.search_indexes.is_empty();
         // psql looks for foreign keys only if a table has triggers, which implement them in `PostgreSQL`.
         let mut keys = catalog.tables.values().flat_map(|it| &it.foreign_keys);
         let has_triggers = !table.foreign_keys.is_empty() || keys.any(|key| key.parent == *name);
@@ -266,7 +270,12 @@ impl Definitions {
         let slots: Vec<_> = index.slots.iter().map(|slot| table.indexed_column(*slot)).collect();
         let (numbers, columns) = (numbers(table, &slots), column_list(table, &slots));
         let flags = json!({ "indisunique": index.is_unique, "indisprimary": position == 0 });
-        let oid = self.add_index_rows((table, name), &slots, ("btree", &format!("USING btree {columns}")), flags);
+        let oid = self.add_index_rows(
+            (table, name),
+            &slots,
+            ("btree", &format!("USING btree {columns}")),
+            flags,
+        );
         if index.is_constraint || position == 0 {
             let kind = if position == 0 { "PRIMARY KEY" } else { "UNIQUE" };
             self.add_constraint(
@@ -281,8 +290,15 @@ impl Definitions {
     }
 
     /// Describes an index of any kind, and returns its OID. `flags` has the columns of `pg_index` that are true.
-    fn add_index_rows(&mut self, (table, name): (&Table, &str), slots: &[usize], (using, clauses): (&str, &str), flags: Value) -> i32 {
-        let (oid, relation, count) = (self.index_oid(table, name), self.oid("table", &table.name), slots.len());
+    fn add_index_rows(
+        &mut self,
+        (table, name): (&Table, &str),
+        slots: &[usize],
+        (using, clauses): (&str, &str),
+        flags: Value,
+    ) -> i32 {
+        let (oid, relation, count) =
+            (self.index_oid(table, name), self.oid("table", &table.name), slots.len());
         let method = if using == "btree" { BTREE } else { self.oid("method", using) };
         self.add_class(name, oid, json!({ "relkind": "i", "relam": method, "relnatts": count }));
         let mut row = json!({
@@ -294,7 +310,11 @@ impl Definitions {
         extend(&mut row, flags);
         let unique = if row["indisunique"] == true { "UNIQUE " } else { "" };
         self.add("pg_index", row);
-        let definition = format!("CREATE {unique}INDEX {} ON {SCHEMA}.{} {clauses}", quote(name), quote(&table.name));
+        let definition = format!(
+            "CREATE {unique}INDEX {} ON {SCHEMA}.{} {clauses}",
+            quote(name),
+            quote(&table.name)
+        );
         self.add(
             "pg_indexes",
             json!({ "tablename": table.name, "indexname": name, "indexdef": definition }),
