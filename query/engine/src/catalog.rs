@@ -126,7 +126,9 @@ impl Catalog {
 
     /// Returns the indexes by the identities of their logs.
     pub(crate) fn indexes(&self) -> BTreeMap<&str, Vec<IndexDefinition>> {
-        let entries = self.0.iter().filter_map(|(key, json)| Some((key.strip_prefix(INDEXES_PREFIX)?, decode(Some(json)))));
+        let entries = self.0.iter().filter_map(|(key, json)| {
+            Some((key.strip_prefix(INDEXES_PREFIX)?, decode(Some(json))))
+        });
         entries.collect()
     }
 
@@ -134,7 +136,10 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails with a connection, timeout or server error.
-    pub(crate) async fn read_indexes(client: &Client, log: &str) -> Result<Vec<IndexDefinition>, ClientError> {
+    pub(crate) async fn read_indexes(
+        client: &Client,
+        log: &str,
+    ) -> Result<Vec<IndexDefinition>, ClientError> {
         read_entry(client, &format!("{INDEXES_PREFIX}{log}")).await
     }
 
@@ -144,7 +149,10 @@ impl Catalog {
     }
 }
 
-async fn read_entry<T: Default + DeserializeOwned>(client: &Client, key: &str) -> Result<T, ClientError> {
+async fn read_entry<T: Default + DeserializeOwned>(
+    client: &Client,
+    key: &str,
+) -> Result<T, ClientError> {
     match client.latest(VIEWS_LOG, key.as_bytes()).await {
         Err(ClientError::UnknownLog { .. }) => Ok(T::default()),
         latest => Ok(decode(latest?.as_ref().and_then(|it| it.record().value))),

@@ -20,7 +20,10 @@ use crate::copies::Copies;
 use crate::derived::{DerivedRoot, DerivedSource, SegmentVersion};
 use crate::error::external;
 use crate::failure::{Failure, explain};
-use crate::limits::{CHUNK_RECORDS, POINT_GAP_RECORDS, POINT_READ_BYTES, REQUESTS_MAX, SPAN_RECORDS, STREAM_RECORDS_MIN};
+use crate::limits::{
+    CHUNK_RECORDS, POINT_GAP_RECORDS, POINT_READ_BYTES, REQUESTS_MAX, SPAN_RECORDS,
+    STREAM_RECORDS_MIN,
+};
 use crate::moment::{self, Moment};
 use crate::records::{Batch, Part, ScanTask};
 use crate::registry::Registry;
@@ -227,12 +230,25 @@ impl Log {
     pub(crate) fn point_task(&self, partition: u32, offsets: Arc<[u64]>) -> LogScanTask {
         let ends = offsets.first().zip(offsets.last());
         let pieces = ends.map(|(first, last)| PartitionRange::new(partition, *first..last + 1));
-        LogScanTask { pieces: pieces.into_iter().collect(), only: Some(offsets), ..self.empty_task() }
+        LogScanTask {
+            pieces: pieces.into_iter().collect(),
+            only: Some(offsets),
+            ..self.empty_task()
+        }
     }
 
     fn empty_task(&self) -> LogScanTask {
-        let (client, log, registry) = (self.client.clone(), self.name.clone(), self.registry.clone());
-        LogScanTask { client, log, derived: None, pieces: Vec::new(), only: None, copies: None, registry }
+        let (client, log, registry) =
+            (self.client.clone(), self.name.clone(), self.registry.clone());
+        LogScanTask {
+            client,
+            log,
+            derived: None,
+            pieces: Vec::new(),
+            only: None,
+            copies: None,
+            registry,
+        }
     }
 
     /// Returns the parts of the snapshot that can have records within `bounds`.
@@ -357,8 +373,15 @@ impl ScanTask for LogScanTask {
             let copy = file.map(|file| Copy { file, piece: piece.clone(), footers });
             let (client, log, registry) =
                 (self.client.clone(), self.log.clone(), self.registry.clone());
-            let records =
-                Self { client, log, derived: None, pieces: vec![piece], only: None, copies: None, registry };
+            let records = Self {
+                client,
+                log,
+                derived: None,
+                pieces: vec![piece],
+                only: None,
+                copies: None,
+                registry,
+            };
             Part { copy, records: Box::new(records) }
         });
         let parts: Vec<Part> = parts.collect();
@@ -393,9 +416,13 @@ impl RangeReader {
                 None => {
                     let file = self.client.open_file(&self.log, partition, start).await?;
                     self.source = Some(match file {
-                        Some(file) if let Some(bytes) = read_bytes => Source::File(file.with_read_bytes(bytes as usize)),
+                        Some(file) if let Some(bytes) = read_bytes => {
+                            Source::File(file.with_read_bytes(bytes as usize))
+                        }
                         Some(file) => Source::File(file),
-                        None => Source::Server(read(&self.client, &self.log, piece, read_bytes).await?),
+                        None => {
+                            Source::Server(read(&self.client, &self.log, piece, read_bytes).await?)
+                        }
                     });
                     continue;
                 }
@@ -437,7 +464,12 @@ impl RangeReader {
 ///
 /// # Errors
 /// Fails if the log does not exist, or with a connection, timeout or server error.
-async fn read(client: &Client, log: &str, piece: &PartitionRange, read_bytes: Option<u32>) -> Result<Consumer, ClientError> {
+async fn read(
+    client: &Client,
+    log: &str,
+    piece: &PartitionRange,
+    read_bytes: Option<u32>,
+) -> Result<Consumer, ClientError> {
     let config = ConsumerConfig {
         bytes_max: read_bytes.unwrap_or(ConsumerConfig::default().bytes_max),
         partitions: vec![piece.partition],

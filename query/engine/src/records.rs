@@ -109,7 +109,10 @@ impl Batch {
                 let mut decoded = decoded.iter();
                 for record in batch.records().take_while(|record| record.offset < *end) {
                     let decoded = decoded.next();
-                    if only.as_ref().is_some_and(|it| it.binary_search(&record.offset.get()).is_err()) {
+                    if only
+                        .as_ref()
+                        .is_some_and(|it| it.binary_search(&record.offset.get()).is_err())
+                    {
                         continue;
                     }
                     let record = Record {

@@ -98,7 +98,13 @@ impl TableProvider for RecordTable {
                     .and_then(|condition| Condition::new(condition, (&self.columns, &self.schema))),
             );
         }
-        let request = ScanRequest { session: state, columns: &self.columns, schema: &columns, filters, bounds: &bounds };
+        let request = ScanRequest {
+            session: state,
+            columns: &self.columns,
+            schema: &columns,
+            filters,
+            bounds: &bounds,
+        };
         let indexed = match self.origin.as_log() {
             Some(log) => Box::pin(indexed_tasks(log, request)).await?,
             None => None,
@@ -108,9 +114,9 @@ impl TableProvider for RecordTable {
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
         let origin = self.origin.projected(&columns).unwrap_or_else(|| Arc::clone(&self.origin));
         let tasks = match indexed {
-Some(tasks) => tasks,
-None => origin.tasks(&bounds, state.config().target_partitions()).await?,
-};
+            Some(tasks) => tasks,
+            None => origin.tasks(&bounds, state.config().target_partitions()).await?,
+        };
         let schema = Arc::new(self.schema.project(indexes)?);
         let output = Output { columns, schema };
         let name = self.origin.name().to_owned();

@@ -9,6 +9,7 @@ pub mod limits;
 mod file;
 mod index;
 mod parser;
+mod postings;
 mod query;
 mod score;
 mod snippet;

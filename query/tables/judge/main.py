@@ -16,6 +16,8 @@ import graph_speed
 import hermitage
 import jena
 import migrations
+import models
+import neighbors
 import orm
 import rdf_speed
 import sparql
@@ -24,12 +26,14 @@ import tensor_files
 import tensors
 import text
 import text_speed
+import vector_speed
 import vectors
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
 JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, text)}
-BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed)}
+JUDGES |= {it.__name__: it.judge for it in (neighbors, models)}
+BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed, vector_speed)}
 
 
 def interrupt(*_: object) -> None:
@@ -55,14 +59,16 @@ def main() -> int:
         ("searches", 2, "text: the queries for each column at each stage"),
         ("lines", 10_000_000, "text_speed: the records of the log"),
         ("partitions", 1, "text_speed: its partitions"),
+        ("neighbors", 3000, "neighbors: the vectors of a table"),
         ("transactions", 1400, "faults: the number of transactions"),
-        ("kills", 6, "faults: the number of kills; six include every process"),
+        ("kills", 6, "faults, models: the number of kills; six include every process"),
         ("migrated-rows", 20_000, "migrations: the rows of a table"),
         ("scale", 16, "speed: pgbench's scale"),
         ("clients", 16, "speed: pgbench's clients"),
         ("seconds", 20, "speed: the duration of a pgbench run"),
         ("rows", 10_000_000, "speed: the rows to load and scan"),
         ("wide-rows", 3_000_000, "speed: the rows of the step `memory`"),
+        ("vectors", 200_000, "vector_speed: the vectors to search"),
         ("people", 100_000, "graph_speed, rdf_speed: the people, each with 24 relationships or 10 triples"),
     ):
         parser.add_argument(f"--{name}", type=int, default=default, help=meaning)
@@ -86,7 +92,7 @@ def main() -> int:
                 if options.postgres:
                     ours = start_postgres(stack, *settings, installation=installation)
                 else:
-                    nodes, shards = 3 if name == "faults" else 1, 0 if name in BENCHMARKS else 1
+                    nodes, shards = 3 if name in ("faults", "models") else 1, 0 if name in BENCHMARKS else 1
                     ours = start_pyralog(stack, program, nodes, shards, text.SETTINGS if name == "text" else ())
                 failures = judges[name](ours.create_database(name), theirs.create_database(name), options)
             except Exception:

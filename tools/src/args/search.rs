@@ -61,16 +61,22 @@ impl SearchArgs {
         });
         let select = |columns: &str| {
             let log = quoted(&self.log);
-            format!("SELECT _partition, _offset, _time, {columns} FROM {log} WHERE match({arguments}){since}")
+            format!(
+                "SELECT _partition, _offset, _time, {columns} FROM {log} WHERE match({arguments}){since}"
+            )
         };
         let (all, oldest) = (select("value"), "_time, _partition, _offset");
         let newest = "_time DESC, _partition DESC, _offset DESC";
         match (self.best, self.last) {
             (Some(count), _) => {
-                let ranked = select(&format!("bm25({arguments}) AS _score, snippet({arguments}) AS _snippet"));
+                let ranked = select(&format!(
+                    "bm25({arguments}) AS _score, snippet({arguments}) AS _snippet"
+                ));
                 format!("{ranked} ORDER BY _score DESC, {newest} LIMIT {count}")
             }
-            (_, Some(count)) => format!("SELECT * FROM ({all} ORDER BY {newest} LIMIT {count}) ORDER BY {oldest}"),
+            (_, Some(count)) => {
+                format!("SELECT * FROM ({all} ORDER BY {newest} LIMIT {count}) ORDER BY {oldest}")
+            }
             _ if self.follow => all,
             _ => format!("{all} ORDER BY {oldest}"),
         }

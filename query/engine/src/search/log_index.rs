@@ -107,7 +107,8 @@ impl LogIndexes {
         open: OpenIndexes,
     ) -> Self {
         let read = within(CATALOG_WAIT, async move {
-            let (client, _) = catalog_client(client, server_account, Permission::Read).await.ok()??;
+            let (client, _) =
+                catalog_client(client, server_account, Permission::Read).await.ok()??;
             Catalog::read_indexes(&client, &identity).await.ok()
         });
         let definitions = read.map(|it| it.flatten().unwrap_or_default()).boxed().shared();
@@ -154,7 +155,9 @@ impl IndexFiles {
                 let spans = [1, 0].map(|level| Span::at(partition, level, next));
                 let chosen = spans.into_iter().find(|it| self.files.has(*it) || is_possible(it));
                 missing.extend(chosen.filter(|it| !self.files.has(*it)));
-                next = chosen.map_or(next + SPAN_RECORDS - next % SPAN_RECORDS, |it| it.range().offsets.end.get());
+                next = chosen.map_or(next + SPAN_RECORDS - next % SPAN_RECORDS, |it| {
+                    it.range().offsets.end.get()
+                });
             }
         }
         missing
@@ -191,7 +194,9 @@ impl OpenIndexes {
         self.0.change(|all| {
             let mut total = entry.1 + all.values().map(|it| it.1).sum::<usize>();
             // Every query reads the files in the same order, so removing the least recently used one would keep none.
-            while total > bytes_max && let Some((_, (_, bytes))) = all.pop_last() {
+            while total > bytes_max
+                && let Some((_, (_, bytes))) = all.pop_last()
+            {
                 total -= bytes;
             }
             all.extend((total <= bytes_max).then(|| (file.path.clone(), entry)));

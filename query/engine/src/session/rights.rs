@@ -44,7 +44,8 @@ pub(crate) async fn catalog_client(
     server_account: Option<Arc<dyn ServerAccount>>,
     permission: Permission,
 ) -> Result<Option<(Client, Rights)>, Failure> {
-    let is_allowed = |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
+    let is_allowed =
+        |(_, rights): &(Client, Rights)| rights.allow(permission, Scope::Log, VIEWS_LOG);
     let own = (client.clone(), rights(&client).await.map_err(refused)?);
     match server_account.filter(|_| !is_allowed(&own)) {
         None => Ok(Some(own).filter(is_allowed)),

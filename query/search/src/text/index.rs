@@ -13,24 +13,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tantivy::directory::{FileSlice, OwnedBytes, RamDirectory};
-use tantivy::query::{
-    AllQuery, BooleanQuery, EmptyQuery, EnableScoring, FuzzyTermQuery, Occur, PhraseQuery, Query,
-    TermQuery, Weight,
-};
-use tantivy::schema::{Field, IndexRecordOption, Schema, TextFieldIndexing, TextOptions};
+use tantivy::schema::{IndexRecordOption, Schema, TextFieldIndexing, TextOptions};
 use tantivy::tokenizer::{Token, TokenStream, TokenizerManager};
 use tantivy::{
-    Directory as _, DocSet as _, HasLen as _, Index, IndexSettings, SegmentReader,
-    SingleSegmentIndexWriter, TantivyDocument,
+    Directory as _, HasLen as _, Index, IndexSettings, SegmentReader, SingleSegmentIndexWriter,
+    TantivyDocument,
 };
 
 use super::file::{self, Sections, corrupt};
+use super::postings::{self, Bound, FIELD, Postings};
 use super::query::{Node, Term, TermKind, TextQuery};
 use super::score::Statistics;
 use super::tokenizer::{Tokenizer, Words};
 use crate::error::{Result, internal};
 
-const FIELD: Field = Field::from_field_id(0);
 const FIELD_NAME: &str = "text";
 /// Tantivy derives the initial size of its hash table from this, and enforces no limit.
 const INITIAL_BYTES: usize = 4 << 20;
@@ -66,13 +62,6 @@ struct Analyzer {
 }
 
 struct AnalyzerStream<'t>(&'t mut Analyzer, Words<'t>);
-
-/// The direction in which a query of the index may differ from the true result.
-#[derive(Clone, Copy)]
-enum Bound {
-    Superset,
-    Subset,
-}
 
 impl TextBuilder {
     /// Creates a builder without documents. It starts no threads.
@@ -204,13 +193,11 @@ impl TextIndex {
     /// # Errors
     /// Fails if the file is corrupt or cannot be read.
     pub fn candidates(&self, query: &TextQuery) -> Result<Vec<u32>> {
-        let mut documents = Vec::new();
-        if self.may_have(&query.root, &query.terms)? {
-            let weight = self.weight(&*translate(&query.root, &query.terms, Bound::Superset))?;
-            let mut collect = |found: &[u32]| documents.extend_from_slice(found);
-            weight.for_each_no_score(self.segment()?, &mut collect).map_err(internal)?;
+        if !self.may_have(&query.root, &query.terms)? {
+            return Ok(Vec::new());
         }
-        Ok(documents)
+        let postings = Postings { segment: self.segment()?, terms: &query.terms };
+        postings.select(&query.root, None, Bound::Superset).map_err(internal)
     }
 
     /// Returns the statistics of all documents except `excluded`, which must be in ascending order.
@@ -238,14 +225,7 @@ impl TextIndex {
         if !self.may_have_term(term)? {
             return Ok(0);
         }
-        let (weight, segment) = (self.weight(&*term_query(term))?, self.segment()?);
-        let all = u64::from(weight.count(segment).map_err(internal)?);
-        if excluded.is_empty() {
-            return Ok(all);
-        }
-        let mut found = weight.scorer(segment, 1.0).map_err(internal)?;
-        let removed = excluded.iter().filter(|it| found.doc() <= **it && found.seek(**it) == **it);
-        Ok(all - removed.count() as u64)
+        postings::frequency(self.segment()?, term, excluded).map_err(internal)
     }
 
     fn may_have(&self, node: &Node, terms: &[Term]) -> Result<bool> {
@@ -264,7 +244,7 @@ impl TextIndex {
 
     fn may_have_term(&self, term: &Term) -> Result<bool> {
         if term.kind != TermKind::Exact {
-            return Ok(true);
+            return Ok(self.totals.1 > 0);
         }
         let bloom = self.sections.section("bloom").map_err(internal)?;
         let (block, mut bits) = bloom_bits(term.word.as_bytes(), bloom.len());
@@ -275,12 +255,6 @@ impl TextIndex {
     fn segment(&self) -> Result<&SegmentReader> {
         let open = || Index::open(self.sections.clone()).and_then(|it| only_segment(&it));
         self.segment.get_or_init(|| open().map_err(internal)).as_ref().map_err(Clone::clone)
-    }
-
-    fn weight(&self, query: &dyn Query) -> Result<Box<dyn Weight>> {
-        query
-            .weight(EnableScoring::disabled_from_schema(self.segment()?.schema()))
-            .map_err(internal)
     }
 }
 
@@ -305,49 +279,6 @@ fn bloom_bits(
     let (start, bits) = (hash as usize % (len / BLOCK_BYTES) * BLOCK_BYTES, mix(hash));
     let bits = (0..7).map(move |index| (bits >> (9 * index)) as usize % (8 * BLOCK_BYTES));
     (start..start + BLOCK_BYTES, bits.map(|bit| (bit / 8, 1 << (bit % 8))))
-}
-
-fn translate(node: &Node, terms: &[Term], bound: Bound) -> Box<dyn Query> {
-    let all = |nodes: &[Node]| nodes.iter().map(|it| translate(it, terms, bound)).collect();
-    match node {
-        Node::Phrase(phrase) => {
-            phrase_query(&phrase.iter().map(|it| &terms[*it]).collect::<Vec<_>>(), bound)
-        }
-        Node::All(nodes) => Box::new(BooleanQuery::intersection(all(nodes))),
-        Node::Any(nodes) => Box::new(BooleanQuery::union(all(nodes))),
-        Node::Not(node) => {
-            let opposite = match bound {
-                Bound::Superset => Bound::Subset,
-                Bound::Subset => Bound::Superset,
-            };
-            let excluded = (Occur::MustNot, translate(node, terms, opposite));
-            Box::new(BooleanQuery::new(vec![(Occur::Must, Box::new(AllQuery)), excluded]))
-        }
-    }
-}
-
-fn phrase_query(terms: &[&Term], bound: Bound) -> Box<dyn Query> {
-    match (terms, bound) {
-        ([term], _) => term_query(term),
-        // Tantivy has positions only for exact words, unless it may ignore some of the words with a prefix.
-        ([exact @ .., last], Bound::Superset) if last.kind != TermKind::Exact => {
-            Box::new(BooleanQuery::intersection(vec![phrase_query(exact, bound), term_query(last)]))
-        }
-        ([.., last], Bound::Subset) if last.kind != TermKind::Exact => Box::new(EmptyQuery),
-        _ => {
-            let words = terms.iter().map(|it| tantivy::Term::from_field_text(FIELD, &it.word));
-            Box::new(PhraseQuery::new(words.collect()))
-        }
-    }
-}
-
-fn term_query(term: &Term) -> Box<dyn Query> {
-    let word = tantivy::Term::from_field_text(FIELD, &term.word);
-    match term.kind {
-        TermKind::Exact => Box::new(TermQuery::new(word, IndexRecordOption::Basic)),
-        TermKind::Prefix => Box::new(FuzzyTermQuery::new_prefix(word, 0, false)),
-        TermKind::Fuzzy(edits) => Box::new(FuzzyTermQuery::new(word, edits, true)),
-    }
 }
 
 impl tantivy::tokenizer::Tokenizer for Analyzer {

@@ -60,7 +60,8 @@ impl IndexFiles {
             let (missing, planned) = (self.missing(&log.ranges()), self.clone());
             let mut room = self.files.room();
             let builds = stream::iter(missing).map(|span| {
-                let (log, definition, lock) = (log.clone(), planned.definition.clone(), Arc::clone(&lock));
+                let (log, definition, lock) =
+                    (log.clone(), planned.definition.clone(), Arc::clone(&lock));
                 let files = [&planned.files, &planned.oversized].map(|it| it.file(span));
                 SpawnedTask::spawn(async move {
                     let _lock = lock; // An aborted task may outlive this call.
@@ -68,7 +69,9 @@ impl IndexFiles {
                 })
             });
             let mut builds = pin!(builds.buffer_unordered(threads));
-            while room > 0 && let Some(built) = builds.next().await {
+            while room > 0
+                && let Some(built) = builds.next().await
+            {
                 match built.map_err(external)? {
                     Ok((_, 0)) => has_oversized = true,
                     Ok((span, bytes)) => {
@@ -100,7 +103,9 @@ async fn build_span(
     let task = Arc::new(log.task(vec![span.range()]));
     let mut batches = Scan::read(&log.name, columns.into(), ScanBounds::default(), task);
     let mut builder = match definition.method {
-        Method::Inverted(tokenizer) => Builder::Text(Box::new(TextBuilder::new(tokenizer).map_err(failure)?)),
+        Method::Inverted(tokenizer) => {
+            Builder::Text(Box::new(TextBuilder::new(tokenizer).map_err(failure)?))
+        }
         Method::Hnsw(options) => Builder::Vectors(options, Vec::new(), 0),
     };
     while let Some(rows) = batches.try_next().await? {

@@ -68,9 +68,14 @@ struct IndexedTask {
 }
 
 /// Returns the tasks of a scan, or `None` if no index of the log serves its filters.
-pub(crate) async fn indexed_tasks(log: &Log, request: ScanRequest<'_>) -> Result<Option<Vec<Arc<dyn ScanTask>>>> {
+pub(crate) async fn indexed_tasks(
+    log: &Log,
+    request: ScanRequest<'_>,
+) -> Result<Option<Vec<Arc<dyn ScanTask>>>> {
     let streams = request.session.config().target_partitions();
-    if let Some((statistics, TextSearch { operand, query })) = StatisticsRequest::among(request.filters) {
+    if let Some((statistics, TextSearch { operand, query })) =
+        StatisticsRequest::among(request.filters)
+    {
         let is_suitable = |method| method == Method::Inverted(query.tokenizer());
         let Some(chosen) = request.choose(log, operand, is_suitable).await else { return Ok(None) };
         let (counted, rest) = chosen.statistics(&query).await;
@@ -94,7 +99,8 @@ impl ScanRequest<'_> {
             }
         }
         let nearest = Nearest::of(self.filters)?;
-        let is_suitable = |method| matches!(method, Method::Hnsw(it) if it.metric == nearest.metric);
+        let is_suitable =
+            |method| matches!(method, Method::Hnsw(it) if it.metric == nearest.metric);
         let chosen = self.choose(log, without_vector_cast(&nearest.operand), is_suitable).await?;
         let condition = nearest.condition(self.session, self.schema.as_arrow())?;
         let search = VectorSearch {
@@ -108,13 +114,21 @@ impl ScanRequest<'_> {
         Some((chosen, Search::Vector(Box::new(search))))
     }
 
-    async fn choose(self, log: &Log, operand: &Expr, is_suitable: impl Fn(Method) -> bool) -> Option<ChosenIndex> {
+    async fn choose(
+        self,
+        log: &Log,
+        operand: &Expr,
+        is_suitable: impl Fn(Method) -> bool,
+    ) -> Option<ChosenIndex> {
         let (indexes, derived) = log.indexes.as_ref().zip(log.derived.as_ref())?;
         SearchSettings::of(self.session.config()).uses_indexes.then_some(())?;
         let operand = self.session.create_physical_expr(operand.clone(), self.schema).ok()?;
         let source = picked_source(&operand, self.columns)?;
         let mut definitions = indexes.definitions.clone().await.into_iter();
-        let index = IndexFiles::open(derived, definitions.find(|it| is_suitable(it.method) && it.covers(&source))?);
+        let index = IndexFiles::open(
+            derived,
+            definitions.find(|it| is_suitable(it.method) && it.covers(&source))?,
+        );
         indexes.is_behind.fetch_or(!index.missing(&log.ranges()).is_empty(), Ordering::Relaxed);
         let open_bytes_max = match self.session.runtime_env().memory_pool.memory_limit() {
             MemoryLimit::Finite(bytes) => bytes.min(OPEN_INDEX_BYTES_MAX),
@@ -154,7 +168,12 @@ impl ChosenIndex {
     }
 
     /// Returns the rows of a span that a search must read, in ascending order, or `None` if it must read all of `range`.
-    async fn candidates(&self, search: &Search, span: Span, range: &PartitionRange) -> Option<Vec<u32>> {
+    async fn candidates(
+        &self,
+        search: &Search,
+        span: Span,
+        range: &PartitionRange,
+    ) -> Option<Vec<u32>> {
         let mut found = match search {
             Search::Text(query) => self.read(span, |index| match &**index {
                 OpenIndex::Text(index) => index.candidates(query).ok(),
@@ -173,14 +192,23 @@ impl ChosenIndex {
     }
 
     /// Returns rows that include the nearest wanted ones of `range`.
-    async fn nearest(&self, search: &VectorSearch, index: &VectorIndex, span: Span, range: &PartitionRange) -> Option<Vec<u32>> {
+    async fn nearest(
+        &self,
+        search: &VectorSearch,
+        index: &VectorIndex,
+        span: Span,
+        range: &PartitionRange,
+    ) -> Option<Vec<u32>> {
         let included = rows(span, range);
         let mut round = Round::first(search.wanted, included.len())?;
         loop {
-            let mut found = index.search(&search.query, round.count, search.ef_search, |row| included.contains(&row));
+            let mut found = index.search(&search.query, round.count, search.ef_search, |row| {
+                included.contains(&row)
+            });
             found.sort_unstable();
             let task = Arc::new(self.task(span, &found));
-            let mut batches = Scan::read(&self.log.name, search.columns.clone(), search.bounds.clone(), task);
+            let mut batches =
+                Scan::read(&self.log.name, search.columns.clone(), search.bounds.clone(), task);
             let mut passed = 0;
             // The scan that replaces the search reports any failure.
             while let Some(batch) = batches.try_next().await.ok()? {
@@ -197,7 +225,8 @@ impl ChosenIndex {
     /// Returns a task that reads these rows of a span.
     fn task(&self, span: Span, rows: &[u32]) -> LogScanTask {
         let (partition, offsets) = span.range().numbers();
-        self.log.point_task(partition, rows.iter().map(|row| offsets.start + u64::from(*row)).collect())
+        self.log
+            .point_task(partition, rows.iter().map(|row| offsets.start + u64::from(*row)).collect())
     }
 }
 
@@ -215,10 +244,16 @@ impl IndexedTask {
 }
 
 /// Returns the parts that read the candidates of a range.
-async fn narrow(shared: Arc<(ChosenIndex, Search)>, range: PartitionRange, span: Option<Span>) -> Vec<Part> {
+async fn narrow(
+    shared: Arc<(ChosenIndex, Search)>,
+    range: PartitionRange,
+    span: Option<Span>,
+) -> Vec<Part> {
     let (chosen, search) = &*shared;
     give_way().await;
-    if let Some(span) = span && let Some(rows) = chosen.candidates(search, span, &range).await {
+    if let Some(span) = span
+        && let Some(rows) = chosen.candidates(search, span, &range).await
+    {
         if rows.is_empty() {
             return Vec::new();
         }
@@ -242,7 +277,8 @@ impl ScanTask for IndexedTask {
 
     fn part_stream(&self) -> Option<BoxStream<'static, Part>> {
         let shared = Arc::clone(&self.shared);
-        let parts = stream::iter(self.cut()).then(move |(range, span)| narrow(Arc::clone(&shared), range, span));
+        let parts = stream::iter(self.cut())
+            .then(move |(range, span)| narrow(Arc::clone(&shared), range, span));
         Some(parts.flat_map(stream::iter).boxed())
     }
 }
@@ -250,7 +286,11 @@ impl ScanTask for IndexedTask {
 impl fmt::Display for IndexedTask {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let indexed: u64 = self.cut().iter().filter(|it| it.1.is_some()).map(|it| it.0.len()).sum();
-        write!(formatter, "{} ({indexed} in index {})", self.plain, self.shared.0.index.definition.name)
+        write!(
+            formatter,
+            "{} ({indexed} in index {})",
+            self.plain, self.shared.0.index.definition.name
+        )
     }
 }
 
