@@ -1,6 +1,6 @@
 """Embeds the products of the example shop, and recommends some with one query over text, vectors, tables and a graph.
 
-pip install psycopg[binary] pgvector onnxruntime tokenizers huggingface_hub
+pip install 'psycopg[binary]' pgvector onnxruntime 'tokenizers>=1' huggingface_hub
 pyralog example shop
 pyralog sql --serve --postgres 127.0.0.1:5433 &
 python shop_search.py postgresql://127.0.0.1:5433/shop "red, for making tea"
@@ -46,10 +46,10 @@ GROUP BY t.product, t.body, f.score ORDER BY f.score DESC, t.product LIMIT 3
 def embed(texts: list[str]) -> NDArray[np.float32]:
     """Return the mean of the model's outputs for the tokens of each text."""
     tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-    tokenizer.no_padding()
+    tokenizer.padding = None
     model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
     rows = []
-    for ids in (np.array([it.ids]) for it in tokenizer.encode_batch(texts)):
+    for ids in (np.array([it.ids]) for it in tokenizer.compile().encode_batch(texts)):
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
         rows.append(model.run(None, inputs)[0][0].mean(axis=0))
     return np.array(rows)
