@@ -39,9 +39,8 @@ impl Connection {
             Sql::Drop { names, if_exists, .. } => {
                 let (mut of_logs, mut has_others) = (Vec::new(), false);
                 for name in names {
-                    let mut indexes = catalog.tables.values().flat_map(|it| &it.indexes);
                     let is_of_table =
-                        indexes.any(|it| it.name.as_deref() == Some(&*last_name(name)));
+                        catalog.tables.values().any(|it| it.has_index(&last_name(name)));
                     if !is_of_table && session.has_log_index(&dotted(name)).await? {
                         of_logs.push(dotted(name));
                     } else {
