@@ -80,6 +80,13 @@ def run(system: System, options: Namespace, *arguments: str, lines: Iterable[str
     return done.stdout.decode()
 
 
+def definitions(table: str, columns: list[tuple[str, str]]) -> list[str]:
+    return [
+        f'CREATE INDEX IF NOT EXISTS "by_{column}" ON {table} USING inverted ({column}) WITH (tokenizer={tokenizer})'
+        for column, tokenizer in columns
+    ]
+
+
 class Judge:
     def __init__(self, system: System, options: Namespace) -> None:
         self.system, self.options, self.source = system, options, random.Random(options.seed)
@@ -139,7 +146,8 @@ class Judge:
             value = json.dumps(document, ensure_ascii=self.source.random() < 0.5)
             return f"{key}|" + (value if self.source.random() < 0.95 else "plain " + " ".join(value.split())[:60])
 
-        run(self.system, self.options, "produce", "app", "--key-separator", "|", lines=map(record, keys))
+        arguments = ["--key-separator", "|", "--compression", "none"]
+        run(self.system, self.options, "produce", "app", *arguments, lines=map(record, keys))
 
     def logs(self) -> None:
         count, columns = self.options.documents, [("value", "default"), ("msg", "english"), ("http.path", "default")]
@@ -148,8 +156,8 @@ class Judge:
         command("create", "app", "--partitions", "1", "--segment-size", "1MiB")
         self.append(range(count // 10))
         compare("without an index")
-        self.append(range(count // 10, count))
-        create = [f"CREATE INDEX IF NOT EXISTS ON app USING inverted ({c}) WITH (tokenizer='{t}')" for c, t in columns]
+        self.append(self.source.choices(range(count), k=count - count // 10))
+        create = definitions("app", columns)
         cache = self.system.query_servers[0].directory / "cache"
         self.kill_during(create[0], lambda: any(cache.glob("**/indexes/*/*.index")))
         for sql in create:
@@ -175,10 +183,7 @@ class Judge:
         insert(range(count // 4))
         self.compare("without an index", "notes", "id", columns)
         insert(range(count // 4, count))
-        create = [
-            f"CREATE INDEX IF NOT EXISTS by_{c} ON notes USING inverted ({c}) WITH (tokenizer='{t}')"
-            for c, t in columns
-        ]
+        create = definitions("notes", columns)
         deadline = time.monotonic() + self.source.random() * 0.3
         self.kill_during(create[0], lambda: time.monotonic() > deadline)
         for sql in create:

@@ -39,3 +39,19 @@ fn it_hands_over_arguments_and_settings() {
     assert_eq!(printed, "--json|--format|csv|SELECT 1|--follow|a:1,b:2|7|");
     assert_eq!(output.status.code(), Some(3), "its exit code is that of the program");
 }
+
+#[test]
+fn search_passes_a_query_with_quoted_arguments() {
+    let folder = tempfile::tempdir().unwrap();
+    let stub = folder.path().join("pyralog-query");
+    std::fs::write(&stub, "#!/bin/sh\nprintf '%s|' \"$@\"\n").unwrap();
+    std::fs::set_permissions(&stub, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let arguments =
+        ["search", "my-app", "-it's", "--field", "http.path", "--since", "2s", "--follow"];
+    let output = installed(folder.path()).args(arguments).output().unwrap();
+    assert_eq!(
+        String::from_utf8(output.stdout).unwrap(),
+        "--follow|SELECT _partition, _offset, _time, value FROM \"my-app\" \
+         WHERE match(\"http\".\"path\", '-it''s', 'default') AND _time >= now() - INTERVAL '2000 milliseconds'|"
+    );
+}

@@ -106,29 +106,32 @@ impl ScalarUDFImpl for TextFunction {
     }
 
     fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        let name = self.name();
-        match (&self.kind, types.len()) {
-            (_, 2 | 3) | (FunctionKind::Snippet, 4 | 6) => {}
-            (FunctionKind::Snippet, _) => {
-                return plan_err!(
-                    "use snippet(text, query [, tokenizer [, words [, start, end]]])"
-                );
-            }
-            _ => return plan_err!("use {name}(text, query [, tokenizer])"),
-        }
         let coerced = types.iter().enumerate().map(|(index, data_type)| match (index, data_type) {
+            (0, DataType::Dictionary(_, values)) => DataType::clone(values),
+            (WORDS_ARGUMENT, _) => DataType::Int64,
+            (1.., _) | (0, DataType::Null) => DataType::Utf8,
             // A cast would hide the column from its index.
-            (0, it) if it.is_string() || it.is_binary() => Ok(it.clone()),
-            (0, DataType::Null) => Ok(DataType::Utf8),
-            (0, DataType::Dictionary(_, values)) if values.is_string() => Ok(DataType::Utf8View),
-            (0, other) => plan_err!("{name} searches text, so cast this value of the type {other}"),
-            (WORDS_ARGUMENT, _) => Ok(DataType::Int64),
-            _ => Ok(DataType::Utf8),
+            (0, text) => text.clone(),
         });
-        coerced.collect()
+        Ok(coerced.collect())
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+    /// Also checks the arguments, because the planner replaces an error of the coercion with its own.
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        let (name, is_snippet) = (self.name(), self.kind == FunctionKind::Snippet);
+        let rest = if is_snippet { " [, words [, start, end]]" } else { "" };
+        let usage = format!("use {name}(text, query [, tokenizer{rest}])");
+        let problem = match (types, is_snippet) {
+            ([text, ..], _) if !text.is_string() && !text.is_binary() && !text.is_null() => Some(
+                Failure::usage(format!("{name} searches text, not {text}"))
+                    .hint("cast the value to text"),
+            ),
+            ([_, _] | [_, _, _], _) | ([_, _, _, _] | [_, _, _, _, _, _], true) => None,
+            _ => {
+                Some(Failure::usage(format!("{name} has a wrong number of arguments")).hint(usage))
+            }
+        };
+        problem.map_or(Ok(()), |it| Err(external(it.with_sqlstate("42883"))))?;
         Ok(match self.kind {
             FunctionKind::Match => DataType::Boolean,
             FunctionKind::Snippet => DataType::Utf8,

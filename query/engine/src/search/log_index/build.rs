@@ -8,7 +8,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{AsArray as _, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::runtime::SpawnedTask;
-use datafusion::common::{Result, exec_err};
+use datafusion::common::{DataFusionError, Result, exec_err};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use pyralog_search::text::TextBuilder;
 use pyralog_search::{Hnsw, Method, SearchError, VectorIndex};
@@ -21,7 +21,7 @@ use crate::bridge::run_blocking;
 use crate::derived::{DerivedFile, Span, hash};
 use crate::error::external;
 use crate::json::Kind;
-use crate::limits::INDEX_BUILD_BYTES_MAX;
+use crate::limits::{COPIES_BYTES_MAX, INDEX_BUILD_BYTES_MAX};
 use crate::log::Log;
 use crate::scan::Scan;
 use crate::schema::{Source, TableColumn};
@@ -59,6 +59,9 @@ impl IndexFiles {
             self.oversized.reload();
             let (missing, planned) = (self.missing(&log.ranges()), self.clone());
             let mut room = self.files.room();
+            if room == 0 && !missing.is_empty() {
+                return Err(no_room());
+            }
             let builds = stream::iter(missing).map(|span| {
                 let (log, definition, lock) =
                     (log.clone(), planned.definition.clone(), Arc::clone(&lock));
@@ -69,14 +72,12 @@ impl IndexFiles {
                 })
             });
             let mut builds = pin!(builds.buffer_unordered(threads));
-            while room > 0
-                && let Some(built) = builds.next().await
-            {
+            while let Some(built) = builds.next().await {
                 match built.map_err(external)? {
                     Ok((_, 0)) => has_oversized = true,
                     Ok((span, bytes)) => {
                         self.files.add(span);
-                        room = room.saturating_sub(bytes);
+                        room = room.checked_sub(bytes).ok_or_else(no_room)?;
                     }
                     Err(error) => result = result.and(Err(error)),
                 }
@@ -84,6 +85,11 @@ impl IndexFiles {
         }
         result
     }
+}
+
+fn no_room() -> DataFusionError {
+    let text = format!("the index files of this host have reached {} GiB", COPIES_BYTES_MAX >> 30);
+    DataFusionError::Execution(text)
 }
 
 /// Writes the file of a span, or else the empty file that marks it as oversized. Returns its size.
