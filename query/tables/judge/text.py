@@ -146,8 +146,7 @@ class Judge:
             value = json.dumps(document, ensure_ascii=self.source.random() < 0.5)
             return f"{key}|" + (value if self.source.random() < 0.95 else "plain " + " ".join(value.split())[:60])
 
-        arguments = ["--key-separator", "|", "--compression", "none"]
-        run(self.system, self.options, "produce", "app", *arguments, lines=map(record, keys))
+        run(self.system, self.options, "produce", "app", "--key-separator", "|", lines=map(record, keys))
 
     def logs(self) -> None:
         count, columns = self.options.documents, [("value", "default"), ("msg", "english"), ("http.path", "default")]

@@ -148,13 +148,14 @@ test("search finds matches on both sides of the boundary between two queries", a
 });
 
 test("a search for words works without an index, and is the default with one", async () => {
-  run("log", "create", "words", "--partitions", "1");
-  produce("words", ["disk full", "diskette", "Disk is not full", "it's full"]);
-  await open("logs/words");
+  const { address } = await startLogServer("--data-dir", `${directory}/words`, "--http", "off");
+  pyralog(["log", "create", "words", "--partitions", "1", "--server", address]);
+  pyralog(["produce", "words", "--server", address], "disk full\ndiskette\nDisk is not full\nit's full\n");
+  await page.goto(`${await startQueryServer(address)}#/logs/words`);
   assert.equal(parseInt(await search("disk")), 3);
   await page.getByLabel("Words", { exact: true }).check();
   assert.equal(parseInt(await search("disk")), 2);
-  run("sql", "CREATE INDEX ON words USING inverted (value)");
+  pyralog(["sql", "CREATE INDEX ON words USING inverted (value)", "--server", address]);
   await page.reload();
   await page.getByPlaceholder("prefix*").waitFor();
   assert.equal(await search('full -"is not"'), "2 matches. Searched 4 of 4 records.");
