@@ -125,7 +125,8 @@ impl Element {
     }
 
     /// Returns the type in which elements of two types are combined, by the rules of `NumPy`.
-    pub(crate) fn promote(self, other: Self) -> Self {
+    #[must_use]
+    pub fn promote(self, other: Self) -> Self {
         let (small, large) =
             if (self as u8) < (other as u8) { (self, other) } else { (other, self) };
         match (small, large) {
@@ -145,9 +146,10 @@ impl Element {
         }
     }
 
-    /// Decodes the element at an index of little-endian data.
+    /// Decodes the element at an index of little-endian data, which must have that element.
     #[inline]
-    pub(crate) fn read(self, data: &[u8], index: usize) -> Number {
+    #[must_use]
+    pub fn read(self, data: &[u8], index: usize) -> Number {
         macro_rules! read {
             ($native:ty, $variant:ident) => {
                 Number::$variant(<$native>::from_le_bytes(data.as_chunks().0[index]).into())
@@ -171,7 +173,8 @@ impl Element {
     }
 
     /// Returns the nearest value of this type if it is a floating-point type, and otherwise the number itself.
-    pub(crate) fn round(self, number: Number) -> Number {
+    #[must_use]
+    pub fn round(self, number: Number) -> Number {
         Number::Float(match self {
             F16 => f16::from_f32(number.real()).into(),
             Bf16 => bf16::from_f32(number.real()).into(),
@@ -182,8 +185,11 @@ impl Element {
     }
 
     /// Appends a number. A float is rounded as in IEEE 754, and an integer must be exact.
+    ///
+    /// # Errors
+    /// Fails if an integer type cannot hold the number.
     #[inline]
-    pub(crate) fn push(self, number: Number, out: &mut Vec<u8>) -> Result<()> {
+    pub fn push(self, number: Number, out: &mut Vec<u8>) -> Result<()> {
         macro_rules! integer {
             ($native:ty) => {{
                 let integer = number.integer().ok_or_else(|| {

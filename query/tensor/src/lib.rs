@@ -22,6 +22,7 @@ mod total;
 pub use element::{Element, Number};
 pub use error::{Result, TensorError};
 pub use operation::{ElementFunction, Operation, Operator, Reduction};
+pub use shape::AxisSlice;
 pub use tensor::Tensor;
 pub use tensor_type::{Length, TensorType};
 pub use total::Total;

@@ -1,7 +1,8 @@
 //! The shapes of results. Each rule accepts unknown lengths and arguments, so that planning and execution share it.
 
 use crate::error::{Result, error, invalid};
-use crate::tensor_type::{Length, shape_text};
+use crate::tensor::lengths;
+use crate::tensor_type::{Length, TensorType, shape_text};
 
 /// The part of one axis that a subscript selects.
 #[derive(Clone, Copy)]
@@ -13,6 +14,42 @@ pub(crate) struct Selection {
     pub(crate) length: Length,
     /// Whether the result has this axis. An index removes it.
     pub(crate) is_kept: bool,
+}
+
+/// The positions that a subscript selects from one axis of a stored array.
+#[derive(Clone, Copy, Debug)]
+pub struct AxisSlice {
+    /// The first position, if there is any.
+    pub start: usize,
+    /// The distance to the next position, which is not 0.
+    pub step: isize,
+    /// The number of positions.
+    pub length: usize,
+}
+
+impl AxisSlice {
+    /// Applies a subscript to an array, which may exceed the limits of a tensor. Returns the shape of the result, and the positions
+    /// on each axis of the array. See [`crate::Operation::Subscript`] for the pattern.
+    ///
+    /// # Errors
+    /// Fails if the subscript does not suit the shape, or if the result exceeds a limit.
+    pub fn select(
+        shape: &[usize],
+        pattern: &str,
+        integers: &[i64],
+    ) -> Result<(Vec<usize>, Vec<Self>)> {
+        let integers: Vec<_> = integers.iter().copied().map(Some).collect();
+        let selections = select(&lengths(shape), pattern, &integers)?;
+        let result: Vec<_> =
+            selections.iter().filter(|it| it.is_kept).map(|it| it.length).collect();
+        TensorType::new(None, Some(&result))?;
+        let axes = selections.iter().filter(|it| it.source.is_some()).map(|it| Self {
+            start: it.start.cast_unsigned(),
+            step: it.step,
+            length: it.length.unwrap_or(0),
+        });
+        Ok((result.into_iter().flatten().collect(), axes.collect()))
+    }
 }
 
 pub(crate) fn broadcast(left: &[Length], right: &[Length]) -> Result<Vec<Length>> {

@@ -41,12 +41,14 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "pyralog-schemas",
             "pyralog-tensor",
             "pyralog-wire",
+            "pyralog-zarr",
         ],
     ),
     ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
     ("pyralog-tensor", &[]),
+    ("pyralog-zarr", &["pyralog-tensor"]),
     (
         "pyralog-tables",
         &[
