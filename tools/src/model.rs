@@ -69,6 +69,15 @@ impl Models {
             tags,
         };
         let master_key = args.encrypt.as_deref();
+        if master_key.is_none()
+            && let Some(newest) = self.storage.registry()?.0.newest_if_encrypted(&args.name)
+        {
+            let text = format!(
+                "{} was imported with --encrypt, but the new version is not",
+                newest.reference()
+            );
+            self.output.caution("warning:", &text);
+        }
         let is_new = self.storage.change(|registry| {
             let log = registry.files_log(&version.hash, master_key);
             if log != version.log {

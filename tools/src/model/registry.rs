@@ -119,8 +119,16 @@ impl Registry {
     /// Returns the log for new files. After a deletion it is another one, so that a concurrent import cannot lose its files.
     pub(super) fn files_log(&self, hash: &str, master_key: Option<&str>) -> String {
         let deleted = self.0.values().filter(|it| it.facts.hash == hash && !it.is_live()).count();
-        let id = blake3::hash(format!("{hash} {deleted} {}", master_key.unwrap_or("")).as_bytes());
-        format!("{FILES_LOG_PREFIX}{}", &id.to_hex()[..32])
+        log_name(hash, deleted, master_key)
+    }
+
+    /// Returns the newest live version of a model if it was imported with a master key. Only the name of its log shows that.
+    pub(super) fn newest_if_encrypted(&self, name: &str) -> Option<&Version> {
+        let newest = &self.live().rfind(|it| it.facts.name == name)?.facts;
+        let same = self.0.values().filter(|it| it.facts.hash == newest.hash).count();
+        (0..same)
+            .all(|deleted| newest.log != log_name(&newest.hash, deleted, None))
+            .then_some(newest)
     }
 
     /// Returns the number for a version. That of the newest one is reused if nothing else differs, so an import can be repeated.
@@ -203,4 +211,9 @@ impl fmt::Display for Stage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&format!("{self:?}").to_lowercase())
     }
+}
+
+fn log_name(hash: &str, deleted: usize, master_key: Option<&str>) -> String {
+    let id = blake3::hash(format!("{hash} {deleted} {}", master_key.unwrap_or("")).as_bytes());
+    format!("{FILES_LOG_PREFIX}{}", &id.to_hex()[..32])
 }

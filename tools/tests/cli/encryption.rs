@@ -47,6 +47,21 @@ impl EncryptionFixture {
     }
 }
 
+#[test]
+fn an_import_without_the_key_of_the_previous_version_warns() {
+    let place = EncryptionFixture::new();
+    let served = place.serve("data", &[]);
+    fs::write(place.at("config.json"), "{}").unwrap();
+    let warns = |more: &[&str]| {
+        let mut command =
+            served.command(&[&["model", "import", "m", &place.text("config.json")], more].concat());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("m@1 was imported with --encrypt")
+    };
+    assert_eq!([warns(&["--encrypt", "old"]), warns(&[]), warns(&[])], [false, true, false]);
+}
+
 /// Returns `count` lines of about 1 KiB each, with `keys` distinct keys.
 fn lines(count: usize, keys: usize) -> String {
     let line = |number| format!("{MARKER}-{}:{MARKER} {number:01000}\n", number % keys);
