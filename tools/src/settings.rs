@@ -74,6 +74,8 @@ pub(crate) struct QuerySettings {
     pub(crate) bytes: u64,
     /// The maximum number of concurrent queries over HTTP.
     pub(crate) queries: u64,
+    /// The directories and URL prefixes under which files can be referenced.
+    pub(crate) file_roots: Vec<String>,
 }
 
 impl Settings {
@@ -106,6 +108,7 @@ impl Settings {
                 rows: layers.integer("query.max_rows"),
                 bytes: layers.size("query.max_bytes"),
                 queries: layers.integer("query.max_queries"),
+                file_roots: layers.list("query.file_roots").to_vec(),
             },
         }
     }

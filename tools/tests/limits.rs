@@ -9,6 +9,9 @@
 #[path = "../../query/documents/src/limits.rs"]
 mod documents;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/engine/src/limits.rs"]
+mod engine;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
 #[path = "../../query/graph/src/limits.rs"]
 mod graph;
 #[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
@@ -20,6 +23,9 @@ mod tables;
 #[expect(unreachable_pub, reason = "the module belongs to a library")]
 #[path = "../../query/tensor/src/limits.rs"]
 mod tensor;
+#[expect(dead_code, unreachable_pub, reason = "the page shows only some limits")]
+#[path = "../../query/zarr/src/limits.rs"]
+mod zarr;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -146,7 +152,7 @@ const SECTIONS: [Section; 8] = [
 ];
 
 /// The description, value and unit of the limits of databases.
-const DATABASES: [(&str, u64, &str); 41] = [
+const DATABASES: [(&str, u64, &str); 48] = [
     ("Row", tables::ROW_BYTES_MAX as u64, "bytes"),
     ("Primary key or index entry", tables::KEY_BYTES_MAX as u64, "bytes"),
     ("Name of a table, column or constraint", tables::NAME_BYTES_MAX as u64, "bytes"),
@@ -192,6 +198,13 @@ const DATABASES: [(&str, u64, &str); 41] = [
         tensor::ARROW_COLUMN_BYTES_MAX as u64,
         "bytes",
     ),
+    ("Metadata file of a Zarr store", zarr::METADATA_BYTES_MAX as u64, "bytes"),
+    ("Groups and arrays of a Zarr store", zarr::NODES_MAX as u64, ""),
+    ("Axes of a Zarr array", zarr::AXES_MAX as u64, ""),
+    ("Decoded Zarr chunk", zarr::CHUNK_BYTES_MAX as u64, "bytes"),
+    ("Codecs of a Zarr array", zarr::CODECS_MAX as u64, ""),
+    ("Files of a Zarr store that `COPY` writes", zarr::WRITTEN_FILES_MAX as u64, ""),
+    ("Referenced content of a batch of rows", engine::FILE_CONTENT_BYTES_MAX as u64, "bytes"),
 ];
 
 /// The name, value, unit and reason of a limit.

@@ -5,10 +5,12 @@
 mod columns;
 mod safetensors;
 mod staging;
+mod zarr;
 
 use std::io::{self, Write as _};
 use std::sync::Arc;
 
+use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt64Array};
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::execution::SessionState;
@@ -19,12 +21,16 @@ use datafusion::sql::sqlparser::ast::Value;
 use futures_util::TryStreamExt as _;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
+use pyralog_zarr::StoreWriter;
 
-use crate::bridge::blocking;
+use crate::bridge::{blocking, run_blocking};
+use crate::failure::Failure;
 use crate::file::{extension, format_extension};
 use crate::limits::{EXPORT_BLOCK_BYTES, RENAME_BYTES_MAX};
 use crate::padded::Form;
-use crate::tensors::SAFETENSORS;
+use crate::session::{Session, Sink, Stopped};
+use crate::tensors::{Budget, SAFETENSORS, ZARR};
+pub(crate) use staging::STAGING_PREFIX;
 use staging::{FILE_PREFIX, LocalStaging, is_exported, staging_name};
 
 /// The name of the file in the staging directory, if the target is a single file.
@@ -35,6 +41,8 @@ pub(crate) struct ExportFormat {
     /// The extension of the files in a target directory, without that of the compression.
     extension: String,
     compression: Option<Compression>,
+    /// The options of a Zarr store, if that is the format.
+    zarr: Option<StoreWriter>,
 }
 
 #[derive(Clone, Copy)]
@@ -70,7 +78,7 @@ impl ExportFormat {
             named.chain([format_extension(&copy.target)]).find_map(|name| {
                 let encoder = match &*name {
                     "parquet" | "parq" => "PARQUET",
-                    "arrow" | "feather" | "ipc" | SAFETENSORS => "ARROW",
+                    "arrow" | "feather" | "ipc" | SAFETENSORS | ZARR => "ARROW",
                     "csv" | "tsv" | "tab" => "CSV",
                     "json" | "jsonl" | "ndjson" => "JSON",
                     _ => return None,
@@ -101,7 +109,8 @@ impl ExportFormat {
                 return plan_err!("the compression {name} is not supported\nuse gzip or zstd");
             }
         }
-        Ok(Some(Self { extension: format, compression }))
+        let zarr = (format == ZARR).then(|| zarr::writer(std::mem::take(&mut copy.options)));
+        Ok(Some(Self { extension: format, compression, zarr: zarr.transpose()? }))
     }
 
     /// Redirects the `COPY` in a plan to a staging directory. Returns `None` if the plan does not execute the `COPY`.
@@ -147,9 +156,10 @@ impl Export {
         if target.get_glob().is_some() {
             return plan_err!("the target of COPY cannot contain *, ? or [");
         }
-        let is_directory = target.is_collection()
-            || target.file_extension().is_none()
-            || !copy.partition_by.is_empty();
+        // A Zarr store is replaced as a whole, like a single file.
+        let is_directory = !copy.partition_by.is_empty()
+            || format.zarr.is_none()
+                && (target.is_collection() || target.file_extension().is_none());
         let local = target.get_url().to_file_path().ok().filter(|_| target.scheme() == "file");
         let local = local.map(|path| LocalStaging::create(&path)).transpose()?;
         let (encoded, finished) = if let Some(local) = &local {
@@ -170,7 +180,7 @@ impl Export {
             state.config_options().execution.keep_partition_by_columns,
         )?;
         match &*copy.file_type.get_ext() {
-            _ if format.extension == SAFETENSORS => {}
+            _ if [SAFETENSORS, ZARR].contains(&&*format.extension) => {}
             "csv" => columns::nested_as_json(copy)?,
             "json" => columns::rows_as_json(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,
@@ -179,9 +189,39 @@ impl Export {
         Ok(Self { format, store, is_directory, encoded, finished, local })
     }
 
-    /// Returns whether the plan must be executed by [`Self::stage_safetensors`].
-    pub(crate) fn is_safetensors(&self) -> bool {
-        self.format.extension == SAFETENSORS
+    /// Returns whether the plan must be executed by [`Self::stage_tensors`].
+    pub(crate) fn has_tensors(&self) -> bool {
+        [SAFETENSORS, ZARR].contains(&&*self.format.extension)
+    }
+
+    /// Executes a `COPY` to a Safetensors file or a Zarr store, and stages it. Returns the number of records that were read from logs.
+    pub(crate) async fn stage_tensors(
+        &self,
+        session: &Session,
+        plan: LogicalPlan,
+        sink: &mut impl Sink,
+    ) -> Result<usize, Stopped> {
+        let (LogicalPlan::Copy(copy), false) = (plan, self.is_directory) else {
+            let text = "COPY writes Safetensors to one file and Zarr to one store, without PARTITIONED BY or EXPLAIN ANALYZE";
+            return Err(Failure::usage(text).into());
+        };
+        let query = Arc::unwrap_or_clone(copy.input);
+        let (read, count) = if let Some(writer) = &self.format.zarr {
+            // The target is checked again when it is replaced.
+            match &self.local {
+                Some(local) => run_blocking(|| local.check_store()).map_err(Failure::from)?,
+                None => drop(self.replaced_objects().await?),
+            }
+            let mut store = zarr::StoreSink::new(self, writer.clone(), Budget::of(session));
+            (session.execute(query, false, &mut store).await?, store.finish()?)
+        } else {
+            self.stage_safetensors(session, query).await?
+        };
+        let count: ArrayRef = Arc::new(UInt64Array::from(vec![count as u64]));
+        let count = RecordBatch::try_from_iter([("count", count)]).map_err(Failure::from)?;
+        sink.begin(&count.schema())?;
+        sink.write(&count)?;
+        Ok(read)
     }
 
     /// Replaces the target if the query has succeeded, and removes the staged files in any case.
@@ -195,6 +235,10 @@ impl Export {
     }
 
     async fn publish(&mut self) -> Result<()> {
+        if self.format.zarr.is_some() {
+            let Some(local) = self.local.take() else { return self.publish_objects().await };
+            return Ok(blocking(move || local.publish_store()).await?);
+        }
         let is_replaced_here = self.is_directory && self.local.is_none();
         let mut old = if is_replaced_here { self.list(&self.finished).await? } else { Vec::new() };
         old.retain(|file| is_exported(relative(&file.location, &self.finished)));

@@ -220,6 +220,12 @@ impl From<ArrowError> for Failure {
     }
 }
 
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        error.downcast().unwrap_or_else(|error| explain(&DataFusionError::IoError(error)))
+    }
+}
+
 impl From<ParquetError> for Failure {
     fn from(error: ParquetError) -> Self {
         ArrowError::from(error).into()
@@ -278,6 +284,7 @@ fn explain_text(status: Status, text: &str) -> Failure {
     let text = padded.into_iter().fold(text.to_owned(), |text, (value, name)| {
         text.replace(&padded::padded_type(value).to_string(), name)
     });
+    let text = with_tensor_names(&text);
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let message = without_debug_output(lines.next().unwrap_or("the query failed"));
     let failure = Failure::new(status, message.trim_end_matches('.'));
@@ -288,8 +295,19 @@ fn explain_text(status: Status, text: &str) -> Failure {
         return failure
             .hint("use TRY_CAST, which gives null for the values that it cannot convert");
     }
+    if message.eq_ignore_ascii_case("Field newaxis not found in struct") {
+        return Failure::usage("NEWAXIS alone is taken for a name").hint("write t[NEWAXIS, ...]");
+    }
     let rest: Vec<&str> = lines.map(str::trim).collect();
     if rest.is_empty() { failure } else { failure.hint(rest.join(" ")) }
+}
+
+/// Replaces the Arrow types that represent vectors and tensors, such as `Struct("$vector(2)": LargeBinary)`, with their SQL names.
+fn with_tensor_names(text: &str) -> String {
+    let names = text.split("Struct(\"$").skip(1).filter_map(|it| it.split('"').next());
+    names.fold(text.to_owned(), |text, name| {
+        text.replace(&format!("Struct(\"${name}\": LargeBinary)"), name)
+    })
 }
 
 /// Truncates a message before a syntax tree or an expression in Rust's debug format. The node's name is kept.

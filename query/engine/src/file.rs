@@ -7,11 +7,13 @@ mod dialect;
 mod location;
 mod notation;
 mod options;
+mod reference;
 mod rows;
 mod safetensors;
 mod statistics;
 mod text;
 mod values;
+pub(crate) mod zarr;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -40,11 +42,12 @@ use crate::records::{Batch, ScanTask};
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::stores::is_url;
 use crate::table::RecordSource;
-use crate::tensors::SAFETENSORS;
+use crate::tensors::{SAFETENSORS, zarr_store};
 pub(crate) use cells::is_json_number;
 use location::{FileLocation, is_pattern};
 pub(crate) use options::Warnings;
 use options::{Needs, ReadOptions};
+pub use reference::{FileReference, ReferencedFiles, check_file_root};
 pub(crate) use statistics::RemoveFloatExtremes;
 use text::TextFile;
 
@@ -83,7 +86,7 @@ pub(crate) fn is_file(name: &str, statement: &Statement) -> bool {
     let is_quoted = || statement.to_string().contains(&format!("'{name}'"));
     let is_text = TEXT.contains(&&*extension(name)) || name.contains(".log") && is_quoted();
     name.contains('/')
-        || extension(name) == SAFETENSORS && is_quoted()
+        || (extension(name) == SAFETENSORS || zarr_store(name).is_some()) && is_quoted()
         || BINARY.contains(&&*extension(name))
         || is_text && (name.contains('*') || Path::new(name).exists())
 }

@@ -64,7 +64,7 @@ mod views;
 
 pub use copies::parquet_properties;
 pub use derived::remove_encrypted_files;
-pub use file::format_extension;
+pub use file::{FileReference, ReferencedFiles, check_file_root, format_extension};
 pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
 pub use guards::guard_operands;

@@ -137,6 +137,18 @@ pub const EXPORT_BLOCK_BYTES: usize = 8 << 20;
 /// Maximum size in bytes of a file that `COPY` moves within an object store by copying it there. S3 allows 5 GB.
 pub const RENAME_BYTES_MAX: u64 = 4 << 30;
 
+/// Concurrent reads or writes of the files of a Zarr store. They hide the latency of an object store.
+pub const ZARR_REQUESTS_MAX: usize = 16;
+
+/// The share of a query's memory limit that its cached Zarr chunks have. Those that are being read have another such share.
+pub const ZARR_CACHE_DIVISOR: usize = 8;
+
+/// Size in bytes of the blocks in which a referenced file is read and hashed.
+pub const REFERENCE_BLOCK_BYTES: usize = 8 << 20;
+
+/// Maximum size in bytes of the referenced content that one batch of rows returns. This is `PostgreSQL`'s limit for a `bytea`.
+pub const FILE_CONTENT_BYTES_MAX: usize = 1 << 30;
+
 /// Maximum length in bytes of an id in syslog's structured data, which every key repeats. RFC 5424 allows 32.
 pub const SYSLOG_ID_BYTES_MAX: usize = 256;
 

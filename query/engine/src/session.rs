@@ -1,6 +1,7 @@
 //! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
 mod embedding;
+mod list_order;
 mod missing;
 mod planning;
 mod prepared;
@@ -427,8 +428,8 @@ impl Session {
         let mut plan = rules::mark_table_columns(plan.with_param_values(self.parameters.clone())?)?;
         let export = format.map(|format| format.stage(&mut plan, &self.context.state()));
         let export = export.transpose()?.flatten();
-        let read = match export.as_ref().filter(|it| it.is_safetensors()) {
-            Some(export) => Box::pin(export.stage_safetensors(self, plan, sink)).await,
+        let read = match export.as_ref().filter(|it| it.has_tensors()) {
+            Some(export) => Box::pin(export.stage_tensors(self, plan, sink)).await,
             None => self.execute(plan, has_views, sink).await,
         };
         if let Some(export) = export {

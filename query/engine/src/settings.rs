@@ -1,6 +1,7 @@
 //! The connection settings and resource limits of a session.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pyralog_client::Security;
@@ -22,6 +23,8 @@ pub struct Settings {
     pub rows: Option<u64>,
     /// Whether statements may read files.
     pub files: bool,
+    /// The directories and URL prefixes under which files can be referenced, even if `files` is false.
+    pub file_roots: Arc<[String]>,
     /// The number of parallel streams of a query.
     pub threads: usize,
     /// The cache directory for columnar copies and view states, or `None` to store neither.

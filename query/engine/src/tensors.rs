@@ -29,6 +29,12 @@ pub use crate::syntax::tensors::{MATRIX_PRODUCT, SUBSCRIPT};
 /// The extension of Safetensors files.
 pub const SAFETENSORS: &str = "safetensors";
 
+/// The extension of Zarr stores.
+pub(crate) const ZARR: &str = "zarr";
+
+/// The suffix with which `read_zarr` marks a table name as a store, whatever its extension.
+pub(crate) const ZARR_MARK: &str = "#zarr";
+
 /// The Arrow types of elements. Arrow has none for `bf16`.
 const ELEMENTS: [(Element, DataType); 12] = [
     (Element::Bool, DataType::Boolean),
@@ -219,6 +225,23 @@ impl From<TensorError> for Failure {
         Self::new(if is_usage { Status::Usage } else { Status::Failure }, error.message)
             .with_sqlstate(error.code)
     }
+}
+
+/// Returns the path or URL of the Zarr store that a table name refers to, if it refers to one.
+#[must_use]
+pub fn zarr_store(name: &str) -> Option<&str> {
+    name.strip_suffix(ZARR_MARK).or_else(|| (crate::file::extension(name) == ZARR).then_some(name))
+}
+
+/// Returns the name of the function that applies a subscript with this pattern to a tensor.
+#[must_use]
+pub fn subscript_name(pattern: &str) -> String {
+    format!("subscript[{pattern}]")
+}
+
+/// Reverses [`subscript_name`].
+pub(crate) fn subscript_pattern(name: &str) -> Option<&str> {
+    name.strip_prefix("subscript[")?.strip_suffix(']')
 }
 
 /// Returns the Arrow type that represents a vector or tensor type in a plan.

@@ -200,6 +200,7 @@ impl Args {
             rows: rows.filter(|rows| *rows > 0),
             cache: folder("XDG_CACHE_HOME", ".cache"),
             files: true,
+            file_roots: file_roots()?.into(),
             threads: self.threads.unwrap_or_else(|| {
                 std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
             }),
@@ -251,6 +252,12 @@ impl ServerArgs {
             watched => watched.map_err(|error| Failure::usage(error.to_string())),
         }
     }
+}
+
+fn file_roots() -> Result<Vec<String>, Failure> {
+    let list = setting(None, "query.file_roots").unwrap_or_default().1;
+    let roots = list.split(',').map(str::trim).filter(|it| !it.is_empty());
+    roots.map(|it| pyralog_engine::check_file_root(it).map(|()| it.to_owned())).collect()
 }
 
 /// Returns the TLS settings and credentials from the environment variables set by `pyralog sql`.

@@ -240,14 +240,15 @@ pub(crate) fn adapt(statement: &mut Statement, catalog: &Catalog) {
     visit(statement, &mut adapter);
 }
 
-/// Adds the functions for documents, graphs, tensors and UUIDs, and the planner for the types of tables, to a new session.
+/// Adds the functions for documents, graphs, tensors, file references and UUIDs, and the planner for the types of tables, to a new session.
 ///
 /// # Errors
 /// Fails if the engine rejects them.
 pub fn install(session: &Session) -> Result<()> {
     let mut context = session.context().clone();
     let own = crate::graph::schema::functions().into_iter().chain([uuid::cast_function()]);
-    let own = own.chain(tensors::syntax::placeholders());
+    let own =
+        own.chain(tensors::syntax::placeholders()).chain(crate::file_reference::functions(session));
     for function in pyralog_documents::functions().into_iter().chain(own) {
         context.register_udf(function);
     }

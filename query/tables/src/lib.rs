@@ -30,6 +30,7 @@ mod error;
 mod execution;
 mod expression;
 mod feed;
+mod file_reference;
 mod graph;
 mod images;
 mod json;

@@ -147,7 +147,7 @@ impl Kind {
             }
             Self::Slots => "slots, such as `0-15,32`".to_owned(),
             Self::Choice(words) => words.join(", "),
-            Self::List { .. } => "list of addresses".to_owned(),
+            Self::List { .. } => "list of strings".to_owned(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt64Array};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
@@ -44,22 +44,15 @@ impl Sink for NamedTensors {
 }
 
 impl Export {
-    /// Executes a `COPY` to a Safetensors file, and stages that file. Returns the number of records that were read from logs.
-    pub(crate) async fn stage_safetensors(
+    /// Stages the result of a query. Returns the number of records that were read from logs, and the number of tensors.
+    pub(super) async fn stage_safetensors(
         &self,
         session: &Session,
-        plan: LogicalPlan,
-        sink: &mut impl Sink,
-    ) -> Result<usize, Stopped> {
-        let (LogicalPlan::Copy(copy), false) = (plan, self.is_directory) else {
-            return Err(Failure::usage(
-                "COPY writes Safetensors to one file, without PARTITIONED BY or EXPLAIN ANALYZE",
-            )
-            .into());
-        };
+        query: LogicalPlan,
+    ) -> Result<(usize, usize), Stopped> {
         let mut rows =
             NamedTensors { batches: Vec::new(), memory: Budget::of(session).reservation() };
-        let read = session.execute(Arc::unwrap_or_clone(copy.input), false, &mut rows).await?;
+        let read = session.execute(query, false, &mut rows).await?;
         let mut all = Vec::new();
         for [names, values] in &rows.batches {
             let values = TensorColumn::of(values).expect("the schema has been checked");
@@ -72,11 +65,7 @@ impl Export {
         let header = safetensors::header(&mut all).map_err(Failure::from)?;
         let parts = [&header[..]].into_iter().chain(all.iter().map(|it| it.1.data()));
         self.upload(parts.collect()).await.map_err(Stopped::Execution)?;
-        let count: ArrayRef = Arc::new(UInt64Array::from(vec![all.len() as u64]));
-        let count = RecordBatch::try_from_iter([("count", count)]).map_err(Failure::from)?;
-        sink.begin(&count.schema())?;
-        sink.write(&count)?;
-        Ok(read)
+        Ok((read, all.len()))
     }
 
     async fn upload(&self, parts: Vec<&[u8]>) -> Result<()> {

@@ -13,7 +13,8 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 /// The prefix of the files that `COPY` writes into a directory.
 pub(super) const FILE_PREFIX: &str = "pyralog-";
 
-const STAGING_PREFIX: &str = ".pyralog-copy-";
+/// The prefix of the names of staging directories.
+pub(crate) const STAGING_PREFIX: &str = ".pyralog-copy-";
 
 /// A locked staging directory, which is removed when this value is dropped.
 pub(super) struct LocalStaging {
@@ -61,12 +62,55 @@ impl LocalStaging {
         self.replace_target().map_err(|error| cannot_write(&self.target, &error))
     }
 
+    /// Checks that the target is missing, an empty directory, or a Zarr store without any other files.
+    pub(super) fn check_store(&self) -> io::Result<()> {
+        let check = || {
+            if self.target.symlink_metadata().is_ok_and(|it| !it.is_dir()) {
+                return Err(io::Error::other("the target is not a directory"));
+            }
+            let paths = tree(&self.target, is_directory)?.into_iter();
+            let files = paths.filter(|it| {
+                !is_directory(&self.target, it)
+                    && !self.target.join(it).starts_with(&self.directory)
+            });
+            let files: Vec<_> = files.map(|it| it.to_string_lossy().into_owned()).collect();
+            pyralog_zarr::check_replaceable(&files).map_err(io::Error::other)
+        };
+        check().map_err(|error| cannot_write(&self.target, &error))
+    }
+
+    /// Syncs the finished Zarr store, and replaces the target with it in one step.
+    pub(super) fn publish_store(self) -> io::Result<()> {
+        let ([_, finished], target) = (self.paths(), &self.target);
+        let cannot_write = |error| cannot_write(target, &error);
+        let sync = || {
+            let mut paths = tree(&finished, is_directory)?.into_iter().chain([PathBuf::new()]);
+            paths.try_for_each(|path| open(&finished.join(path))?.sync_all())
+        };
+        sync().map_err(cannot_write)?;
+        self.check_store()?;
+        let replace = || {
+            if let Ok(old) = target.metadata() {
+                fs::set_permissions(&finished, old.permissions())?;
+            }
+            // A rename replaces only an empty directory.
+            if fs::rename(&finished, target).is_err() {
+                renameat_with(CWD, &finished, CWD, target, RenameFlags::EXCHANGE).map_err(
+                    |error| io::Error::other(format!("it cannot be replaced atomically: {error}")),
+                )?;
+            }
+            self.lock.sync_all()?;
+            open(self.directory.parent().unwrap_or(target))?.sync_all()
+        };
+        replace().map_err(cannot_write)
+    }
+
     fn replace_target(&self) -> io::Result<()> {
         let ([_, finished], target) = (self.paths(), &self.target);
         if !finished.exists() {
             fs::create_dir(&finished)?; // A result without rows has no files.
         }
-        let new = tree(&finished)?;
+        let new = tree(&finished, is_partition_directory)?;
         new.iter().try_for_each(|path| open(&finished.join(path))?.sync_all())?;
         open(&finished)?.sync_all()?;
         if let Ok(old) = target.metadata()
@@ -87,7 +131,7 @@ impl LocalStaging {
     /// moves the new files in and deletes the earlier ones, so that all other files stay in place.
     fn replace_directory(&self, finished: &Path, new: &[PathBuf]) -> io::Result<()> {
         let target = &self.target;
-        let old = tree(target)?;
+        let old = tree(target, is_partition_directory)?;
         let is_ours = |path: &&PathBuf| is_exported(&path.to_string_lossy());
         let is_partition = |path: &PathBuf| is_partition_directory(target, path);
         // Exchanging the working directory would leave the user's shell in a deleted directory.
@@ -133,14 +177,14 @@ pub(super) fn is_exported(path: &str) -> bool {
         && parts.all(|directory| directory.contains('='))
 }
 
-/// Lists the entries of a directory and of its partition directories, as relative paths with parents first.
-fn tree(root: &Path) -> io::Result<Vec<PathBuf>> {
+/// Lists the entries of a directory and of the subdirectories that `is_listed` accepts, as relative paths with parents first.
+fn tree(root: &Path, is_listed: fn(&Path, &Path) -> bool) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut pending = if root.is_dir() { vec![PathBuf::new()] } else { Vec::new() };
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(root.join(&directory))? {
             let path = directory.join(entry?.file_name());
-            if is_partition_directory(root, &path) {
+            if is_listed(root, &path) {
                 pending.push(path.clone());
             }
             found.push(path);
@@ -151,7 +195,11 @@ fn tree(root: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn is_partition_directory(root: &Path, path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().contains(&b'='))
-        && root.join(path).symlink_metadata().is_ok_and(|it| it.is_dir())
+        && is_directory(root, path)
+}
+
+fn is_directory(root: &Path, path: &Path) -> bool {
+    root.join(path).symlink_metadata().is_ok_and(|it| it.is_dir())
 }
 
 /// Removes the staging directories of killed processes. An empty one may belong to a process that is about to lock it.

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::arrow::ipc::{convert::fb_to_schema, reader::read_footer_length, root_as_footer};
-use datafusion::common::Result;
+use datafusion::common::{Result, exec_err};
 use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use futures_util::stream::BoxStream;
@@ -21,6 +23,7 @@ use pyralog_text::Stream;
 
 use crate::bridge::{block_on, blocking};
 use crate::error::external;
+use crate::export::STAGING_PREFIX;
 use crate::stores::is_url;
 
 const WILDCARDS: [char; 3] = ['*', '?', '['];
@@ -39,6 +42,99 @@ struct Download {
 }
 
 impl FileLocation {
+    /// Returns the location of a path or URL, which is not a pattern and need not exist.
+    pub(super) fn named(name: &str, runtime: &RuntimeEnv) -> Result<Self> {
+        if !is_url(name) {
+            return Ok(Self::Local(name.into()));
+        }
+        let parsed = ListingTableUrl::parse(name)?;
+        let (store, path) = (runtime.object_store(&parsed)?, parsed.prefix().clone());
+        Ok(Self::Remote { store, path, url: name.trim_end_matches('/').to_owned() })
+    }
+
+    /// Returns the location of a relative path in this directory.
+    pub(super) fn join(&self, name: &str) -> Result<Self> {
+        Ok(match self {
+            Self::Local(path) => Self::Local(path.join(name)),
+            Self::Remote { store, path, url } => Self::Remote {
+                store: Arc::clone(store),
+                path: ObjectPath::parse(format!("{path}/{name}"))?,
+                url: format!("{url}/{name}"),
+            },
+        })
+    }
+
+    /// Returns the names of the directories in this one, except the hidden ones of an unfinished `COPY`.
+    pub(super) async fn directories(&self) -> Result<Vec<String>> {
+        let mut names: Vec<String> = match self.clone() {
+            Self::Local(path) => {
+                let entries = move || path.read_dir()?.collect::<io::Result<Vec<_>>>();
+                let is_directory = |it: &std::fs::DirEntry| it.path().is_dir();
+                let name = |it: std::fs::DirEntry| it.file_name().into_string().ok();
+                blocking(move || {
+                    Ok(entries()?.into_iter().filter(is_directory).filter_map(name).collect())
+                })
+                .await?
+            }
+            Self::Remote { store, path, .. } => {
+                let prefixes = store.list_with_delimiter(Some(&path)).await?.common_prefixes;
+                prefixes.iter().filter_map(|it| it.filename().map(str::to_owned)).collect()
+            }
+        };
+        names.retain(|it| !it.starts_with(STAGING_PREFIX));
+        Ok(names)
+    }
+
+    /// Returns the size of the file, or `None` if it does not exist.
+    pub(super) async fn size(&self) -> Result<Option<u64>> {
+        match self.clone() {
+            Self::Local(path) => match blocking(move || path.metadata()).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => exec_err!("cannot read {self}: {error}"),
+                Ok(found) if found.is_file() => Ok(Some(found.len())),
+                Ok(_) => exec_err!("{self} is not a regular file"),
+            },
+            Self::Remote { store, path, .. } => match store.head(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => Ok(Some(found?.size)),
+            },
+        }
+    }
+
+    /// Reads a range, which must be within the file.
+    pub(super) async fn read(&self, range: Range<u64>) -> Result<Vec<u8>> {
+        Ok(match self.clone() {
+            _ if range.is_empty() => Vec::new(),
+            Self::Remote { store, path, .. } => store.get_range(&path, range).await?.into(),
+            Self::Local(path) => {
+                let mut bytes =
+                    vec![0; usize::try_from(range.end - range.start).map_err(external)?];
+                let open = move || OpenOptions::new().read(true).open(path);
+                blocking(move || open()?.read_exact_at(&mut bytes, range.start).map(|()| bytes))
+                    .await?
+            }
+        })
+    }
+
+    /// Reads a whole file of at most `bytes_max` bytes, with one request. Returns `None` if it does not exist.
+    pub(super) async fn read_if_exists(&self, bytes_max: usize) -> Result<Option<Vec<u8>>> {
+        let (size, object) = match self {
+            Self::Local(_) => (self.size().await?, None),
+            Self::Remote { store, path, .. } => match store.get(path).await {
+                Err(object_store::Error::NotFound { .. }) => (None, None),
+                found => found.map(|it| (Some(it.meta.size), Some(it)))?,
+            },
+        };
+        Ok(match (size, object) {
+            (None, _) => None,
+            (Some(size), _) if size > bytes_max as u64 => {
+                return exec_err!("{self} has {size} bytes, but can have at most {bytes_max}");
+            }
+            (_, Some(object)) => Some(object.bytes().await?.into()),
+            (Some(size), None) => Some(self.read(0..size).await?),
+        })
+    }
+
     /// Returns the schema in the footer of a remote Arrow file, or `None` for any other file. `DataFusion` looks for it at
     /// the start of a remote file, where it does not expect the padding that its own writer adds.
     pub(super) async fn arrow_schema(&self) -> Result<Option<Schema>> {

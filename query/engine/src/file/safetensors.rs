@@ -1,8 +1,5 @@
 //! Safetensors files as a table with a row for each tensor. The data of a tensor is read only if a statement needs it.
 
-use std::fs::OpenOptions;
-use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -13,12 +10,11 @@ use datafusion::common::{Result, TableReference};
 use datafusion::datasource::{MemTable, TableProvider, ViewTable, provider_as_source};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool};
 use datafusion::logical_expr::{LogicalPlanBuilder, ScalarUDF, ident};
-use object_store::ObjectStoreExt as _;
 use pyralog_tensor::safetensors::{self, Entry, PREFIX_BYTES};
 use pyralog_tensor::{Tensor, TensorType};
 
 use super::location::FileLocation;
-use crate::bridge::{blocking, wait_for};
+use crate::bridge::wait_for;
 use crate::error::external;
 use crate::failure::Failure;
 use crate::function::Function;
@@ -70,7 +66,7 @@ pub(super) async fn table(
             let read = || {
                 let (element, range) = (entry.readable_element()?, entry.range());
                 memory.try_grow(usize::try_from(range.end - range.start).unwrap_or(usize::MAX))?;
-                Ok(Some(Tensor::new(element, entry.shape.clone(), wait_for(read(file, range))?)?))
+                Ok(Some(Tensor::new(element, entry.shape.clone(), wait_for(file.read(range))?)?))
             };
             read().map_err(|it: Failure| it.within(&format!("{file}: tensor `{name}`")))
         };
@@ -87,26 +83,7 @@ pub(super) async fn table(
 }
 
 async fn entries(file: &FileLocation) -> Result<Vec<(String, Entry)>, Failure> {
-    let size = size(file).await?;
-    let header = safetensors::header_range(&read(file, 0..size.min(PREFIX_BYTES)).await?, size)?;
-    Ok(safetensors::entries(&read(file, header).await?, size)?)
-}
-
-async fn size(file: &FileLocation) -> Result<u64> {
-    Ok(match file.clone() {
-        FileLocation::Local(path) => blocking(move || path.metadata()).await?.len(),
-        FileLocation::Remote { store, path, .. } => store.head(&path).await?.size,
-    })
-}
-
-async fn read(file: &FileLocation, range: Range<u64>) -> Result<Vec<u8>> {
-    Ok(match file.clone() {
-        _ if range.is_empty() => Vec::new(),
-        FileLocation::Remote { store, path, .. } => store.get_range(&path, range).await?.into(),
-        FileLocation::Local(path) => {
-            let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(external)?];
-            let open = move || OpenOptions::new().read(true).open(path);
-            blocking(move || open()?.read_exact_at(&mut bytes, range.start).map(|()| bytes)).await?
-        }
-    })
+    let size = file.size().await?.unwrap_or(0);
+    let header = safetensors::header_range(&file.read(0..size.min(PREFIX_BYTES)).await?, size)?;
+    Ok(safetensors::entries(&file.read(header).await?, size)?)
 }

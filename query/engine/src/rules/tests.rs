@@ -53,6 +53,7 @@ fn evaluate(expr: &str, parameters: Vec<ScalarValue>) -> Result<String, Failure>
             time: None,
             rows: None,
             files: true,
+            file_roots: [].into(),
             threads: 1,
             cache: None,
         })?;

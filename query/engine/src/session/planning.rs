@@ -12,7 +12,8 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
 use super::time_zone::{self, IMPLIED_ZONE};
-use super::{Session, StatementRewrite};
+use super::{Session, StatementRewrite, list_order};
+use crate::file::zarr::push_down_slices;
 use crate::limits::NAMES_MAX;
 use crate::rules;
 use crate::statement::{quote_subscript, rename, visit};
@@ -21,10 +22,15 @@ impl Session {
     /// Plans a statement.
     pub(crate) async fn plan(
         &self,
-        statement: Statement,
+        mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await
+        let may_order_lists = list_order::has_operator(&mut statement);
+        let plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
+        if may_order_lists {
+            list_order::check(&plan)?;
+        }
+        push_down_slices(plan)
     }
 
     /// Plans the query of a stored view, if `reader` has `AT TIME ZONE` and the view's columns lack a zone that it may need.

@@ -13,12 +13,13 @@ use pyralog_wire::name::POSITIONS_LOG;
 use super::{CATALOG, SCHEMA, Session, log_name};
 use crate::error::external;
 use crate::failure::{Failure, explain, refused};
-use crate::file::{Files, is_file};
+use crate::file::{Files, is_file, zarr};
 use crate::found::{ResolvedTable, Tables};
 use crate::log::{Log, identity};
 use crate::moment::{self, Moment};
 use crate::schema::RecordSchema;
 use crate::statement::{lists_tables, made};
+use crate::tensors::zarr_store;
 
 impl Session {
     /// Resolves all tables that a statement refers to.
@@ -114,6 +115,12 @@ impl Session {
         if !self.settings.files {
             let text = "this server does not read files: use `pyralog sql` to query them";
             return Err(DataFusionError::Plan(text.to_owned()));
+        }
+        if let Some(store) = zarr_store(name) {
+            return Box::pin(zarr::table(store, self))
+                .await
+                .map(ResolvedTable::Binary)
+                .map_err(external);
         }
         let files =
             Files::find(name, statement, &self.context.runtime_env(), self.warnings.clone())

@@ -7,6 +7,7 @@
 //! | `TENSOR '[1]'` | `CAST('[1]' AS tensor)` |
 //! | `t[1:, ..., i]` | `t["$subscript"('x:,...,x', 1, i)]` |
 //! | `read_safetensors('a.safetensors')` | `'a.safetensors'` |
+//! | `read_zarr('a')` | `'a#zarr'` |
 
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -16,7 +17,7 @@ use super::keyword;
 use super::postgres::is_word;
 use crate::failure::Failure;
 use crate::file::extension;
-use crate::tensors::SAFETENSORS;
+use crate::tensors::{SAFETENSORS, ZARR_MARK, zarr_store};
 
 /// The function that holds the pattern and the integers of a subscript.
 pub const SUBSCRIPT: &str = "$subscript";
@@ -94,8 +95,10 @@ fn typed_literal(tokens: &mut Vec<TokenWithSpan>, at: usize) {
     if *token(tokens, end) == Token::LParen {
         end += tokens[end..].iter().position(|it| it.token == Token::RParen).map_or(0, |it| it + 1);
     }
-    // Any other string is an alias.
-    if matches!(token(tokens, end), Token::SingleQuotedString(text) if text.trim_start().starts_with('['))
+    // A tensor with a stated element type can have no axes. Any other string is an alias.
+    let is_cast = at > 0 && *token(tokens, at - 1) == Token::DoubleColon;
+    let may_be_number = !is_cast && end > at + 1 && is_word(tokens.get(at), "tensor");
+    if matches!(token(tokens, end), Token::SingleQuotedString(text) if may_be_number || text.trim_start().starts_with('['))
     {
         let text = std::mem::replace(&mut tokens[end], TokenWithSpan::wrap(Token::RParen));
         tokens.splice(at..at, [word("CAST"), TokenWithSpan::wrap(Token::LParen), text, word("AS")]);
@@ -103,17 +106,36 @@ fn typed_literal(tokens: &mut Vec<TokenWithSpan>, at: usize) {
 }
 
 fn file_function(tokens: &mut Vec<TokenWithSpan>, at: usize) -> Result<(), Failure> {
-    if !is_word(tokens.get(at), "read_safetensors") || *token(tokens, at + 1) != Token::LParen {
+    let is_zarr = is_word(tokens.get(at), "read_zarr");
+    if !(is_zarr || is_word(tokens.get(at), "read_safetensors"))
+        || *token(tokens, at + 1) != Token::LParen
+    {
         return Ok(());
     }
-    match (token(tokens, at + 2), token(tokens, at + 3)) {
-        (Token::SingleQuotedString(name), Token::RParen) if extension(name) == SAFETENSORS => {
-            tokens.swap(at, at + 2);
-            tokens.drain(at + 1..at + 4);
-            Ok(())
+    let name = match (token(tokens, at + 2), token(tokens, at + 3)) {
+        (Token::SingleQuotedString(name), Token::RParen) if is_zarr && !name.is_empty() => {
+            if zarr_store(name) == Some(name) {
+                name.clone()
+            } else {
+                format!("{name}{ZARR_MARK}")
+            }
         }
-        _ => Err(Failure::usage("read_safetensors takes one string that ends in .safetensors")),
-    }
+        _ if is_zarr => {
+            return Err(Failure::usage("read_zarr takes one string: the path or URL of a store"));
+        }
+        (Token::SingleQuotedString(name), Token::RParen) if extension(name) == SAFETENSORS => {
+            name.clone()
+        }
+        _ => {
+            return Err(Failure::usage(
+                "read_safetensors takes one string that ends in .safetensors",
+            ));
+        }
+    };
+    tokens[at + 2].token = Token::SingleQuotedString(name);
+    tokens.swap(at, at + 2);
+    tokens.drain(at + 1..at + 4);
+    Ok(())
 }
 
 /// Returns whether the last token ends an operand.

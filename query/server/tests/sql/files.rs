@@ -44,6 +44,7 @@ impl Local {
             time: None,
             rows: None,
             files: true,
+            file_roots: [].into(),
             threads: 2,
             cache: None,
         };

@@ -108,6 +108,7 @@ impl Served {
             time: None,
             rows: None,
             files: true,
+            file_roots: [].into(),
             threads: 2,
             cache,
         };

@@ -9,7 +9,7 @@ const ITEMS: &str = "CREATE TABLE items (id INT PRIMARY KEY, v VECTOR(2), t TENS
     INSERT INTO items VALUES (1, '[1,0]', '[[1,2],[3,4]]'), (2, '[0,1]', '[[-0.0,NaN]]'), (3, NULL, NULL)";
 
 #[track_caller]
-fn check_errors(shop: &Shop, cases: &[(&str, &str)]) {
+pub(crate) fn check_errors(shop: &Shop, cases: &[(&str, &str)]) {
     for (sql, expected) in cases {
         let error = shop.run(sql).unwrap_err();
         assert!(error.contains(expected), "{sql}: {error}");
@@ -82,8 +82,8 @@ fn history_feeds_graphs_and_logs_carry_vectors() {
     );
     shop.check(
         "CREATE PROPERTY GRAPH g VERTEX TABLES (items LABEL Item);
-         SELECT v <-> '[4,1]' AS d, x FROM CYPHER(g, 'MATCH (i:Item {id: 1}) RETURN i.v, i.t[0][1]') AS c (v VECTOR(2), x INT)",
-        "d,x\n3.0,2\n",
+         SELECT v <-> '[4,1]' AS d, x FROM CYPHER(g, 'MATCH (i:Item {id: 1}) RETURN i.v, i.t[0][1]') AS c (v VECTOR(2), x REAL)",
+        "d,x\n3.0,2.0\n",
     );
     shop.served.fill("copied", 1, [r#"{"id": 9, "v": [0.5, 0]}"#]);
     shop.run("INSERT INTO copied SELECT id, v FROM items WHERE id = 2").unwrap();
@@ -216,5 +216,48 @@ fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
     shop.check(
         "DELETE FROM m WHERE vector_dims(v) = 2 AND v <-> '[1,1]' > 5 RETURNING id",
         "id\n3\n",
+    );
+}
+
+#[test]
+fn the_cosine_operator_on_lists_cannot_order_a_search() {
+    let shop = Shop::new("");
+    shop.served.fill("points", 1, [r#"{"id": 1, "v": [0.5, 2]}"#, r#"{"id": 2, "v": [1, 0]}"#]);
+    check_errors(
+        &shop,
+        &[
+            ("SELECT id FROM points ORDER BY v <=> [1, 0] LIMIT 1", "cast the list to vector"),
+            (
+                "SELECT v <=> [1.5, 0] AS d, TENSOR '[1]' FROM points ORDER BY d",
+                "cast the list to vector",
+            ),
+            (
+                "SELECT id FROM (SELECT id, v <=> [1, 0] AS d FROM points) p ORDER BY d",
+                "cast the list to vector",
+            ),
+        ],
+    );
+    shop.check("SELECT id FROM points WHERE v <=> [1, 0] ORDER BY id <=> 2", "id\n2\n");
+    shop.check("SELECT id FROM points ORDER BY v IS NOT DISTINCT FROM [1, 0] DESC", "id\n2\n1\n");
+}
+
+#[test]
+fn elements_stay_exact_in_arithmetic_and_in_cypher() {
+    let shop = Shop::new(&format!("{ITEMS}; UPDATE items SET v = '[0.1,2]' WHERE id = 1"));
+    shop.check(
+        "SELECT TENSOR<u64> '[1]' + 9223372036854775809 AS a, TENSOR<f32> '3' AS b",
+        "[9223372036854775810],3\n",
+    );
+    shop.check(
+        "CREATE PROPERTY GRAPH g VERTEX TABLES (items LABEL Item);
+         SELECT * FROM CYPHER(g, 'MATCH (i:Item {id: 1}) RETURN i.v[0], i.v[1] / 4') AS c (x FLOAT8, y FLOAT8)",
+        "x,y\n0.10000000149011612,0.5\n",
+    );
+    check_errors(
+        &shop,
+        &[
+            ("SELECT t[NEWAXIS] FROM items", "t[NEWAXIS, ...]"),
+            ("SELECT NOT v FROM items", "got vector(2)"),
+        ],
     );
 }

@@ -10,7 +10,9 @@ use datafusion::arrow::datatypes::{
 };
 use pyralog_engine::failure::Failure;
 use pyralog_engine::is_double;
+use pyralog_engine::tensors::TensorColumn;
 use pyralog_graph::{Type, Value};
+use pyralog_tensor::{Element, Number, Tensor};
 use serde::de::IgnoredAny;
 
 use super::failure;
@@ -102,7 +104,10 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
             (parsed(texts, &|it| Value::temporal("duration", it))?, Type::TEMPORAL)
         }
         ColumnType::Tensor(_) => {
-            (parsed(ColumnType::Text.convert(array, zone)?, &Value::from_json)?, Type::ANY)
+            let tensors =
+                TensorColumn::of(array).into_iter().flat_map(|it| it.values().collect::<Vec<_>>());
+            let values = tensors.map(|it| it?.map_or(Ok(Value::Null), |it| tensor(&it)));
+            (values.collect::<Result<_>>()?, Type::ANY)
         }
         ColumnType::Json | ColumnType::Jsonb => {
             let texts = printed()?;
@@ -111,6 +116,26 @@ pub(super) fn from_sql(field: &Field, array: &ArrayRef) -> Result<(Vec<Value>, T
         }
         _ => (parsed(ColumnType::Text.convert(array, zone)?, &|it| Ok(it.into()))?, Type::STRING),
     })
+}
+
+/// Returns the exact elements of a tensor as nested lists.
+fn tensor(tensor: &Tensor<'_>) -> Result<Value> {
+    let value = |number| match number {
+        Number::Float(float) => Ok(float.into()),
+        Number::Integer(it) if tensor.element() == Element::Bool => Ok((it != 0).into()),
+        Number::Integer(it) => {
+            i64::try_from(it).map(Value::from).map_err(|_| inexact(&it.to_string()))
+        }
+    };
+    lists(tensor.shape(), &mut tensor.numbers().map(value))
+}
+
+fn lists(shape: &[usize], values: &mut impl Iterator<Item = Result<Value>>) -> Result<Value> {
+    let [length, inner @ ..] = shape else {
+        return values.next().expect("the shape is that of the tensor");
+    };
+    Value::list((0..*length).map(|_| lists(inner, values)).collect::<Result<Vec<_>>>()?)
+        .map_err(failure)
 }
 
 /// Returns the ISO 8601 text of intervals.

@@ -116,6 +116,7 @@ impl Inputs {
     fn check_call(&self, name: &str, arguments: &[Expr]) -> Result<()> {
         let is_known = functions::exists(name)
             || name.starts_with("json_")
+            || crate::file_reference::NAMES.contains(&name)
             || CASTS.split(',').any(|it| name.split('(').next() == Some(it))
             || NEUTRAL.split(' ').any(|it| it == name);
         if is_known || !arguments.iter().any(|it| self.is_jsonb(it)) {

@@ -31,7 +31,8 @@ pub(crate) fn uses_json(statement: &mut Statement) -> bool {
                 }
                 Expr::Function(function) => {
                     let name = last_name(&function.name);
-                    functions::exists(&name) || matches!(&*name, "json_agg" | "jsonb_agg")
+                    functions::exists(&name)
+                        || matches!(&*name, "json_agg" | "jsonb_agg" | "file_reference")
                 }
                 Expr::BinaryOp { op: Op::Custom(name), .. } => name == KEEP_TYPE,
                 Expr::BinaryOp { op, .. } => matches!(

@@ -155,7 +155,7 @@ impl Typer<'_> {
             Some(_) => {
                 let operation = Operation::Subscript(pattern.to_owned());
                 self.tensor_call(
-                    &format!("subscript[{pattern}]"),
+                    &tensors::subscript_name(pattern),
                     operation,
                     (std::slice::from_ref(value), integers),
                 )
@@ -258,7 +258,24 @@ impl Typer<'_> {
         let mut operands = operands.clone();
         if let Some(at) = number {
             let to = if types[at].is_some_and(ColumnType::is_integer) { BigInt } else { Double };
-            operands[at] = self.coerce(operands[at].clone(), to)?;
+            // An integer literal beyond `bigint` is a decimal, but it can be an element of type `u64`.
+            let may_be_unsigned = self
+                .tensor_type(&operands[1 - at])
+                .and_then(TensorType::element)
+                .is_none_or(|it| it == Element::U64);
+            operands[at] = match operands[at].as_literal() {
+                Some(ScalarValue::Decimal128(Some(digits), _, 0))
+                    if may_be_unsigned
+                        && i64::try_from(*digits).is_err()
+                        && u64::try_from(*digits).is_ok() =>
+                {
+                    self.cast_to_tensor(
+                        lit(digits.to_string()),
+                        TensorType::new(Some(Element::U64), None)?,
+                    )?
+                }
+                _ => self.coerce(operands[at].clone(), to)?,
+            };
         }
         // Functions with the same name are equal, but a number is promoted differently from a tensor.
         let name = if number.is_some() { format!("{name}number") } else { name };

@@ -214,4 +214,6 @@ keys! {
     "query.max_bytes" = "0", Kind::Size { min: 0, max: 1 << 40 };
     /// Maximum concurrent queries of `pyralog sql --serve`. Each may use query.max_memory.
     "query.max_queries" = "4", Kind::Integer { min: 1, max: 1024 };
+    /// Absolute paths and object store URLs whose files any SQL user can reference and read.
+    "query.file_roots" = "", Kind::List { items_min: 0, items_max: 256 };
 }

@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator as Op, Expr, ObjectName, Subscript, VisitorMut,
 };
 use pyralog_engine::statement::{call, dotted, try_visit};
-use pyralog_engine::tensors::{MATRIX_PRODUCT, SAFETENSORS, SUBSCRIPT};
+use pyralog_engine::tensors::{MATRIX_PRODUCT, SAFETENSORS, SUBSCRIPT, zarr_store};
 use pyralog_engine::{Function, format_extension};
 use pyralog_tensor::vector::VectorFunction;
 use pyralog_tensor::{Operation, Reduction, TensorType};
@@ -79,7 +79,7 @@ pub(crate) fn placeholders() -> Vec<ScalarUDF> {
     ALL.clone()
 }
 
-/// Returns whether a statement has a type, an operator, a function or a file that exists only for vectors and tensors.
+/// Returns whether a statement has a type, an operator, a function or a file that exists only for vectors, tensors and file references.
 #[must_use]
 pub fn uses_tensors(mut statement: Statement) -> bool {
     struct Search;
@@ -87,7 +87,9 @@ pub fn uses_tensors(mut statement: Statement) -> bool {
         type Break = ();
 
         fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
-            let is_file = name.0.len() == 1 && format_extension(&dotted(name)) == SAFETENSORS;
+            let is_tensors =
+                |it: &str| format_extension(it) == SAFETENSORS || zarr_store(it).is_some();
+            let is_file = name.0.len() == 1 && is_tensors(&dotted(name));
             if is_file { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         }
 
@@ -98,7 +100,7 @@ pub fn uses_tensors(mut statement: Statement) -> bool {
                 }
                 Expr::Function(function) => {
                     let name = last_name(&function.name);
-                    own_functions().any(|it| it == name)
+                    own_functions().chain(crate::file_reference::NAMES).any(|it| it == name)
                 }
                 Expr::BinaryOp { op: Op::Custom(name), .. } => {
                     OPERATORS.iter().any(|it| it.0 == name)

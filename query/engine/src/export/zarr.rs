@@ -1,0 +1,192 @@
+//! Writes a result as a Zarr store, one array at a time.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array as _, AsArray as _, RecordBatch};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::Result;
+use datafusion::sql::sqlparser::ast::Value;
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::ObjectStoreExt as _;
+use object_store::path::Path as ObjectPath;
+use pyralog_zarr::{NamedArray, StoreWriter, check_replaceable, is_metadata};
+
+use super::staging::STAGING_PREFIX;
+use super::{Export, relative};
+use crate::bridge::wait_for;
+use crate::error::external;
+use crate::failure::{Failure, Status};
+use crate::limits::{EXPORT_BLOCK_BYTES, ZARR_REQUESTS_MAX};
+use crate::session::Sink;
+use crate::tensors::{self, Budget, TensorColumn};
+
+/// Writes the rows of a result to the staging directory.
+pub(super) struct StoreSink<'a> {
+    writer: StoreWriter,
+    uploads: Uploads<'a>,
+    rows: usize,
+}
+
+/// The files that will be uploaded together.
+struct Uploads<'a> {
+    export: &'a Export,
+    budget: Budget,
+    files: Vec<(String, Vec<u8>)>,
+}
+
+impl<'a> StoreSink<'a> {
+    pub(super) fn new(export: &'a Export, writer: StoreWriter, budget: Budget) -> Self {
+        Self { writer, uploads: Uploads { export, budget, files: Vec::new() }, rows: 0 }
+    }
+
+    /// Writes the remaining files, and returns the number of arrays.
+    pub(super) fn finish(mut self) -> Result<usize, Failure> {
+        self.writer.groups().try_for_each(|(path, bytes)| self.uploads.add(path, bytes))?;
+        self.uploads.flush().map(|()| self.rows)
+    }
+}
+
+impl Sink for StoreSink<'_> {
+    fn begin(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
+        match &schema.fields()[..] {
+            [name, tensor, others @ ..]
+                if name.data_type().is_string()
+                    && tensors::type_of(tensor.data_type()).is_some()
+                    && others
+                        .iter()
+                        .all(|it| ["dimensions", "attributes"].contains(&&**it.name())) =>
+            {
+                Ok(())
+            }
+            _ => Err(Failure::usage("a Zarr store needs two columns: a name and a tensor")
+                .hint("only columns named `dimensions` and `attributes` can follow them")),
+        }
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
+        let optional = |name: &str, to: DataType| {
+            let at = (2..rows.num_columns()).find(|it| rows.schema_ref().field(*it).name() == name);
+            at.map(|it| cast(rows.column(it), &to)).transpose()
+        };
+        let dimensions = optional("dimensions", DataType::new_list(DataType::Utf8, true))?;
+        let (names, attributes) =
+            (cast(rows.column(0), &DataType::Utf8)?, optional("attributes", DataType::Utf8)?);
+        let values = TensorColumn::of(rows.column(1)).expect("the schema has been checked");
+        for (row, (name, tensor)) in
+            names.as_string::<i32>().iter().zip(values.values()).enumerate()
+        {
+            let null = || Failure::new(Status::Failure, "a Zarr store cannot hold a null");
+            let (name, tensor) = name.zip(tensor?).ok_or_else(null)?;
+            let dimensions = dimensions
+                .as_ref()
+                .filter(|it| it.is_valid(row))
+                .map(|it| it.as_list::<i32>().value(row));
+            let array = NamedArray {
+                name,
+                tensor,
+                dimensions: dimensions.as_ref().map(|it| it.as_string::<i32>().iter().collect()),
+                attributes: attributes
+                    .as_ref()
+                    .filter(|it| it.is_valid(row))
+                    .map(|it| it.as_string::<i32>().value(row)),
+            };
+            self.writer.add(array, |path, bytes| self.uploads.add(path, bytes))?;
+        }
+        self.rows += rows.num_rows();
+        Ok(())
+    }
+}
+
+impl Uploads<'_> {
+    fn add(&mut self, path: String, bytes: Vec<u8>) -> Result<(), Failure> {
+        self.files.push((path, bytes));
+        let is_full = self.files.len() >= ZARR_REQUESTS_MAX
+            || self.files.iter().map(|it| it.1.capacity()).sum::<usize>() >= EXPORT_BLOCK_BYTES;
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
+        self.budget.check_time()?;
+        let Export { store, local, encoded, finished, .. } = self.export;
+        let directory = if local.is_some() { finished } else { encoded };
+        let put = |(path, bytes): (String, Vec<u8>)| async move {
+            Ok(store.put(&join(directory, &path)?, bytes.into()).await?)
+        };
+        let done: Result<_> = wait_for(try_join_all(self.files.drain(..).map(put)));
+        Ok(done.map(drop)?)
+    }
+}
+
+impl Export {
+    /// Returns the files of the target in an object store.
+    ///
+    /// # Errors
+    /// Fails unless they are a Zarr store.
+    pub(super) async fn replaced_objects(&self) -> Result<Vec<String>> {
+        let mut old = self.paths(&self.finished).await?;
+        old.retain(|it| !it.starts_with(STAGING_PREFIX));
+        check_replaceable(&old).map_err(|it| external(Failure::from(it)))?;
+        Ok(old)
+    }
+
+    /// Replaces a store in an object store, which has no atomic way to do so. An array without some of its chunks would be read with
+    /// fill values, so its metadata is deleted first and added last. The root is the very first and the very last.
+    pub(super) async fn publish_objects(&self) -> Result<()> {
+        let (old, new) = (self.replaced_objects().await?, self.paths(&self.encoded).await?);
+        let stage =
+            |path: &str| if is_metadata(path) { usize::from(path.contains('/')) } else { 2 };
+        let deletions = (0..3).map(|it| (&old, it, false));
+        for (paths, current, is_new) in
+            deletions.chain((0..3).rev().map(|it| (&new, it, true))).collect::<Vec<_>>()
+        {
+            let paths: Vec<_> = paths.iter().filter(|it| stage(it) == current).cloned().collect();
+            let change = |path: String| {
+                let (store, from, to) = (
+                    Arc::clone(&self.store),
+                    join(&self.encoded, &path),
+                    join(&self.finished, &path),
+                );
+                async move {
+                    Result::<()>::Ok(if is_new {
+                        store.rename(&from?, &to?).await
+                    } else {
+                        store.delete(&to?).await
+                    }?)
+                }
+            };
+            stream::iter(paths)
+                .map(change)
+                .buffer_unordered(ZARR_REQUESTS_MAX)
+                .try_collect::<()>()
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn paths(&self, directory: &ObjectPath) -> Result<Vec<String>> {
+        Ok(self
+            .list(directory)
+            .await?
+            .iter()
+            .map(|it| relative(&it.location, directory).to_owned())
+            .collect())
+    }
+}
+
+/// Returns a writer with the options of a `COPY` statement.
+pub(super) fn writer(options: Vec<(String, Value)>) -> Result<StoreWriter> {
+    let mut writer = StoreWriter::default();
+    for (key, value) in options {
+        let (key, value) = (key.to_lowercase(), value.to_string().to_lowercase());
+        writer
+            .set(key.trim_start_matches("format."), value.trim_matches('\''))
+            .map_err(|it| external(Failure::from(it)))?;
+    }
+    Ok(writer)
+}
+
+fn join(directory: &ObjectPath, path: &str) -> Result<ObjectPath> {
+    Ok(ObjectPath::parse(format!("{directory}/{path}"))?)
+}

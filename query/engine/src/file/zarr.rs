@@ -1,0 +1,179 @@
+//! A Zarr store as a table with a row for each array.
+//!
+//! The table is a view. Its source has a *handle* for each array, which is the number of the array as a tensor, and its column `tensor`
+//! is a call that reads the array of a handle. [`pushdown`] moves that call to where the column is used, and gives it the subscript.
+
+mod chunks;
+mod pushdown;
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{
+    ArrayRef, AsArray as _, ListArray, ListBuilder, RecordBatch, StringArray, StringBuilder,
+};
+use datafusion::arrow::datatypes::{Field, Int64Type};
+use datafusion::common::TableReference;
+use datafusion::datasource::{MemTable, TableProvider, ViewTable, provider_as_source};
+use datafusion::logical_expr::{LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ident, lit};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pyralog_tensor::{Element, Tensor, TensorType};
+use pyralog_zarr::limits::{METADATA_BYTES_MAX, NODES_MAX};
+use pyralog_zarr::{ARRAY_2, ATTRIBUTES_2, Array, GROUP_2, NODE_3, Node};
+
+use super::location::FileLocation;
+use crate::failure::{Failure, Status};
+use crate::function::Function;
+use crate::limits::ZARR_REQUESTS_MAX;
+use crate::session::Session;
+use crate::tensors::{self, Budget, TensorColumn};
+use chunks::ChunkReader;
+pub(crate) use pushdown::push_down_slices;
+
+/// The start of the name of the function that reads arrays. Its arguments are a handle, and the pattern and integers of a subscript.
+const READ: &str = "read_zarr ";
+
+/// The pattern of the subscript that selects a whole array.
+const WHOLE: &str = "...";
+
+/// An array in a store.
+struct StoredArray {
+    name: String,
+    directory: FileLocation,
+    array: Box<Array>,
+}
+
+/// Returns the table of the store at a path or URL, whose metadata it reads.
+pub(crate) async fn table(
+    store: &str,
+    session: &Session,
+) -> Result<Arc<dyn TableProvider>, Failure> {
+    let (root, budget) =
+        (FileLocation::named(store, &session.context().runtime_env())?, Budget::of(session));
+    let all = arrays(root, &budget).await?;
+    let rows = rows(&all)?;
+    // With one row in a batch, a scan holds one tensor at a time.
+    let batches = (0..rows.num_rows()).map(|row| rows.slice(row, 1)).collect();
+    let source = provider_as_source(Arc::new(MemTable::try_new(rows.schema(), vec![batches])?));
+    let (result, memory) =
+        (Field::new("", tensors::arrow_type(TensorType::ANY), true), session.settings().memory);
+    let read = Function::new(format!("{READ}{store}"), result, move |call| {
+        read(&all, call, ChunkReader::new(&budget, memory))
+    });
+    let tensor = ScalarUDF::from(read).call(vec![ident("handle"), lit(WHOLE)]).alias("tensor");
+    let columns = ["name", "dtype", "shape", "dimensions", "attributes"].map(ident);
+    let plan = LogicalPlanBuilder::scan(TableReference::bare(store), source, None)?;
+    let plan = plan.project(columns.into_iter().chain([tensor]))?;
+    Ok(Arc::new(ViewTable::new(plan.build()?, None)))
+}
+
+/// Returns the arrays of a store, sorted by name. It lists only the directories of groups, and never those of chunks.
+async fn arrays(root: FileLocation, budget: &Budget) -> Result<Vec<StoredArray>, Failure> {
+    let (mut all, mut level, mut visited) = (Vec::new(), vec![(String::new(), root)], 0);
+    let memory = budget.reservation();
+    while !level.is_empty() {
+        let read = |(name, directory): (String, FileLocation)| async move {
+            let node = node(&directory).await.map_err(|it| it.within(&directory.to_string()))?;
+            Ok::<_, Failure>((name, directory, node))
+        };
+        let mut nodes =
+            stream::iter(std::mem::take(&mut level)).map(read).buffered(ZARR_REQUESTS_MAX).boxed();
+        while let Some((name, directory, node)) = nodes.try_next().await? {
+            match node {
+                Some(Node::Array(array)) => {
+                    memory.try_grow(array.attributes.len())?;
+                    all.push(StoredArray { name, directory, array });
+                }
+                Some(Node::Group) => {
+                    for child in directory.directories().await? {
+                        let path =
+                            if name.is_empty() { child.clone() } else { format!("{name}/{child}") };
+                        level.push((path, directory.join(&child)?));
+                        visited += 1;
+                    }
+                }
+                None if name.is_empty() => {
+                    return Err(Failure::new(
+                        Status::Failure,
+                        format!("there is no Zarr store {directory}"),
+                    )
+                    .hint(format!(
+                        "a store is a directory with the file {NODE_3}, {ARRAY_2} or {GROUP_2}"
+                    )));
+                }
+                None => {}
+            }
+            if visited > NODES_MAX {
+                let text = format!("a Zarr store can have {NODES_MAX} groups and arrays");
+                return Err(Failure::new(Status::Failure, text)
+                    .with_sqlstate("54000")
+                    .hint("name one of its groups"));
+            }
+        }
+    }
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(all)
+}
+
+async fn node(directory: &FileLocation) -> Result<Option<Node>, Failure> {
+    for file in [NODE_3, ARRAY_2, GROUP_2] {
+        let Some(document) = directory.join(file)?.read_if_exists(METADATA_BYTES_MAX).await? else {
+            continue;
+        };
+        let mut attributes = None;
+        if file == ARRAY_2 {
+            attributes = directory.join(ATTRIBUTES_2)?.read_if_exists(METADATA_BYTES_MAX).await?;
+        }
+        return Ok(Some(Node::parse(file, &document, attributes.as_deref())?));
+    }
+    Ok(None)
+}
+
+fn rows(all: &[StoredArray]) -> Result<RecordBatch, Failure> {
+    let texts = |text: fn(&StoredArray) -> &str| -> ArrayRef {
+        Arc::new(StringArray::from_iter_values(all.iter().map(text)))
+    };
+    let shapes = all.iter().map(|it| Some(it.array.shape.iter().map(|it| i64::try_from(*it).ok())));
+    let mut dimensions = ListBuilder::new(StringBuilder::new());
+    dimensions.extend(all.iter().map(|it| it.array.dimensions.clone()));
+    let handle = |number: usize| {
+        Ok(Some(Tensor::new(Element::U64, Vec::new(), (number as u64).to_le_bytes().to_vec())?))
+    };
+    Ok(RecordBatch::try_from_iter_with_nullable([
+        ("name", texts(|it| &it.name), false),
+        ("dtype", texts(|it| &it.array.dtype), false),
+        (
+            "shape",
+            Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(shapes)) as ArrayRef,
+            false,
+        ),
+        ("dimensions", Arc::new(dimensions.finish()) as ArrayRef, true),
+        ("attributes", texts(|it| &it.array.attributes), false),
+        ("handle", tensors::collect(TensorType::ANY, (0..all.len()).map(handle))?, true),
+    ])?)
+}
+
+/// Evaluates the function [`READ`]. The rows of a call share one reader, because they often need the same chunks.
+fn read(
+    all: &[StoredArray],
+    call: &ScalarFunctionArgs,
+    mut reader: ChunkReader,
+) -> Result<ArrayRef, Failure> {
+    let columns = call.args.iter().map(|it| Ok(it.to_array(call.number_rows)?));
+    let mut columns = columns.collect::<Result<Vec<_>, Failure>>()?;
+    let patterns = columns.remove(1);
+    let columns: Vec<_> = columns.iter().filter_map(|it| TensorColumn::of(it)).collect();
+    let read_row = |row: usize| {
+        let Some(values) =
+            columns.iter().map(|it| it.get(row)).collect::<Result<Option<Vec<_>>, _>>()?
+        else {
+            return Ok(None);
+        };
+        let integers: Vec<i64> =
+            values.iter().filter_map(|it| it.get(0).integer()?.try_into().ok()).collect();
+        let stored =
+            &all[usize::try_from(integers[0]).expect("a handle is a position in the list")];
+        let tensor = reader.read(stored, patterns.as_string::<i32>().value(row), &integers[1..]);
+        tensor.map(Some).map_err(|it| it.within(&stored.directory.to_string()))
+    };
+    tensors::collect(TensorType::ANY, (0..call.number_rows).map(read_row))
+}
