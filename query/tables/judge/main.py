@@ -23,10 +23,11 @@ import speed
 import tensor_files
 import tensors
 import vectors
+import zarr_files
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
-JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files)}
+JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, zarr_files)}
 BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed)}
 
 
@@ -42,7 +43,7 @@ def main() -> int:
     parser.add_argument("--pgvector", type=Path, help="vectors: the prefix of a PostgreSQL that has pgvector")
     for name, default, text in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, vectors: the first seed"),
+        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, vectors, zarr_files: the first seed"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),
