@@ -28,11 +28,12 @@ import text
 import text_speed
 import vector_speed
 import vectors
+import zarr_files
 from servers import start_postgres, start_pyralog
 
 JUDGES = {it.__name__: it.judge for it in (dml, expressions, hermitage, faults, migrations, orm, sparql, jena, cypher)}
 JUDGES |= {it.__name__: it.judge for it in (vectors, tensors, tensor_files, text)}
-JUDGES |= {it.__name__: it.judge for it in (neighbors, models)}
+JUDGES |= {it.__name__: it.judge for it in (zarr_files, neighbors, models)}
 BENCHMARKS = {it.__name__: it.judge for it in (speed, graph_speed, rdf_speed, text_speed, vector_speed)}
 
 
@@ -48,7 +49,7 @@ def main() -> int:
     parser.add_argument("--pgvector", type=Path, help="vectors: the prefix of a PostgreSQL that has pgvector")
     for name, default, meaning in (
         ("timeout", 900, "the seconds after which a judge is interrupted"),
-        ("seed", 1, "cypher, dml, expressions, faults, jena, migrations, tensors, text, vectors: the first seed"),
+        ("seed", 1, "the first seed of the judges that generate their input"),
         ("seeds", 20, "dml: the number of scripts"),
         ("statements", 80, "dml: the number of statements in a script"),
         ("expressions", 400, "expressions: the number of random statements"),

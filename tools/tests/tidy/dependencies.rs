@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 29] = [
+const ARROWS: [(&str, &[&str]); 30] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -41,12 +41,14 @@ const ARROWS: [(&str, &[&str]); 29] = [
             "pyralog-schemas",
             "pyralog-tensor",
             "pyralog-wire",
+            "pyralog-zarr",
         ],
     ),
     ("pyralog-graph", &[]),
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
     ("pyralog-tensor", &[]),
+    ("pyralog-zarr", &["pyralog-tensor"]),
     (
         "pyralog-tables",
         &[
