@@ -3,7 +3,7 @@
 pip install 'psycopg[binary]' pgvector onnxruntime 'tokenizers>=1' huggingface_hub
 pyralog example shop
 pyralog sql --serve --postgres 127.0.0.1:5433 &
-python shop_search.py postgresql://127.0.0.1:5433/shop "red, for making tea"
+python shop_search.py postgresql://127.0.0.1:5433/shop "green, to sleep outdoors"
 """
 
 import sys

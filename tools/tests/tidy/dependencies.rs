@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 30] = [
+const ARROWS: [(&str, &[&str]); 31] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -39,6 +39,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "pyralog-client",
             "pyralog-text",
             "pyralog-schemas",
+            "pyralog-search",
             "pyralog-tensor",
             "pyralog-wire",
             "pyralog-zarr",
@@ -48,6 +49,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("pyralog-documents", &[]),
     ("pyralog-rdf", &[]),
     ("pyralog-tensor", &[]),
+    ("pyralog-search", &["pyralog-tensor"]),
     ("pyralog-zarr", &["pyralog-tensor"]),
     (
         "pyralog-tables",
@@ -58,6 +60,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
             "pyralog-formats",
             "pyralog-graph",
             "pyralog-rdf",
+            "pyralog-search",
             "pyralog-state",
             "pyralog-tensor",
             "pyralog-wire",

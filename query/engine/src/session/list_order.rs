@@ -1,5 +1,5 @@
-//! Rejects `ORDER BY a <=> b` on lists of numbers. Without a vector the operator is `IS NOT DISTINCT FROM`, so such a similarity
-//! search would return rows in an arbitrary order.
+//! Finds `ORDER BY a <=> b` on lists of numbers. Without a vector the operator is `IS NOT DISTINCT FROM`, as in earlier releases, so
+//! such a similarity search returns rows in an arbitrary order.
 
 use std::ops::ControlFlow;
 
@@ -10,10 +10,10 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, VisitorMut};
 
-use crate::error::external;
-use crate::failure::Failure;
 use crate::padded;
 use crate::statement::try_visit;
+
+pub(super) const WARNING: &str = "`<=>` on lists is IS NOT DISTINCT FROM: for the cosine distance, write embedding::vector <=> '[1,0]'";
 
 /// Returns whether a statement has `<=>`. A plan no longer distinguishes it from the words.
 pub(super) fn has_operator(statement: &mut Statement) -> bool {
@@ -30,17 +30,17 @@ pub(super) fn has_operator(statement: &mut Statement) -> bool {
     try_visit(statement, &mut Search).is_err()
 }
 
-/// Checks the sort keys of a plan.
-pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
-    let checked = plan.apply_with_subqueries(|node| match node {
-        LogicalPlan::Sort(sort) if sort.expr.iter().any(|it| compares_lists(&it.expr, &sort.input)) => {
-            let failure = Failure::usage("`<=>` on lists is IS NOT DISTINCT FROM, and cannot order a search")
-                .hint("for the cosine distance, cast the list to vector: ORDER BY embedding::vector <=> '[1,0]'");
-            Err(external(failure.with_sqlstate("42804")))
+/// Returns whether a plan has such a sort key.
+pub(super) fn is_in(plan: &LogicalPlan) -> Result<bool> {
+    let found = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::Sort(sort)
+            if sort.expr.iter().any(|it| compares_lists(&it.expr, &sort.input)) =>
+        {
+            Ok(TreeNodeRecursion::Stop)
         }
         _ => Ok(TreeNodeRecursion::Continue),
     });
-    checked.map(drop)
+    Ok(found? == TreeNodeRecursion::Stop)
 }
 
 /// Returns whether an expression on the rows of `input` is such a comparison, or a column that holds one.

@@ -27,8 +27,8 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let may_order_lists = list_order::has_operator(&mut statement);
         let plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
-        if may_order_lists {
-            list_order::check(&plan)?;
+        if may_order_lists && list_order::is_in(&plan)? {
+            self.warn(list_order::WARNING.to_owned());
         }
         push_down_slices(plan)
     }

@@ -219,20 +219,18 @@ fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
 fn the_cosine_operator_on_lists_cannot_order_a_search() {
     let shop = Shop::new("");
     shop.served.fill("points", 1, [r#"{"id": 1, "v": [0.5, 2]}"#, r#"{"id": 2, "v": [1, 0]}"#]);
-    check_errors(
-        &shop,
-        &[
-            ("SELECT id FROM points ORDER BY v <=> [1, 0] LIMIT 1", "cast the list to vector"),
-            (
-                "SELECT v <=> [1.5, 0] AS d, TENSOR '[1]' FROM points ORDER BY d",
-                "cast the list to vector",
-            ),
-            (
-                "SELECT id FROM (SELECT id, v <=> [1, 0] AS d FROM points) p ORDER BY d",
-                "cast the list to vector",
-            ),
-        ],
-    );
+    for sql in [
+        "SELECT id FROM points ORDER BY v <=> [1, 0] LIMIT 1",
+        "SELECT v <=> [1.5, 0] AS d, TENSOR '[1]' FROM points ORDER BY d",
+        "SELECT id FROM (SELECT id, v <=> [1, 0] AS d FROM points) p ORDER BY d",
+    ] {
+        let output = shop.command(sql).output().unwrap();
+        assert!(
+            output.status.success()
+                && str::from_utf8(&output.stderr).unwrap().contains("embedding::vector"),
+            "{sql}"
+        );
+    }
     shop.check("SELECT id FROM points WHERE v <=> [1, 0] ORDER BY id <=> 2", "id\n2\n");
     shop.check("SELECT id FROM points ORDER BY v IS NOT DISTINCT FROM [1, 0] DESC", "id\n2\n1\n");
 }
