@@ -9,7 +9,7 @@ python shop_search.py postgresql://127.0.0.1:5433/shop "green, to sleep outdoors
 import sys
 
 import numpy as np
-import onnxruntime
+import onnxruntime  # type: ignore[import-untyped]
 import psycopg
 from huggingface_hub import hf_hub_download
 from numpy.typing import NDArray

@@ -1,4 +1,4 @@
-"""Compares searches in vector indexes with the exact neighbors that FAISS finds, while rows change and servers are killed."""
+"""Compares searches in vector indexes with exact ones in FAISS, while rows change and servers are killed."""
 
 from argparse import Namespace
 from collections.abc import Callable, Iterator
@@ -75,7 +75,8 @@ class Table:
             del self.rows[key]
         changed = {key: -self.rows[key] for key in nearest[1::2]} | dict(enumerate(queries, self.next_id))
         values = ", ".join(f"({key}, '{Vector(it).to_text()}')" for key, it in changed.items())
-        self.connection.execute(f"INSERT INTO {self.name} VALUES {values} ON CONFLICT (id) DO UPDATE SET v = excluded.v")
+        upsert = "ON CONFLICT (id) DO UPDATE SET v = excluded.v"
+        self.connection.execute(f"INSERT INTO {self.name} VALUES {values} {upsert}")
         self.rows |= changed
         self.next_id += len(queries)
 
@@ -84,7 +85,8 @@ class Table:
         return f"SELECT id, {distance} AS distance FROM {self.name} WHERE {condition} ORDER BY distance LIMIT {WANTED}"
 
     def is_indexed(self, connection: Connection) -> bool:
-        return "SearchExec" in str(connection.execute("EXPLAIN " + self.sql("true", f"'{[1] * DIMENSIONS}'")).fetchall())
+        sql = self.sql("true", f"'{[1] * DIMENSIONS}'")
+        return "SearchExec" in str(connection.execute(f"EXPLAIN {sql}").fetchall())
 
     def problems(self, connection: Connection, queries: Vectors, recall_min: float = RECALL_MIN) -> Iterator[str]:
         """Check the searches. A row counts as found if it is as near as the last of the exact ones."""

@@ -1,7 +1,7 @@
-"""Measures vector searches beside LanceDB and usearch, which run in this process. Pyralog is reached on its PostgreSQL port.
+"""Measures vector searches on the PostgreSQL port beside LanceDB and usearch, which run in this process.
 
-Each system gets the smallest effort at which its recall reaches 0.95. The vectors are blends of real embeddings, those of the
-sentences of the manual, because embedding 200,000 texts would take an hour.
+Each system gets the smallest effort at which its recall reaches 0.95. The vectors are blends of real embeddings, those
+of sentences of the manual, because embedding 200,000 texts would take an hour.
 """
 
 import re
@@ -17,7 +17,7 @@ from time import perf_counter
 from typing import TypeAlias
 
 import numpy as np
-import pyarrow
+import pyarrow  # type: ignore[import-untyped]
 from neighbors import RECALL_MIN, WANTED, Ids, Vectors, connect, exact, load
 from numpy.typing import NDArray
 from pgvector import Vector
@@ -121,13 +121,13 @@ def judge(ours: System, _theirs: System, options: Namespace) -> int:
         systems["Pyralog"] = partial(our_search, connection)
         searches = [tuned(name, it, queries, truth) for name, it in systems.items()]
         (bare, lance, own), size = rates(searches, queries), index_bytes(ours)
-        print(f"{own:.0f} queries/s: {own / lance:.2f} of LanceDB's {lance:.0f}, {own / bare:.2f} of usearch's {bare:.0f}")
+        print(f"{own:.0f}/s: {own / lance:.2f} of LanceDB's {lance:.0f}, {own / bare:.2f} of usearch's {bare:.0f}")
         for key, vector in enumerate(added, len(vectors)):
             connection.execute("INSERT INTO items VALUES (%s, %b)", (key, Vector(vector)), prepare=True)
         started = perf_counter()
         while index_bytes(ours) < size * (1 + SINGLE_INSERTS / len(vectors) / 2) and perf_counter() < started + 120:
             searches[-1](queries[0])
-        print(f"the index has absorbed {SINGLE_INSERTS} single inserts after {perf_counter() - started:.0f} s of queries")
+        print(f"the index has the {SINGLE_INSERTS} single inserts after {perf_counter() - started:.0f} s of queries")
         bare_after, after = rates(searches[::2], queries)
         growth = index_bytes(ours) / size / (1 + SINGLE_INSERTS / len(vectors))
         print(f"it then has {growth:.2f} of its size per row, and {after / bare_after / (own / bare):.2f} of its speed")

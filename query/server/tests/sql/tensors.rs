@@ -216,7 +216,7 @@ fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
 }
 
 #[test]
-fn the_cosine_operator_on_lists_cannot_order_a_search() {
+fn sorting_lists_by_the_cosine_operator_gives_a_warning() {
     let shop = Shop::new("");
     shop.served.fill("points", 1, [r#"{"id": 1, "v": [0.5, 2]}"#, r#"{"id": 2, "v": [1, 0]}"#]);
     for sql in [
