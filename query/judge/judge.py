@@ -22,6 +22,7 @@ from typing import Any
 
 import decimals
 import duckdb
+import sources
 from questions import CODES, TABLE, WORDS, Questions, dialects
 
 RECORDS = 1000
@@ -140,7 +141,8 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
                 pyralog = Pyralog(url)
                 assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
                 failed = compare(pyralog, duck, Questions(random), questions)
-                return decimals.compare(pyralog.fetch, random, questions // 50) | failed
+                failed |= decimals.compare(pyralog.fetch, random, questions // 50)
+            return sources.compare(program, server, random, questions // 50) | failed
 
 
 def attempt(pyralog: Pyralog, sql: str) -> list[Row] | None:
