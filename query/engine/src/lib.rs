@@ -73,3 +73,4 @@ pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};
+pub use rules::{mark_unions, unify_results, unify_unions};

@@ -9,6 +9,7 @@ mod clauses;
 mod comparison;
 mod equal_values;
 mod equivalence;
+mod final_types;
 mod floats;
 mod instants;
 mod lists;
@@ -64,6 +65,8 @@ pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use calls::separate_items;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
+pub(crate) use final_types::{FinalTypes, UnifyUnions};
+pub use final_types::{mark_unions, unify_results, unify_unions};
 pub(crate) use local_times::ZonedStrings;
 pub use numbers::scale_interval;
 pub(crate) use numbers::sign;
@@ -92,8 +95,8 @@ pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
     visit(statement, &mut calls::SeparateCalls::default());
     visit(statement, &mut lists::RewriteListComparisons);
     visit(statement, &mut lists::ArraysAsCalls);
-    visit(statement, &mut sets::SeparateImplicitCasts);
     with::separate_names(statement);
+    visit(statement, &mut sets::SeparateImplicitCasts);
     try_visit(statement, &mut with::MarkVolatileQueries::default())?;
     Ok(())
 }

@@ -173,7 +173,10 @@ impl Session {
             .with_analyzer_rules(rules::all())
             .with_physical_optimizer_rules(rules::physical_rules())
             .with_query_planner(Arc::new(crate::repeated::RepeatedPlanner::default()))
-            .with_relation_planners(vec![Arc::new(rules::NameTableFunctions)])
+            .with_relation_planners(vec![
+                Arc::new(rules::NameTableFunctions),
+                Arc::new(rules::UnifyUnions),
+            ])
             .with_config(config)
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();

@@ -496,9 +496,11 @@ impl Typer<'_> {
                 if let Some(value) = &mut it.expr {
                     self.compare(conditions.into_iter().chain([&mut **value]).collect())?;
                 }
-                return self
-                    .choose(it.else_expr.as_deref_mut().into_iter().chain(results).collect())
-                    .and_then(|to| self.tagged(expr, to));
+                let to =
+                    self.choose(it.else_expr.as_deref_mut().into_iter().chain(results).collect())?;
+                // The engine's rules apply to text and to the types that tables lack.
+                pyralog_engine::unify_results(it, self.schema);
+                return self.tagged(expr, to);
             }
             // The engine puts a cast around this function.
             Logical::Cast(it) if aggregates::is_string_agg(&it.expr) => {

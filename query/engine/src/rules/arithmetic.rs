@@ -1,8 +1,7 @@
 //! Corrects explicit casts and the arithmetic of decimals and dates, in statements on logs and files.
 //!
 //! An analyzer rule can neither change types nor recognize an explicit cast, so these corrections apply before and during planning.
-//! At that time, a `CASE` or a `UNION` still has the type of its first branch. A cast to that type could round, so a value is widened
-//! by adding a zero or by a [`Step`].
+//! The types that they see are [final](super::final_types).
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -16,11 +15,10 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
-use datafusion::logical_expr::binary::comparison_coercion;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TryCast, Volatility, cast, lit, try_cast,
+    ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
@@ -28,7 +26,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::numbers::scaled_interval;
-use super::quotients::{decimal_scale, dividend, wide_decimal};
+use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
 use crate::json::{Digits, Length};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
@@ -214,10 +212,8 @@ impl ExprPlanner for ExactArithmetic {
                     // Such a product would leave little room before the point.
                     && left.saturating_add(right) > 2 * DECIMAL_DEFAULT_SCALE
                 {
-                    let fit = |it, scale| match scale {
-                        ..=FACTOR_FRACTION_DIGITS => Step::Wide.of(it),
-                        _ => cast(it, wide_decimal(FACTOR_FRACTION_DIGITS)),
-                    };
+                    let fit =
+                        |it, scale: i8| cast(it, wide_decimal(scale.min(FACTOR_FRACTION_DIGITS)));
                     let product = fit(expr.left, left) * fit(expr.right, right);
                     return Ok(PlannerResult::Planned(narrowed(product, schema)));
                 }
@@ -250,7 +246,7 @@ fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Expr {
         && decimal_scale(&value, schema).is_some_and(|it| it < places)
         && has_quotient(&value)
     {
-        return value + cast(lit(0), wide_decimal(places));
+        return with_scale(value, places, schema);
     }
     value
 }
@@ -259,7 +255,9 @@ fn with_places(value: Expr, places: &Expr, schema: &DFSchema) -> Expr {
 fn before_truncation(value: Expr, schema: &DFSchema) -> Expr {
     match value.get_type(schema) {
         Ok(DataType::Int64 | DataType::UInt64) => Step::FitsDouble.of(value),
-        Ok(DataType::Decimal128(..)) => value + cast(lit(0), DataType::Decimal128(1, 0)),
+        Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale)) => {
+            cast(value, DataType::Decimal128(precision + 1, scale))
+        }
         _ => value,
     }
 }
@@ -267,7 +265,7 @@ fn before_truncation(value: Expr, schema: &DFSchema) -> Expr {
 /// Limits the digits before the point. `DataFusion` finds no common type for decimals of both widths that need more than 76 digits.
 fn narrowed(value: Expr, schema: &DFSchema) -> Expr {
     match value.get_type(schema) {
-        Ok(DataType::Decimal256(..)) => Step::Wide.of(value),
+        Ok(DataType::Decimal256(_, scale)) => cast(value, wide_decimal(scale)),
         _ => value,
     }
 }
@@ -312,17 +310,6 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
     converted
 }
 
-/// Returns the type of a value. That of a `CASE` of exact numbers has the places of all its branches.
-fn coerced_type(value: &Expr, schema: &DFSchema) -> Result<DataType> {
-    let Expr::Case(case) = value else { return value.get_type(schema) };
-    let mut branches = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
-    branches.try_fold(value.get_type(schema)?, |common, branch| {
-        let own = coerced_type(branch, schema)?;
-        let is_exact = own.is_decimal() && (common.is_decimal() || common.is_integer());
-        Ok(comparison_coercion(&common, &own).filter(|_| is_exact).unwrap_or(common))
-    })
-}
-
 fn has_quotient(value: &Expr) -> bool {
     value.exists(|it| Ok(Step::Precise.argument(it).is_some())).unwrap_or(false)
 }
@@ -337,7 +324,7 @@ fn plain_numeric(mut converted: Expr, schema: &DFSchema) -> Expr {
         return converted;
     };
     let literal = value.as_literal().and_then(|it| fraction_digits(it.try_as_str()??));
-    match (literal.map(i8::try_from), coerced_type(value, schema)) {
+    match (literal.map(i8::try_from), value.get_type(schema)) {
         (Some(Ok(scale)), _) if scale <= DECIMAL_DEFAULT_SCALE => {}
         (Some(Ok(scale)), _) if scale < DECIMAL128_MAX_PRECISION.cast_signed() => {
             return convert(
@@ -369,8 +356,6 @@ pub(super) enum Step {
     RoundText,
     /// Returns its argument. It marks a quotient, or a cast of one, for [`super::quotients`].
     Precise,
-    /// Converts a decimal to the [`wide_decimal`] with its places, and returns other values.
-    Wide,
 }
 
 impl Step {
@@ -391,7 +376,6 @@ impl Step {
             Self::FitsDouble => "fits_double",
             Self::RoundText => "round_text",
             Self::Precise => "precise",
-            Self::Wide => "wide",
         }
     }
 }
@@ -413,11 +397,8 @@ impl ScalarUDFImpl for StepFunction {
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        Ok(match (self.0, &arguments[0]) {
-            (Step::Wide, DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) => {
-                wide_decimal(*scale)
-            }
-            (Step::Precise | Step::FitsDouble | Step::Wide, same) => same.clone(),
+        Ok(match self.0 {
+            Step::Precise | Step::FitsDouble => arguments[0].clone(),
             _ => DataType::Utf8View,
         })
     }
@@ -426,8 +407,8 @@ impl ScalarUDFImpl for StepFunction {
         if self.0 == Step::FitsDouble {
             check_fits_double(&call.args[0].to_array(1)?)?;
         }
-        if matches!(self.0, Step::Precise | Step::FitsDouble | Step::Wide) {
-            return call.args[0].cast_to(call.return_type(), None);
+        if matches!(self.0, Step::Precise | Step::FitsDouble) {
+            return Ok(call.args[0].clone());
         }
         let all = call.args[0].cast_to(&DataType::Utf8View, None)?.into_array(call.number_rows)?;
         let texts = all.as_string_view();

@@ -20,6 +20,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 
+use super::final_types::IMPLICIT;
 use super::rewrite_expressions;
 use crate::mixed::{Classes, KeyConversion, TextClass};
 
@@ -51,6 +52,11 @@ impl<'p> Scope<'p> {
         };
         match expr {
             Expr::Alias(alias) => self.classes(&alias.expr),
+            Expr::Cast(it)
+                if it.field.name() == IMPLICIT && may_hold_text(it.field.data_type()) =>
+            {
+                self.classes(&it.expr)
+            }
             Expr::Column(column) => self.column_classes(column),
             Expr::OuterReferenceColumn(field, _) => Classes::of(field),
             Expr::ScalarSubquery(it) => output_classes(&it.subquery, 0),

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::{DFSchema, JoinConstraint, Result, plan_err};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{JoinConstraint, Result, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_sort, array_to_string};
 use datafusion::logical_expr::expr::{
@@ -54,26 +54,10 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
                 }
             }
         }
-        // A union has the types of its first input until types are coerced, but the nodes above need its real types.
-        LogicalPlan::Union(union) => {
-            let fields = union.schema.iter().enumerate().map(|(index, (table, field))| {
-                let is_text = is_replaced_by_text(field.data_type())
-                    && inputs.iter().any(|it| output_classes(it, index).own() >= TextClass::Times);
-                let text = || Arc::new(Field::new(field.name(), DataType::Utf8View, true));
-                (table.cloned(), if is_text { text() } else { Arc::clone(field) })
-            });
-            let metadata = union.schema.metadata().clone();
-            union.schema = Arc::new(DFSchema::new_with_metadata(fields.collect(), metadata)?);
-        }
         _ => {}
     }
     convert_aggregates(node, |call, result| scope.convert_aggregate(call, result))?
         .recompute_schema()
-}
-
-/// Returns whether a type becomes text when `CASE` or `UNION` combines it with text.
-fn is_replaced_by_text(data_type: &DataType) -> bool {
-    data_type.is_numeric() || matches!(data_type, DataType::Null | DataType::Boolean)
 }
 
 /// The role of an expression in a comparison.
@@ -160,9 +144,6 @@ impl Scope<'_> {
             && self.operand(value) == Operand::Text(TextClass::Mixed)
         {
             return Ok(value.clone());
-        }
-        if matches!(expr, Expr::Case(_)) && self.classes(&expr).own() >= TextClass::Times {
-            self.cast_results_to_text(&mut expr);
         }
         match &mut expr {
             Expr::AggregateFunction(call) if !is_distinct_list(call) => {
@@ -270,17 +251,6 @@ impl Scope<'_> {
             Expr::ScalarFunction(call) => self.rewrite_call(call)?,
             expr => expr,
         })
-    }
-
-    /// Casts the results of a `CASE` to text. Until types are coerced, it would have the type of its first result.
-    fn cast_results_to_text(&self, expr: &mut Expr) {
-        let Expr::Case(case) = expr else { return };
-        for result in case.when_then_expr.iter_mut().map(|it| &mut it.1).chain(&mut case.else_expr)
-        {
-            if matches!(self.operand(result), Operand::Number | Operand::Boolean) {
-                **result = cast((**result).clone(), DataType::Utf8View);
-            }
-        }
     }
 
     /// Makes a function that orders or searches values use their keys.

@@ -9,10 +9,12 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use super::rounding::with_fixed_type;
 use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
@@ -40,13 +42,21 @@ fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
     }
     if let Expr::WindowFunction(call) = expr
         && let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &call.params.args[..])
-        && let Some(ScalarValue::Float64(Some(default))) = default.as_literal()
-        && default.fract() != 0.0
-        && value.get_type(schema)?.is_integer()
+        && let to = value.get_type(schema)?
+        && (to.is_integer() || to.is_decimal())
+        && let Ok(Expr::Literal(default, _)) =
+            ExprSimplifier::new(SimplifyContext::default()).simplify(default.clone())
+        && (default.data_type().is_floating() || default.data_type().is_decimal())
+        && default.cast_to(&to)?.cast_to(&default.data_type())? != default
     {
-        return plan_err!(
-            "the default {default} is not an integer\ncast the first argument to DOUBLE"
-        );
+        let text = default.cast_to(&DataType::Utf8)?;
+        return if to.is_integer() {
+            plan_err!("the default {text} is not an integer\ncast the first argument to DOUBLE")
+        } else {
+            plan_err!(
+                "the default {text} has more places than the first argument\ncast that argument to a DECIMAL with more places"
+            )
+        };
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::binary::decimal_coercion;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, cast, lit,
@@ -38,9 +39,6 @@ impl Quotients<'_> {
                 // It is the argument of an explicit cast, whose rounding later operations must see.
                 _ => Ok(self.intermediate(value).unwrap_or_else(|| value.clone())),
             };
-        }
-        if let Some(formula) = Step::Wide.argument(&expr).and_then(Formula::of) {
-            return Ok(formula.rounded(expr.get_type(self.0)?));
         }
         match &mut expr {
             Expr::BinaryExpr(it)
@@ -171,10 +169,17 @@ pub(super) fn dividend(left: Expr, right: &Expr, schema: &DFSchema) -> Expr {
     let is_exact =
         |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_integer() || it.is_decimal());
     if is_exact(&left) && is_exact(right) && decimal_scale(&left, schema).unwrap_or(0) < least {
-        left + cast(lit(0), wide_decimal(least))
+        with_scale(left, least, schema)
     } else {
         left
     }
+}
+
+/// Casts an integer or a decimal to a [`wide_decimal`], or to a wider type if it has more digits before the point.
+pub(super) fn with_scale(value: Expr, places: i8, schema: &DFSchema) -> Expr {
+    let own = value.get_type(schema).ok();
+    let common = own.and_then(|it| decimal_coercion(&it, &wide_decimal(places)));
+    cast(value, common.unwrap_or_else(|| wide_decimal(places)))
 }
 
 fn is_variable(expr: &Expr) -> bool {

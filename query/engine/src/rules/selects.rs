@@ -104,6 +104,22 @@ pub(super) fn select_from(items: &str, from: TableWithJoins) -> Box<Query> {
     query
 }
 
+/// Returns a query without further clauses.
+pub(super) fn query_of(body: Box<SetExpr>) -> Query {
+    Query {
+        with: None,
+        body,
+        order_by: None,
+        limit_clause: None,
+        fetch: None,
+        locks: Vec::new(),
+        for_clause: None,
+        settings: None,
+        format_clause: None,
+        pipe_operators: Vec::new(),
+    }
+}
+
 /// Parses the valid SQL that follows the word `SELECT`.
 pub(super) fn parse_select(sql: &str) -> Select {
     parse_query(sql).body.as_select().expect("the query is a SELECT").clone()

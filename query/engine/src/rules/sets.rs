@@ -19,6 +19,8 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::classes::is_work_table;
 use super::overflow::lossless_with_hint;
+use super::selects::query_of;
+use super::with::reads;
 use crate::schema::SYSTEM;
 
 /// The value on both sides of an extra equality that marks a join for [`number_duplicates`].
@@ -26,6 +28,8 @@ const DUPLICATE_NUMBER: &str = "__duplicate_number";
 
 /// Adds `OFFSET 0` to the recursive term of a recursive query. The planner then puts its implicit casts in a separate
 /// projection, where they cannot be confused with explicit ones. The optimizer removes the offset.
+///
+/// A query in `WITH RECURSIVE` that does not read itself gets parentheses instead, so its `UNION` is typed like any other.
 pub(crate) struct SeparateImplicitCasts;
 
 impl VisitorMut for SeparateImplicitCasts {
@@ -34,6 +38,11 @@ impl VisitorMut for SeparateImplicitCasts {
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         let recursive = query.with.iter_mut().filter(|with| with.recursive);
         for table in recursive.flat_map(|with| &mut with.cte_tables) {
+            if matches!(*table.query.body, SetExpr::SetOperation { .. })
+                && reads(&*table.query, &table.alias.name) == 0
+            {
+                *table.query.body = SetExpr::Query(Box::new(query_of(table.query.body.clone())));
+            }
             let SetExpr::SetOperation { op: SetOperator::Union, right, .. } =
                 &mut *table.query.body
             else {
@@ -41,22 +50,9 @@ impl VisitorMut for SeparateImplicitCasts {
             };
             let value = ast::Expr::value(Value::Number("0".to_owned(), false));
             let offset = Some(Offset { value, rows: OffsetRows::None });
-            **right = SetExpr::Query(Box::new(Query {
-                with: None,
-                body: right.clone(),
-                order_by: None,
-                limit_clause: Some(LimitClause::LimitOffset {
-                    limit: None,
-                    offset,
-                    limit_by: Vec::new(),
-                }),
-                fetch: None,
-                locks: Vec::new(),
-                for_clause: None,
-                settings: None,
-                format_clause: None,
-                pipe_operators: Vec::new(),
-            }));
+            let limit = LimitClause::LimitOffset { limit: None, offset, limit_by: Vec::new() };
+            let term = Query { limit_clause: Some(limit), ..query_of(right.clone()) };
+            **right = SetExpr::Query(Box::new(term));
         }
         ControlFlow::Continue(())
     }

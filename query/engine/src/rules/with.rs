@@ -185,7 +185,7 @@ fn is_joined(query: &Query, table: &Ident) -> bool {
 }
 
 /// Counts the references to a table.
-fn reads(node: &impl Visit, table: &Ident) -> usize {
+pub(super) fn reads(node: &impl Visit, table: &Ident) -> usize {
     let mut count = 0;
     let Continue(()) = visit_relations(node, |name| -> ControlFlow<Infallible> {
         if let [name] = &name.0[..] {

@@ -98,10 +98,14 @@ impl Session {
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
+        if rewrites.is_none() {
+            let planner = rules::FinalTypes::mark(&mut statement, &self.parameters);
+            state.register_expr_planner(Arc::new(planner))?;
+        }
         let plan = Box::pin(resolve_names(&state, statement, rewrites.is_some())).await?;
         match rewrites {
             Some(rewrites) => (rewrites.plan)(plan),
-            None => Ok(plan),
+            None => rules::unify_unions(plan),
         }
     }
 }

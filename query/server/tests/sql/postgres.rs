@@ -150,6 +150,23 @@ fn an_untyped_parameter_is_compared_with_a_mixed_column_as_a_number() {
 }
 
 #[test]
+fn a_statement_is_planned_with_the_types_of_its_parameters() {
+    connected(&LINES, async |client| {
+        for (value, text, expected) in [
+            ("$1::INT", "2.5", "3"),
+            ("(SELECT max(v)::INT FROM (SELECT 1 AS v UNION SELECT $1))", "2.5", "3"),
+        ] {
+            let sql = format!("SELECT ({value})::TEXT");
+            let rows = client.query_typed(&sql, &[(&text, Type::TEXT)]).await.unwrap();
+            assert_eq!(rows[0].get::<_, &str>(0), expected, "{value}");
+        }
+        let sql = "SELECT sum(v) FROM (VALUES (1), ($1)) t(v)";
+        let rows = client.query_typed(sql, &[(&0.5_f64, Type::FLOAT8)]).await.unwrap();
+        assert_eq!(rows[0].get::<_, f64>(0).to_string(), "1.5");
+    });
+}
+
+#[test]
 fn a_simple_query_can_have_several_statements() {
     connected(&LINES, async |client| {
         client.simple_query("BEGIN; SET statement_timeout = 0").await.unwrap();

@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::ast::{
     Query, SetExpr, SetOperator, SetQuantifier, TableFactor, Values,
 };
 use pyralog_engine::error::external;
+use pyralog_engine::{mark_unions, unify_unions};
 
 use super::TypingPlanner;
 use super::coercion::Typer;
@@ -44,6 +45,7 @@ pub(super) fn mark(query: &mut Query, time_zone: &str) {
     if is_combination(&query.body) {
         wrap(&mut query.body, &format!("{COMMON}{time_zone}"));
     }
+    mark_unions(query);
 }
 
 fn is_combination(body: &SetExpr) -> bool {
@@ -137,9 +139,13 @@ impl TypingPlanner {
                     (_, is_all) => LogicalPlanBuilder::except(left, right, is_all)?,
                 }
             }
-            _ => return context.plan(selection(body, name).expect("the query is valid").1),
+            _ => {
+                let table = selection(body, name).expect("the query is valid").1;
+                return unify_unions(context.plan(table)?);
+            }
         };
-        LogicalPlanBuilder::from(plan).alias(name)?.build()
+        // The engine's rules apply to text and to the types that tables lack.
+        LogicalPlanBuilder::from(unify_unions(plan)?).alias(name)?.build()
     }
 
     /// Converts the columns of both inputs of a set operation.
