@@ -3,12 +3,12 @@
 //! `DataFusion` evaluates both operands of `AND` and `OR` for all rows of a batch, but a branch of `CASE` only for its own rows.
 
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction};
 use datafusion::logical_expr::{
-    BinaryExpr, Case, Cast, Expr, ExprSchemable as _, Filter, LogicalPlan, Operator, binary_expr,
-    lit,
+    BinaryExpr, Case, Cast, Expr, ExprSchemable as _, Filter, Join, LogicalPlan, Operator,
+    binary_expr, lit,
 };
 
 use crate::limits::GUARDED_NODES_MAX;
@@ -16,8 +16,11 @@ use crate::tensors::has_tensors;
 
 /// Rewrites an optimized plan, in which the filters of subqueries have been merged.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.transform_up_with_subqueries(|mut node| {
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        if let LogicalPlan::Join(join) = &mut node {
+            guard_keys(join, &schema);
+        }
         match node {
             LogicalPlan::Filter(it) if can_fail(&it.predicate, &schema) => {
                 let predicate = guard_filter(&it.predicate, &schema)?;
@@ -44,19 +47,91 @@ pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// # Errors
 /// Does not fail; the result type is that of `DataFusion`'s traversal.
 pub fn guard_operands(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    let guarded = expr.transform_up(|expr| match expr {
-        Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right })
-            if is_small(&right) && can_fail(&right, schema) =>
-        {
-            let deciding = op == Operator::Or;
-            let unknown = binary_expr(lit(ScalarValue::Boolean(None)), op, (*right).clone());
-            let branches = [(deciding, Box::new(lit(deciding))), (!deciding, right)];
-            let branches = branches.map(|(when, then)| (Box::new(lit(when)), then)).into();
-            Ok(Transformed::yes(Expr::Case(Case::new(Some(left), branches, Some(unknown.into())))))
-        }
-        expr => Ok(Transformed::no(expr)),
-    });
+    let guarded =
+        expr.transform_down(|it| Ok(grouped_left(it)))?.data.transform_up(|expr| match expr {
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: op @ (Operator::And | Operator::Or),
+                right,
+            }) if is_small(&right) && can_fail(&right, schema) => {
+                let deciding = op == Operator::Or;
+                let unknown = binary_expr(lit(ScalarValue::Boolean(None)), op, (*right).clone());
+                let branches = [(deciding, Box::new(lit(deciding))), (!deciding, right)];
+                let branches = branches.map(|(when, then)| (Box::new(lit(when)), then)).into();
+                Ok(Transformed::yes(Expr::Case(Case::new(
+                    Some(left),
+                    branches,
+                    Some(unknown.into()),
+                ))))
+            }
+            expr => Ok(Transformed::no(expr)),
+        });
     Ok(guarded?.data)
+}
+
+/// Makes a value that can fail null for the rows that do not meet a condition.
+pub(crate) fn guard_value(
+    value: &mut Expr,
+    condition: impl FnOnce() -> Option<Expr>,
+    schema: &DFSchema,
+) {
+    // The condition is evaluated a second time, and in another place.
+    let is_repeatable = |it: &Expr| {
+        let has_subquery = it.exists(|it| {
+            Ok(matches!(
+                it,
+                Expr::Exists(_)
+                    | Expr::InSubquery(_)
+                    | Expr::SetComparison(_)
+                    | Expr::ScalarSubquery(_)
+            ))
+        });
+        is_small(it)
+            && !it.is_volatile()
+            && !it.contains_outer()
+            && matches!(has_subquery, Ok(false))
+    };
+    if value.any_column_refs()
+        && can_fail(value, schema)
+        && let Some(condition) = condition().filter(is_repeatable)
+    {
+        let branch = (Box::new(condition), Box::new(std::mem::take(value)));
+        *value = Expr::Case(Case::new(None, vec![branch], None));
+    }
+}
+
+/// Computes the keys of a join only for the rows that meet the conditions on their own side. The other rows match none anyway.
+fn guard_keys(join: &mut Join, schema: &DFSchema) {
+    let Some(filter) = &join.filter else { return };
+    if join.null_equality == NullEquality::NullEqualsNull || join.null_aware {
+        return;
+    }
+    for (left, right) in &mut join.on {
+        for (key, side) in [(left, join.left.schema()), (right, join.right.schema())] {
+            let is_own = |it: &&Expr| {
+                it.column_refs().iter().all(|it| side.has_column(it)) && !can_fail(it, schema)
+            };
+            let own = || conjunction(split_conjunction(filter).into_iter().filter(is_own).cloned());
+            guard_value(key, own, schema);
+        }
+    }
+}
+
+/// Turns `a OR (b OR c)` into `(a OR b) OR c`, whose right operands are small enough to be guarded.
+fn grouped_left(mut expr: Expr) -> Transformed<Expr> {
+    loop {
+        let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) =
+            expr
+        else {
+            return Transformed::yes(expr);
+        };
+        expr = match *right {
+            Expr::BinaryExpr(it) if it.op == op => {
+                binary_expr(binary_expr(*left, op, *it.left), op, *it.right)
+            }
+            right => return Transformed::yes(binary_expr(*left, op, right)),
+        };
+    }
 }
 
 /// Evaluates the conjuncts that cannot fail first, whatever their position. They also stay conjuncts, which scans use to skip data.

@@ -52,6 +52,9 @@ pub const RUNS_MAX: usize = 40;
 /// The maximum number of operators and keywords in a chain. It allows 4,000 comparisons joined by `OR`.
 pub const OPERATORS_MAX: usize = 8192;
 
+/// The number of operands above which a chain of `AND` or `OR` is planned in two halves. Conditions that people write are shorter.
+pub const CHAIN_OPERANDS_MAX: usize = 16;
+
 /// The maximum number of joins and set operations in a statement.
 pub const RELATIONS_MAX: usize = 2048;
 

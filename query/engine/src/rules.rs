@@ -4,6 +4,7 @@ mod arithmetic;
 mod asof;
 mod calls;
 mod casts;
+mod chains;
 mod classes;
 mod clauses;
 mod comparison;
@@ -11,6 +12,7 @@ mod equal_values;
 mod equivalence;
 mod final_types;
 mod floats;
+mod guarded;
 mod instants;
 mod lists;
 mod local_times;
@@ -64,6 +66,7 @@ use crate::statement::{try_visit, visit};
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use calls::separate_items;
+pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
@@ -131,6 +134,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
         Arc::new(Rule("evaluate_once", crate::repeated::wrap_marked)),
+        Arc::new(Rule("guard_operands", guarded::rewrite)),
         Arc::new(subquery::JoinSubqueries),
         Arc::new(Rule("compare_instants", instants::rewrite)),
         Arc::new(Rule("hide_from_simplifier", simplifier::rewrite)),

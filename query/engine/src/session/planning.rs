@@ -87,6 +87,7 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let rewrites = rewrite.and_then(|it| it.0.as_ref());
         rules::separate_items(&mut statement);
+        visit(&mut statement, &mut rules::BalanceChains);
         if let Some(mut zoned) = rules::ZonedStrings::new(state.config_options()) {
             visit(&mut statement, &mut zoned);
             state.register_expr_planner(Arc::new(zoned))?;
