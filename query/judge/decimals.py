@@ -116,7 +116,8 @@ def differences(fetch: Callable[[str], list[list[str]]], source: str, expression
     except ValueError as error:
         if len(expressions) > 1:
             return [found for it in expressions for found in differences(fetch, source, [it])]
-        is_limit = any(it in str(error).lower() for it in ("overflow", "too large"))
+        # The last of these is a CASE whose branches need more than 76 digits together.
+        is_limit = any(it in str(error).lower() for it in ("overflow", "too large", "coerce then (decimal256(76,"))
         return [] if is_limit else [f"{expressions[0][0]} on {source}: {error}"]
     found = []
     for index, (sql, values) in enumerate(expressions):
