@@ -93,6 +93,7 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let rewrites = rewrite.and_then(|it| it.0.as_ref());
         rules::separate_items(&mut statement);
+        visit(&mut statement, &mut rules::BalanceChains);
         if let Some(mut zoned) = rules::ZonedStrings::new(state.config_options()) {
             visit(&mut statement, &mut zoned);
             state.register_expr_planner(Arc::new(zoned))?;
@@ -104,10 +105,14 @@ impl Session {
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
+        if rewrites.is_none() {
+            let planner = rules::FinalTypes::mark(&mut statement, &self.parameters);
+            state.register_expr_planner(Arc::new(planner))?;
+        }
         let plan = Box::pin(resolve_names(&state, statement, rewrites.is_some())).await?;
         match rewrites {
             Some(rewrites) => (rewrites.plan)(plan),
-            None => Ok(plan),
+            None => rules::unify_unions(plan),
         }
     }
 }
