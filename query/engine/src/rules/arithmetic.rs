@@ -25,6 +25,7 @@ use datafusion::sql::sqlparser::ast::{
     UnaryOperator, Value, VisitorMut,
 };
 
+use super::casts::EXPLICIT;
 use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
@@ -305,6 +306,10 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
             }
         } else if has_quotient(value) {
             **value = Step::Precise.of(std::mem::take(&mut **value));
+        }
+        if field.data_type().is_decimal() && value.get_type(schema).is_ok_and(|it| it.is_floating())
+        {
+            *field = Arc::new(field.as_ref().clone().with_name(EXPLICIT));
         }
     }
     converted

@@ -11,9 +11,9 @@ use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type};
-use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
@@ -23,6 +23,15 @@ use super::rewrite_expressions;
 use crate::function::conversion;
 use crate::mixed::{parse_timestamp, without_exponent};
 use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
+
+/// The name of the field of a cast that the statement has written, and which may therefore round.
+pub(super) const EXPLICIT: &str = "$explicit";
+
+/// The least scale of the type that `DataFusion` chooses for a float and a decimal.
+const COMMON_SCALE_MIN: i8 = 7;
+
+/// The fraction by which that type may change a float. A `REAL` has about this precision.
+const CHANGE_MAX: f64 = 1e-6;
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
 type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -52,6 +61,15 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             return Ok(expr);
         };
         let to = field.data_type();
+        if !is_try
+            && field.name() != EXPLICIT
+            && let DataType::Decimal128(_, scale @ COMMON_SCALE_MIN..)
+            | DataType::Decimal256(_, scale @ COMMON_SCALE_MIN..) = *element(to)
+            && let Ok(from) = value.get_type(&schema)
+            && element(&from).is_floating()
+        {
+            **value = keeping_digits(std::mem::take(&mut **value), from, scale);
+        }
         if (element(to).is_floating() || element(to).is_decimal())
             && let Ok(from) = value.get_type(&schema)
             && let Some(exact) = convert_number(
@@ -89,6 +107,26 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
     })
 }
 
+/// Checks floats that become decimals only because they share a result with one, as in `CASE`, `UNION` or `coalesce`.
+fn keeping_digits(value: Expr, floats: DataType, scale: i8) -> Expr {
+    let factor = 10_f64.powi(scale.into());
+    let is_lost = move |it: &f64| {
+        ((it * factor).round() / factor - it).abs() > it.abs() * CHANGE_MAX && it.abs() < 1.0
+    };
+    let check = move |all: &ArrayRef| {
+        let elements = all.as_list_opt::<i32>().map_or(all, |it| it.values());
+        let doubles = cast_with_options(elements, &DataType::Float64, &CastOptions::default())?;
+        match doubles.as_primitive::<Float64Type>().iter().flatten().find(is_lost) {
+            Some(lost) => exec_err!(
+                "{lost:e} is combined with a decimal, and does not fit in their {scale} places\ncast the decimal to DOUBLE"
+            ),
+            None => Ok(Arc::clone(all)),
+        }
+    };
+    conversion(&format!("fitting_{scale}_places"), [floats.clone(), floats], check)
+        .call(vec![value])
+}
+
 /// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.
 fn convert_number(
     value: &Expr,
@@ -96,6 +134,8 @@ fn convert_number(
     options: CastOptions<'static>,
 ) -> Option<Expr> {
     use DataType::{Decimal128, Decimal256, Float64};
+    // The simplifier changes the type of a product with zero.
+    let typed = if from.is_decimal() { cast(value.clone(), from.clone()) } else { value.clone() };
     let function = match (element(&from), element(&to)) {
         _ if from.is_nested() != to.is_nested() => return None,
         // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
@@ -118,7 +158,7 @@ fn convert_number(
         }
         _ => return None,
     };
-    Some(function.call(vec![value.clone()]))
+    Some(function.call(vec![typed]))
 }
 
 /// Converts decimals with a scale of at most 22, whose power of ten is a double.
