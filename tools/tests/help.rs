@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 112] = [
+const COMMANDS: [&str; 113] = [
     "",
     "serve",
     "log",
@@ -21,6 +21,7 @@ const COMMANDS: [&str; 112] = [
     "produce",
     "consume",
     "sql",
+    "search",
     "example",
     "model",
     "model import",
