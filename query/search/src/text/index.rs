@@ -45,7 +45,7 @@ pub struct TextBuilder {
     lengths: Vec<u32>,
 }
 
-/// An index of texts. It answers only queries with the tokenizer that it was built with.
+/// An index of texts. A query must have the tokenizer that it was built with.
 pub struct TextIndex {
     sections: Sections,
     /// The number of documents that are not null, and of their words.
