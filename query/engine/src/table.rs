@@ -105,7 +105,7 @@ impl TableProvider for RecordTable {
             filters,
             bounds: &bounds,
         };
-        let indexed = match self.origin.as_log() {
+        let narrowed = match self.origin.as_log() {
             Some(log) => Box::pin(indexed_tasks(log, request)).await?,
             None => None,
         };
@@ -113,7 +113,7 @@ impl TableProvider for RecordTable {
         let indexes = projection.unwrap_or(&all);
         let columns: Vec<_> = indexes.iter().map(|index| self.columns[*index].clone()).collect();
         let origin = self.origin.projected(&columns).unwrap_or_else(|| Arc::clone(&self.origin));
-        let tasks = match indexed {
+        let tasks = match narrowed {
             Some(tasks) => tasks,
             None => origin.tasks(&bounds, state.config().target_partitions()).await?,
         };

@@ -125,16 +125,16 @@ impl RelationPlanner for UnifyUnions {
 /// Casts the results of a `CASE` to their common type. If they have none, the analyzer reports that.
 pub fn unify_results(case: &mut Case, schema: &DFSchema) {
     let results = case.when_then_expr.iter_mut().map(|it| &mut it.1);
-    let typed = case.else_expr.iter_mut().chain(results).map(|it| Ok((it.get_type(schema)?, it)));
-    let Ok(typed) = typed.collect::<Result<Vec<_>>>() else { return };
+    let results = case.else_expr.iter_mut().chain(results).map(|it| Ok((it.get_type(schema)?, it)));
+    let Ok(results) = results.collect::<Result<Vec<_>>>() else { return };
     // A mixed value can be a boolean, but `DataFusion` finds no common type for booleans and text.
-    let may_be_mixed = typed.iter().any(|(own, it)| own.is_string() && it.as_literal().is_none());
-    let types = typed.iter().map(|it| &it.0);
+    let may_be_mixed = results.iter().any(|(own, it)| own.is_string() && it.as_literal().is_none());
+    let types = results.iter().map(|it| &it.0);
     let Some(common) = common_type(types.filter(|it| !may_be_mixed || **it != DataType::Boolean))
     else {
         return;
     };
-    for (own, result) in typed.into_iter().filter(|it| needs_cast(&it.0, &common)) {
+    for (own, result) in results.into_iter().filter(|it| needs_cast(&it.0, &common)) {
         **result = implicit_cast(std::mem::take(&mut **result), &own, &common);
     }
 }
