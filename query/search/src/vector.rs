@@ -78,7 +78,7 @@ impl VectorIndex {
             quantization,
             connectivity: options.m,
             expansion_add: options.ef_construction,
-            // A search keeps as many candidates as it is asked for.
+            // A search keeps at least as many candidates as it returns.
             expansion_search: 1,
             multi: false,
         });

@@ -1,4 +1,4 @@
-//! What the files that are derived from a table have in common.
+//! The common part of the files that are derived from a table.
 //!
 //! Such a file holds a table as of one offset. A statement masks the rows that differ in its own view, and reads their current
 //! versions from the LSM tree. A file is therefore never stale, only slower to use.

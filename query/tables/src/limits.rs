@@ -141,7 +141,7 @@ pub const SEARCH_CHANGES_DIVISOR: usize = 8;
 /// Rows that a search may read by their keys, however small the index is.
 pub const SEARCH_CHANGES_MIN: usize = 1024;
 
-/// A vector index is built anew, instead of extended, once this fraction of its rows has been superseded.
+/// A vector index is rebuilt, instead of extended, once this fraction of its rows has been superseded.
 pub const SEARCH_SUPERSEDED_DIVISOR: usize = 4;
 
 /// A scan ignores a full-text index that proposes more than this fraction of the rows.

@@ -210,7 +210,7 @@ impl Entry {
             entry.has_failed.store(result.is_err(), Relaxed);
             entry.demand.store(0, Relaxed);
             drop(turn);
-            sender.send(result).ok(); // Nobody waits for an update in the background.
+            sender.send(result).ok(); // An update in the background has no receiver.
         });
         receiver
     }

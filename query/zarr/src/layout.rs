@@ -1,4 +1,4 @@
-//! Where the chunks of an array are stored, and how they are decoded.
+//! The locations and the decoding of the chunks of an array.
 //!
 //! A shard is a file with several chunks and an index, which has a 64-bit offset and length for each chunk in row-major order. Here
 //! "chunk" always means the unit that is decoded, and never a whole shard.

@@ -1,7 +1,7 @@
 //! The Zarr format, versions 2 and 3. This package does no I/O, and depends on neither Arrow nor the query engine.
 //!
 //! A store is a tree of groups and arrays. An array is a metadata document and a grid of chunks, each of which is a file or a part of a
-//! shard. To read a slice, parse the [`Node`], ask its [`Layout`] for the [`Slice`], and fetch, decode and copy each [`Part`].
+//! shard. To read a slice, parse the [`Node`], get the [`Slice`] from its [`Layout`], and fetch, decode and copy each [`Part`].
 //!
 //! `docs/models/tensors.md` is the manual, and `docs/internals/decisions/0035-zarr.md` gives the reasons for the design.
 #![forbid(unsafe_code)]

@@ -48,7 +48,7 @@ pub struct Array {
     pub dimensions: Option<Vec<Option<String>>>,
     /// The user's attributes, as a JSON object.
     pub attributes: String,
-    /// How the elements are stored, or why they cannot be read.
+    /// The layout of the elements, or the reason why they cannot be read.
     pub layout: Result<Layout>,
 }
 

@@ -268,7 +268,7 @@ impl Read for HashingReader<'_> {
         match &self.file {
             OpenFile::Local(file) => file.read_exact_at(into, self.position)?,
             OpenFile::Remote(file) => {
-                (&wait_for(file.read(self.position..end))?[..]).read_exact(into)?
+                (&wait_for(file.read(self.position..end))?[..]).read_exact(into)?;
             }
         }
         self.hasher.update(into);

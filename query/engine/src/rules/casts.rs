@@ -13,11 +13,12 @@ use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Result, exec_err};
+use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
 
+use super::final_types::IMPLICIT;
 use super::local_times::session_zone;
 use super::rewrite_expressions;
 use crate::function::conversion;
@@ -26,6 +27,9 @@ use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 
 /// The name of the field of a cast that the statement has written, and which may therefore round.
 pub(super) const EXPLICIT: &str = "$explicit";
+
+/// The functions whose arguments have the type of their result.
+const CHOICES: [&str; 6] = ["coalesce", "greatest", "least", "make_array", "nullif", "nvl2"];
 
 /// The least scale of the type that `DataFusion` chooses for a float and a decimal.
 const COMMON_SCALE_MIN: i8 = 7;
@@ -52,7 +56,20 @@ impl AnalyzerRule for CorrectCasts {
 }
 
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
-    let schema = merge_schema(&node.inputs());
+    let (schema, is_values) =
+        (merge_schema(&node.inputs()), matches!(node, LogicalPlan::Values(_)));
+    let node = rewrite_expressions(node, |mut expr| {
+        match &mut expr {
+            Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
+                call.args.iter_mut().for_each(|it| check_shared_type(it, &schema));
+            }
+            Expr::Cast(it) if is_values || it.field.name() == IMPLICIT => {
+                check_shared_type(&mut expr, &schema)
+            }
+            _ => {}
+        }
+        Ok(expr)
+    })?;
     rewrite_expressions(node, |mut expr| {
         let is_try = matches!(expr, Expr::TryCast(_));
         let (Expr::Cast(Cast { expr: value, field })
@@ -61,15 +78,6 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             return Ok(expr);
         };
         let to = field.data_type();
-        if !is_try
-            && field.name() != EXPLICIT
-            && let DataType::Decimal128(_, scale @ COMMON_SCALE_MIN..)
-            | DataType::Decimal256(_, scale @ COMMON_SCALE_MIN..) = *element(to)
-            && let Ok(from) = value.get_type(&schema)
-            && element(&from).is_floating()
-        {
-            **value = keeping_digits(std::mem::take(&mut **value), from, scale);
-        }
         if (element(to).is_floating() || element(to).is_decimal())
             && let Ok(from) = value.get_type(&schema)
             && let Some(exact) = convert_number(
@@ -108,6 +116,19 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
 }
 
 /// Checks floats that become decimals only because they share a result with one, as in `CASE`, `UNION` or `coalesce`.
+fn check_shared_type(expr: &mut Expr, schema: &DFSchema) {
+    if let Expr::Cast(Cast { expr: value, field }) = expr
+        && field.name() != EXPLICIT
+        && let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) =
+            *element(field.data_type())
+        && scale >= COMMON_SCALE_MIN
+        && let Ok(from) = value.get_type(schema)
+        && element(&from).is_floating()
+    {
+        **value = keeping_digits(std::mem::take(&mut **value), from, scale);
+    }
+}
+
 fn keeping_digits(value: Expr, floats: DataType, scale: i8) -> Expr {
     let factor = 10_f64.powi(scale.into());
     let is_lost = move |it: &f64| {

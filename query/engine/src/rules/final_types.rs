@@ -31,7 +31,7 @@ use crate::statement::visit;
 /// The operator that marks a `CASE` or a parameter, and the alias of a derived table that encloses a `UNION`.
 const FINAL: &str = "$final";
 
-/// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed.
+/// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, and must keep a float.
 pub(super) const IMPLICIT: &str = "$implicit";
 
 /// Marks and plans `CASE` and parameters. It has the type of each parameter's value.
@@ -228,7 +228,9 @@ fn needs_cast(from: &DataType, to: &DataType) -> bool {
 }
 
 fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
-    if (from.is_string() || from.is_nested()) && value.as_literal().is_none() {
+    if (from.is_string() || from.is_nested()) && value.as_literal().is_none()
+        || from.is_floating() && to.is_decimal()
+    {
         let field = Field::new(IMPLICIT, to.clone(), true);
         return Expr::Cast(Cast::new_from_field(Box::new(value), field.into()));
     }

@@ -1,4 +1,4 @@
-//! Tells a scan that its query only wants the rows that are nearest to a vector.
+//! Informs a scan that its query needs only the rows that are nearest to a vector.
 //!
 //! The plan keeps its filter, its sort and its limit. The scan gets a [`Nearest`] among its filters, and may then omit rows that are
 //! probably too far away. A provider with a suitable index proceeds as follows:
@@ -15,7 +15,7 @@ use datafusion::arrow::array::{AsArray as _, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err};
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
@@ -152,7 +152,7 @@ impl ScalarUDFImpl for Nearest {
     }
 }
 
-/// What the nodes above have said about the wanted rows, in terms of the columns of the current node.
+/// The requirements of the nodes above, in terms of the columns of the current node.
 struct Demand {
     /// The first key of the sort, and those of the windows below it. They must all be the same distance.
     keys: Vec<Expr>,
@@ -239,10 +239,10 @@ impl Demand {
 fn resolve(expr: Expr, schema: &DFSchema, sources: &[Expr]) -> Result<Expr> {
     let resolved = expr.transform_up(|expr| {
         let Expr::Column(column) = &expr else { return Ok(Transformed::no(expr)) };
-        match sources.get(schema.index_of_column(column)?) {
-            Some(source) => Ok(Transformed::yes(source.clone())),
-            None => plan_err!("{column} is the result of a window function"),
-        }
+        let source = sources.get(schema.index_of_column(column)?).cloned();
+        source
+            .map(Transformed::yes)
+            .ok_or_else(|| plan_datafusion_err!("{column} is the result of a window function"))
     });
     Ok(resolved?.data)
 }

@@ -31,7 +31,7 @@ pub(super) struct Recipe {
     method: Method,
 }
 
-/// What a build may use.
+/// The limits of a build.
 #[derive(Clone, Copy)]
 pub(super) struct Resources {
     pub(super) memory: usize,

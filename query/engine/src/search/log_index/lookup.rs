@@ -92,7 +92,7 @@ pub(crate) async fn indexed_tasks(
 
 impl ScanRequest<'_> {
     async fn search(self, log: &Log) -> Option<(ChosenIndex, Search)> {
-        for TextSearch { operand, query } in Vec::from_iter(TextSearch::among(self.filters)) {
+        for TextSearch { operand, query } in TextSearch::among(self.filters).collect::<Vec<_>>() {
             let is_suitable = |method| method == Method::Inverted(query.tokenizer());
             if let Some(chosen) = self.choose(log, operand, is_suitable).await {
                 return Some((chosen, Search::Text(query)));

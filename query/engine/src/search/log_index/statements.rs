@@ -139,6 +139,15 @@ impl Session {
             }
             _ => return Ok(None),
         };
+        if let Some(name) = &only
+            && !self.has_log(name).await?
+        {
+            let failure =
+                Failure::usage(format!("there is no log `{name}`")).with_sqlstate("42P01");
+            return Err(
+                failure.hint("on the PostgreSQL port, pg_indexes lists the indexes of tables")
+            );
+        }
         // `VALUES` needs a row, which the query skips.
         let mut rows = vec!["('', '', '', 0, 0, 0)".to_owned()];
         for (identity, definition) in self.visible_indexes().await? {

@@ -26,7 +26,7 @@ use crate::error::external;
 use crate::failure::Failure;
 use crate::rules::{is_work_table, rewrite_expressions};
 
-/// A filter that asks a scan for the statistics of all its rows. It is true for every row, and is the scan's only filter.
+/// A filter that requests the statistics of all rows of a scan. It is true for every row, and is the scan's only filter.
 #[derive(Debug)]
 pub struct StatisticsRequest {
     query: TextQuery,
