@@ -79,8 +79,13 @@ impl Node {
             (extension(document.text("data_type"))?.0, document.get("dimension_names")?)
         } else {
             // A structured type is a list, and a malformed attribute is left to the user.
-            let dimensions = attributes.get(DIMENSIONS_2).unwrap_or(None);
+            let dimensions: Option<Vec<_>> = attributes.get(DIMENSIONS_2).unwrap_or(None);
             attributes.0.retain(|name, _| name != DIMENSIONS_2 || dimensions.is_none());
+            // xarray marks missing elements with the fill value in version 2, and with this attribute in version 3.
+            if dimensions.is_some() && document.get::<f64>("fill_value").is_ok() {
+                let fill = document.0.get("fill_value").cloned();
+                attributes.0.extend(fill.map(|it| ("_FillValue".to_owned(), it)));
+            }
             (
                 document.get("dtype").unwrap_or_else(|_| document.text("dtype").to_owned()),
                 dimensions,
