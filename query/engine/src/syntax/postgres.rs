@@ -37,6 +37,12 @@ pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                     word.keyword = Keyword::NoKeyword;
                 }
             }
+            // Dropping an index never blocks other statements.
+            (Keyword::DROP, Keyword::INDEX) if is_word(tokens.get(at + 1), "concurrently") => {
+                if matches!(tokens.get(at + 2).map(|it| &it.token), Some(Token::Word(_))) {
+                    tokens.remove(at + 1);
+                }
+            }
             // The planner decides how often a `WITH` query is evaluated, with the same result.
             (Keyword::AS, Keyword::MATERIALIZED | Keyword::NOT) => {
                 let end = at + 1 + usize::from(keyword(&tokens[at]) == Keyword::NOT);

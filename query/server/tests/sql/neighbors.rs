@@ -104,7 +104,7 @@ fn a_damaged_file_is_ignored_and_a_dropped_index_is_removed() {
     }
     shop.check(NEAREST, "id\n100\n101\n99\n");
     check_search(&shop, "ANALYZE items;", NEAREST, true, "id\n100\n101\n99\n");
-    shop.run("ALTER INDEX near RENAME TO far; DROP INDEX far; ALTER TABLE items DROP COLUMN note; VACUUM").unwrap();
+    shop.run("ALTER INDEX near RENAME TO far; DROP INDEX CONCURRENTLY far; ALTER TABLE items DROP COLUMN note; VACUUM").unwrap();
     assert_eq!(index_files(shop.cache.path()), [""; 0].map(PathBuf::from));
 }
 
