@@ -183,7 +183,8 @@ def check_xarray(shell: Shell, version: Literal[2, 3]) -> Results:
     attributes = {"units": 'K "é" NaN', "range": [0.1, 2**62]}
     variables = {"t": (("time", "x"), [[1.5, np.nan], [0, 4]], attributes), "n": ("time", [0, 2])}
     data = xr.Dataset(variables, {"time": np.array(["2020-01-01", "2020-01-03"], "M8[ns]"), "x": ["a", "b"]})
-    data.to_zarr(shell.directory / f"xarray{version}", zarr_format=version)
+    packed = {"t": {"dtype": "i2", "_FillValue": -9999, "scale_factor": 0.5}}
+    data.to_zarr(shell.directory / f"xarray{version}", zarr_format=version, encoding=packed)
     source = f"FROM read_zarr('xarray{version}')"
     rows = [json.loads(it) for it in shell.run(f"SELECT name, shape, dimensions {source}", "json").splitlines()]
     listed = [

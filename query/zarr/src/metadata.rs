@@ -83,8 +83,8 @@ impl Node {
             attributes.0.retain(|name, _| name != DIMENSIONS_2 || dimensions.is_none());
             // xarray marks missing elements with the fill value in version 2, and with this attribute in version 3.
             if dimensions.is_some() && document.get::<f64>("fill_value").is_ok() {
-                let fill = document.0.get("fill_value").cloned();
-                attributes.0.extend(fill.map(|it| ("_FillValue".to_owned(), it)));
+                let missing = document.0.get("fill_value").cloned();
+                attributes.0.extend(missing.map(|it| ("_FillValue".to_owned(), it)));
             }
             (
                 document.get("dtype").unwrap_or_else(|_| document.text("dtype").to_owned()),
