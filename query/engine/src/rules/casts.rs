@@ -64,7 +64,7 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
                 call.args.iter_mut().for_each(|it| check_shared_type(it, &schema));
             }
             Expr::Cast(it) if is_values || it.field.name() == IMPLICIT => {
-                check_shared_type(&mut expr, &schema)
+                check_shared_type(&mut expr, &schema);
             }
             _ => {}
         }
