@@ -73,8 +73,13 @@ impl VectorIndex {
         };
         let graph = Index::new(&IndexOptions {
             dimensions,
-            // Vectors are normalized for the cosine.
-            metric: if options.metric == Metric::L2 { MetricKind::L2sq } else { MetricKind::IP },
+            // Normalized vectors are in the same order by this distance as by the cosine. Their product would round the distances
+            // among similar vectors to equal values, which keeps such nodes from linking to any others.
+            metric: if options.metric == Metric::InnerProduct {
+                MetricKind::IP
+            } else {
+                MetricKind::L2sq
+            },
             quantization,
             connectivity: options.m,
             expansion_add: options.ef_construction,

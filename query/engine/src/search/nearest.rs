@@ -74,20 +74,13 @@ pub fn distance(expr: &Expr) -> Option<(Metric, [&Expr; 2])> {
     DISTANCES.iter().find(|it| it.0 == call.name()).map(|it| (it.1, [left, right]))
 }
 
-/// Returns the operand of a cast to a vector type, or else the expression itself.
-#[must_use]
-pub fn without_vector_cast(expr: &Expr) -> &Expr {
-    match expr {
-        Expr::ScalarFunction(call)
-            if let [value] = &call.args[..]
-                && let Some(result) = Function::result_of(call)
-                && tensors::type_of(result.data_type())
-                    .is_some_and(|it| it.to_string() == call.name()) =>
-        {
-            without_vector_cast(value)
-        }
-        _ => expr,
-    }
+/// Returns an expression, followed by the operand of each cast to a vector type that it starts with.
+pub fn without_vector_casts(expr: &Expr) -> impl Iterator<Item = &Expr> {
+    std::iter::successors(Some(expr), |expr| {
+        let Expr::ScalarFunction(call) = *expr else { return None };
+        let to = tensors::type_of(Function::result_of(call)?.data_type())?;
+        call.args.first().filter(|_| to.to_string() == call.name())
+    })
 }
 
 impl Nearest {

@@ -126,6 +126,39 @@ fn vectors_that_the_graph_cannot_hold_are_still_found() {
 }
 
 #[test]
+fn a_clump_of_almost_equal_vectors_hides_no_other_row() {
+    let shop = Shop::new(
+        "CREATE TABLE items (id INT PRIMARY KEY, v VECTOR(4));
+         INSERT INTO items SELECT value, [0.3 * value, 0.7 * value, -0.1 * value, 1.1 * value] FROM range(1, 250);
+         INSERT INTO items SELECT value, [sin(value), cos(value * 7), sin(value * 13), cos(value * 29)] FROM range(250, 500);
+         CREATE INDEX ON items USING hnsw (v vector_cosine_ops)",
+    );
+    let ids = (250..500).step_by(25);
+    let search = |id: i32| {
+        format!(
+            "SELECT id FROM items ORDER BY v <=> [sin({id}), cos({id} * 7), sin({id} * 13), cos({id} * 29)] LIMIT 1;"
+        )
+    };
+    let expected: Vec<_> = ids.clone().map(|id| format!("id\n{id}\n")).collect();
+    shop.check(&ids.map(search).collect::<String>(), &expected.concat());
+}
+
+#[test]
+fn a_cast_to_half_precision_can_have_a_vector_index() {
+    let shop = Shop::new(
+        "CREATE TABLE items (id INT PRIMARY KEY, v VECTOR(2)); INSERT INTO items VALUES (1, '[1,0]'), (2, '[0,1]');
+         CREATE INDEX ON items USING hnsw ((v::halfvec(2)) halfvec_l2_ops)",
+    );
+    check_search(
+        &shop,
+        "",
+        "SELECT id FROM items ORDER BY v::halfvec(2) <-> '[0,2]' LIMIT 1",
+        true,
+        "id\n2\n",
+    );
+}
+
+#[test]
 fn an_expression_can_have_a_text_index() {
     let shop = Shop::new(
         r#"CREATE COLLECTION books; INSERT INTO books VALUES ('a', '{"title": "Running dogs"}'), ('b', '{}');

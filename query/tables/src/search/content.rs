@@ -49,7 +49,7 @@ pub(super) struct Content {
 
 pub(super) enum IndexedColumn {
     /// The index, and its encoding.
-    Text(TextIndex, Arc<[u8]>),
+    Text(Box<TextIndex>, Arc<[u8]>),
     Vectors(VectorIndex),
 }
 
@@ -59,7 +59,7 @@ impl IndexedColumn {
         let read = move |range: Range<usize>| {
             bytes.get(range).map(<[u8]>::to_vec).ok_or(ErrorKind::UnexpectedEof.into())
         };
-        Ok(Self::Text(TextIndex::open(encoded.len(), read)?, encoded))
+        Ok(Self::Text(Box::new(TextIndex::open(encoded.len(), read)?), encoded))
     }
 }
 

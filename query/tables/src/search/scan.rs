@@ -2,7 +2,7 @@
 
 use datafusion::catalog::Session;
 use datafusion::logical_expr::Expr;
-use pyralog_engine::search::nearest::{Nearest, without_vector_cast};
+use pyralog_engine::search::nearest::{Nearest, without_vector_casts};
 use pyralog_engine::search::settings::SearchSettings;
 use pyralog_engine::search::text::{StatisticsRequest, TextSearch};
 use pyralog_search::Method;
@@ -55,9 +55,8 @@ impl TableScan {
     }
 
     fn nearest(&self, session: &dyn Session, nearest: &Nearest) -> Result<Candidates> {
-        let (operand, all) = (&nearest.operand, self.output());
-        let index = [operand, without_vector_cast(operand)]
-            .into_iter()
+        let all = self.output();
+        let index = without_vector_casts(&nearest.operand)
             .find_map(|it| self.table.vector_index(self.slot(it)?, nearest.metric));
         let (Some(index), Some(query), Some(condition)) =
             (index, nearest.query(), nearest.condition(session, &all.schema))

@@ -22,7 +22,7 @@ use crate::log::{Log, LogScanTask, PartitionRange, divide_ranges};
 use crate::records::{Batch, Part, ScanTask};
 use crate::scan::{Scan, picked_source};
 use crate::schema::TableColumn;
-use crate::search::nearest::{Nearest, RowCondition, without_vector_cast};
+use crate::search::nearest::{Nearest, RowCondition, without_vector_casts};
 use crate::search::settings::SearchSettings;
 use crate::search::text::{StatisticsRequest, TextSearch};
 
@@ -101,7 +101,8 @@ impl ScanRequest<'_> {
         let nearest = Nearest::of(self.filters)?;
         let is_suitable =
             |method| matches!(method, Method::Hnsw(it) if it.metric == nearest.metric);
-        let chosen = self.choose(log, without_vector_cast(&nearest.operand), is_suitable).await?;
+        let operand = without_vector_casts(&nearest.operand).last()?;
+        let chosen = self.choose(log, operand, is_suitable).await?;
         let condition = nearest.condition(self.session, self.schema.as_arrow())?;
         let search = VectorSearch {
             query: nearest.query()?,
