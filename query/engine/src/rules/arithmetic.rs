@@ -17,8 +17,8 @@ use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
+    Case, Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, TryCast, Volatility, cast, lit, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
@@ -47,6 +47,9 @@ const ROUNDED: &str = "$rounded";
 
 /// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
 const NARROWED: &str = "$narrowed";
+
+/// The operator that marks `nullif` or a simple `CASE` whose value is matched with a long literal.
+const MATCHED: &str = "$matched";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
@@ -78,7 +81,12 @@ impl VisitorMut for MarkExactCasts {
                 mark(expr, NARROWED);
             }
         }
-        compared(expr).into_iter().for_each(keep_long_literal);
+        for operand in compared(expr) {
+            keep_long_literal(operand);
+        }
+        if matched(expr).into_iter().map(keep_long_literal).filter(|it| *it).count() > 0 {
+            mark(expr, MATCHED);
+        }
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
             return ControlFlow::Continue(());
         };
@@ -90,7 +98,10 @@ impl VisitorMut for MarkExactCasts {
                 if *size == ExactNumberInfo::None { PLAIN_NUMERIC } else { EXACT_NUMBER }
             }
             TinyInt(_) | SmallInt(_) | Int(_) | Integer(_) | BigInt(_) | Int2(_) | Int4(_)
-            | Int8(_) => EXACT_NUMBER,
+            | Int8(_) => {
+                keep_long_literal(value);
+                EXACT_NUMBER
+            }
             _ => return ControlFlow::Continue(()),
         };
         mark(expr, marker);
@@ -122,15 +133,63 @@ fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
     }
 }
 
-/// Makes a decimal of a literal that a double would change.
-fn keep_long_literal(literal: &mut ast::Expr) {
-    let Some(text) = fraction_literal(literal) else { return };
+/// Returns the values that `nullif` or a simple `CASE` compares its first operand with.
+fn matched(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
+    match expr {
+        ast::Expr::Case { operand: Some(_), conditions, .. } => {
+            conditions.iter_mut().map(|it| &mut it.condition).collect()
+        }
+        ast::Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("nullif") => {
+            let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
+            match &mut list.args[..] {
+                [_, FunctionArg::Unnamed(FunctionArgExpr::Expr(other))] => vec![other],
+                _ => Vec::new(),
+            }
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Makes doubles of the long literals in `nullif` or a simple `CASE` again, unless they are matched with an exact number.
+fn match_inexactly(expr: &mut Expr, schema: &DFSchema) {
+    let (value, others): (&Expr, Vec<&mut Expr>) = match expr {
+        Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
+            (value, when_then_expr.iter_mut().map(|it| &mut *it.0).collect())
+        }
+        Expr::ScalarFunction(call) => {
+            let [value, other] = &mut call.args[..] else { return };
+            (value, vec![other])
+        }
+        _ => return,
+    };
+    if value.get_type(schema).is_ok_and(|it| it.is_decimal() || it.is_integer()) {
+        return;
+    }
+    for other in others {
+        if let Expr::Cast(it) = other
+            && it.field.data_type().is_decimal()
+            && let Some(text) = it.expr.as_literal().and_then(|it| it.try_as_str()?)
+            && let Ok(double) = text.parse::<f64>()
+        {
+            *other = lit(double);
+        }
+    }
+}
+
+/// Makes a decimal of a literal that a double would change, also in a row. Returns whether `literal` itself is replaced.
+fn keep_long_literal(literal: &mut ast::Expr) -> bool {
+    if let ast::Expr::Tuple(row) = literal {
+        for element in row {
+            keep_long_literal(element);
+        }
+    }
+    let Some(text) = fraction_literal(literal) else { return false };
     let Digits { whole, places, length } = Digits::of(text.as_bytes());
     let precision = whole.saturating_add(places);
     // From 16 digits, a double also equals several integers.
-    if (length > Length::Double || u32::from(whole) > f64::DIGITS)
-        && precision <= DECIMAL128_MAX_PRECISION
-    {
+    let is_long = (length > Length::Double || u32::from(whole) > f64::DIGITS)
+        && precision <= DECIMAL128_MAX_PRECISION;
+    if is_long {
         let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
         *literal = ast::Expr::Cast {
             kind: ast::CastKind::Cast,
@@ -140,6 +199,7 @@ fn keep_long_literal(literal: &mut ast::Expr) {
             format: None,
         };
     }
+    is_long
 }
 
 pub(super) fn mark(expr: &mut ast::Expr, marker: &str) {
@@ -195,6 +255,10 @@ impl ExprPlanner for ExactArithmetic {
                 let value =
                     if name == TRUNCATED { before_truncation(value, schema) } else { value };
                 return Ok(PlannerResult::Planned(value));
+            }
+            BinaryOperator::Custom(name) if name == MATCHED => {
+                match_inexactly(&mut expr.left, schema);
+                return Ok(PlannerResult::Planned(expr.left));
             }
             BinaryOperator::Custom(name) if name == NARROWED => {
                 return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));

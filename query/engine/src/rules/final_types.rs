@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::binary::type_union_coercion;
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannedRelation, PlannerResult, RawBinaryExpr, RelationPlanner,
@@ -28,10 +28,14 @@ use super::arithmetic::mark;
 use super::selects::{query_of, quoted, select_from};
 use crate::statement::visit;
 
-/// The operator that marks a `CASE` or a parameter, and the alias of a derived table that encloses a `UNION`.
+/// The operator that marks a `CASE`, a call of [`CHOICES`] or a parameter, and the alias of a derived table that encloses a `UNION`.
 const FINAL: &str = "$final";
 
-/// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, and must keep a float.
+/// The functions that return one of their arguments. `DataFusion` would drop the zone of one timestamp, or apply it to another.
+const CHOICES: [&str; 3] = ["coalesce", "greatest", "least"];
+
+/// The name of the field of an implicit cast. Unlike an explicit one, it leaves mixed values mixed, must keep a float, and
+/// reads a local time in the session's zone.
 pub(super) const IMPLICIT: &str = "$implicit";
 
 /// Marks and plans `CASE` and parameters. It has the type of each parameter's value.
@@ -72,6 +76,7 @@ impl VisitorMut for FinalTypes {
             ast::Expr::Value(it) => {
                 matches!(&it.value, Value::Placeholder(name) if self.parameter_type(name).is_some())
             }
+            ast::Expr::Function(it) => CHOICES.contains(&&*it.name.to_string().to_lowercase()),
             other => matches!(other, ast::Expr::Case { .. }),
         };
         if is_provisional {
@@ -91,7 +96,12 @@ impl ExprPlanner for FinalTypes {
             return Ok(PlannerResult::Original(expr));
         }
         match &mut expr.left {
-            Expr::Case(case) => unify_results(case, schema),
+            Expr::Case(case) => {
+                let results = case.when_then_expr.iter().map(|it| &it.1).chain(&case.else_expr);
+                check_dates(&results.flat_map(|it| it.get_type(schema)).collect::<Vec<_>>())?;
+                unify_results(case, schema);
+            }
+            Expr::ScalarFunction(call) => unify_times(&mut call.args, schema)?,
             Expr::Placeholder(it) => {
                 it.field =
                     self.parameter_type(&it.id).map(|it| Field::new("", it.clone(), true).into());
@@ -139,6 +149,31 @@ pub fn unify_results(case: &mut Case, schema: &DFSchema) {
     }
 }
 
+/// Casts the arguments of a call to their common type, if that is a timestamp with a zone.
+fn unify_times(arguments: &mut [Expr], schema: &DFSchema) -> Result<()> {
+    let types = arguments.iter().map(|it| it.get_type(schema));
+    let Ok(types) = types.collect::<Result<Vec<_>>>() else { return Ok(()) };
+    check_dates(&types)?;
+    if let Some(common @ DataType::Timestamp(_, Some(_))) = common_type(types.iter()) {
+        for (value, own) in arguments.iter_mut().zip(&types).filter(|it| needs_cast(it.1, &common))
+        {
+            *value = implicit_cast(std::mem::take(value), own, &common);
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an integer that shares a result with a date. `DataFusion` would read it as days since 1970.
+pub(super) fn check_dates(types: &[DataType]) -> Result<()> {
+    let is_date = |it: &DataType| matches!(it, DataType::Date32 | DataType::Date64);
+    if types.iter().any(is_date) && types.iter().any(DataType::is_integer) {
+        return plan_err!(
+            "an integer and a date have no common type\ncast one of them to the type of the other"
+        );
+    }
+    Ok(())
+}
+
 /// Encloses the unions of a query in derived tables, which get their final types. The subqueries must have been marked.
 pub fn mark_unions(query: &mut Query) {
     for table in query.with.iter_mut().filter(|it| it.recursive).flat_map(|it| &mut it.cte_tables) {
@@ -150,8 +185,8 @@ pub fn mark_unions(query: &mut Query) {
         }
     }
     mark_union(&mut query.body);
-    let is_union = |it: &PipeOperator| matches!(it, PipeOperator::Union { .. });
-    while let Some(position) = query.pipe_operators.iter().position(is_union) {
+    let is_piped_union = |it: &PipeOperator| matches!(it, PipeOperator::Union { .. });
+    while let Some(position) = query.pipe_operators.iter().position(is_piped_union) {
         let first = Query {
             order_by: query.order_by.take(),
             limit_clause: query.limit_clause.take(),
@@ -165,61 +200,92 @@ pub fn mark_unions(query: &mut Query) {
 /// Casts the inputs of each union among the set operations at the top of a plan to their common types.
 ///
 /// # Errors
-/// Fails if the schema of a node cannot be computed from the new types.
+/// Fails if a column has both integers and dates, or if the schema of a node cannot be computed from the new types.
 pub fn unify_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let with_inputs = |node: LogicalPlan| {
-        node.map_children(|it| unify_unions(it).map(Transformed::yes))?.data.recompute_schema()
-    };
     match plan {
-        LogicalPlan::Union(Union { inputs, schema }) => {
-            let inputs = inputs.into_iter().map(|input| match Arc::unwrap_or_clone(input) {
-                // `BY NAME` adds a projection that claims to have the types of the union.
-                node if Arc::ptr_eq(node.schema(), &schema) => with_inputs(node).map(Arc::new),
-                node => unify_unions(node).map(Arc::new),
-            });
-            let inputs = inputs.collect::<Result<Vec<_>>>()?;
-            let fields = schema.iter().enumerate().map(|(index, (table, field))| {
-                let types = inputs.iter().map(|it| it.schema().field(index).data_type());
-                let field = Field::clone(field).with_data_type(common_type(types)?);
-                Some((table.cloned(), Arc::new(field)))
-            });
-            let Some(fields) = fields.collect() else {
+        LogicalPlan::Union(_) => {
+            let mut columns = vec![Vec::new(); plan.schema().fields().len()];
+            let plan = unify_branches(plan, &mut columns)?;
+            columns.iter().try_for_each(|it| check_dates(it))?;
+            match columns.iter().map(|it| common_type(it.iter())).collect::<Option<Vec<_>>>() {
+                Some(types) => cast_branches(plan, &types),
                 // The analyzer reports the types that do not match.
-                return Ok(LogicalPlan::Union(Union { inputs, schema }));
-            };
-            let schema = DFSchema::new_with_metadata(fields, schema.metadata().clone())?;
-            let inputs = inputs.into_iter().map(|it| cast_columns(it, &schema));
-            let inputs = inputs.collect::<Result<_>>()?;
-            Ok(LogicalPlan::Union(Union { inputs, schema: Arc::new(schema) }))
+                None => Ok(plan),
+            }
         }
         LogicalPlan::Distinct(Distinct::All(_))
         | LogicalPlan::Join(_)
         | LogicalPlan::SubqueryAlias(_)
         | LogicalPlan::Limit(_)
-        | LogicalPlan::Copy(_) => with_inputs(plan),
+        | LogicalPlan::Copy(_) => unify_inputs(plan),
         _ => Ok(plan),
     }
 }
 
+fn unify_inputs(node: LogicalPlan) -> Result<LogicalPlan> {
+    node.map_children(|it| unify_unions(it).map(Transformed::yes))?.data.recompute_schema()
+}
+
+fn is_union(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Distinct(Distinct::All(input)) => matches!(**input, LogicalPlan::Union(_)),
+        other => matches!(other, LogicalPlan::Union(_)),
+    }
+}
+
+/// Gives each branch of a chain of unions its own final types, and adds these to the list of each column.
+fn unify_branches(union: LogicalPlan, columns: &mut [Vec<DataType>]) -> Result<LogicalPlan> {
+    let schema = Arc::clone(union.schema());
+    let unified = union.map_children(|input| {
+        if is_union(&input) {
+            return unify_branches(input, columns).map(Transformed::yes);
+        }
+        // `BY NAME` adds a projection that claims to have the types of the union.
+        let is_by_name = Arc::ptr_eq(input.schema(), &schema);
+        let branch = if is_by_name { unify_inputs(input) } else { unify_unions(input) }?;
+        for (types, field) in columns.iter_mut().zip(branch.schema().fields()) {
+            types.push(field.data_type().clone());
+        }
+        Ok(Transformed::yes(branch))
+    });
+    Ok(unified?.data)
+}
+
+/// Casts each branch of a chain of unions directly to the types of the result.
+fn cast_branches(plan: LogicalPlan, types: &[DataType]) -> Result<LogicalPlan> {
+    if !is_union(&plan) {
+        return cast_columns(plan, types);
+    }
+    let mut plan = plan.map_children(|it| cast_branches(it, types).map(Transformed::yes))?.data;
+    if let LogicalPlan::Union(Union { schema, .. }) = &mut plan {
+        let fields = schema.iter().zip(types).map(|((table, field), to)| {
+            (table.cloned(), Arc::new(Field::clone(field).with_data_type(to.clone())))
+        });
+        *schema =
+            Arc::new(DFSchema::new_with_metadata(fields.collect(), schema.metadata().clone())?);
+    }
+    Ok(plan)
+}
+
 /// Casts the columns of a plan. The casts become part of a select list, so that a quotient in it is rounded only once.
-fn cast_columns(input: Arc<LogicalPlan>, to: &DFSchema) -> Result<Arc<LogicalPlan>> {
+fn cast_columns(input: LogicalPlan, to: &[DataType]) -> Result<LogicalPlan> {
     let from = Arc::clone(input.schema());
-    let pairs = from.iter().zip(to.fields()).enumerate();
+    let pairs = from.iter().zip(to).enumerate();
     let mut changed =
-        pairs.filter(|(_, ((_, own), to))| needs_cast(own.data_type(), to.data_type())).peekable();
+        pairs.filter(|(_, ((_, own), to))| needs_cast(own.data_type(), to)).peekable();
     if changed.peek().is_none() {
         return Ok(input);
     }
-    let (mut items, source) = match Arc::unwrap_or_clone(input) {
+    let (mut items, source) = match input {
         LogicalPlan::Projection(it) => (it.expr, it.input),
         other => (from.columns().into_iter().map(Expr::Column).collect(), Arc::new(other)),
     };
     for (index, ((table, own), to)) in changed {
         let value = std::mem::take(&mut items[index]).unalias();
-        items[index] = implicit_cast(value, own.data_type(), to.data_type())
-            .alias_qualified(table.cloned(), own.name());
+        items[index] =
+            implicit_cast(value, own.data_type(), to).alias_qualified(table.cloned(), own.name());
     }
-    Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(items, source)?)))
+    Projection::try_new(items, source).map(LogicalPlan::Projection)
 }
 
 /// A value without a type may be a parameter, whose type the planner has yet to infer.
@@ -230,6 +296,7 @@ fn needs_cast(from: &DataType, to: &DataType) -> bool {
 fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
     if (from.is_string() || from.is_nested()) && value.as_literal().is_none()
         || from.is_floating() && to.is_decimal()
+        || matches!(to, DataType::Timestamp(_, Some(_)))
     {
         let field = Field::new(IMPLICIT, to.clone(), true);
         return Expr::Cast(Cast::new_from_field(Box::new(value), field.into()));
@@ -237,10 +304,23 @@ fn implicit_cast(value: Expr, from: &DataType, to: &DataType) -> Expr {
     cast(value, to.clone())
 }
 
-/// Returns the type that the analyzer would choose for values of these types, in this order.
-fn common_type<'a>(mut types: impl Iterator<Item = &'a DataType>) -> Option<DataType> {
-    let first = types.next()?.clone();
-    types.try_fold(first, |common, it| type_union_coercion(&common, it))
+/// Returns the common type of values. Their order matters only for the zone, which is that of the first timestamp with one.
+fn common_type<'a>(types: impl Iterator<Item = &'a DataType>) -> Option<DataType> {
+    let mut types: Vec<_> = types.collect();
+    // The type that determines the kind of the result comes first.
+    types.sort_by_key(|it| match it {
+        DataType::Timestamp(_, Some(_)) => 0,
+        _ if it.is_temporal() => 1,
+        _ if it.is_string() => 2,
+        _ if it.is_decimal() => 3,
+        _ => 4,
+    });
+    let (first, rest) = types.split_first()?;
+    rest.iter().try_fold(DataType::clone(first), |common, it| match (&common, it) {
+        // `DataFusion` would drop the zone.
+        (DataType::Timestamp(_, Some(_)), DataType::Date32 | DataType::Date64) => Some(common),
+        _ => type_union_coercion(&common, it),
+    })
 }
 
 fn mark_union(body: &mut SetExpr) {

@@ -26,6 +26,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::arithmetic::mark;
+use super::final_types::IMPLICIT;
 use super::rewrite_expressions;
 use crate::function::{conversion, scalar_function};
 use crate::time_text::{has_transitions, instant};
@@ -81,17 +82,23 @@ impl ExprPlanner for ZonedStrings {
     }
 }
 
-/// The rule for strings. It runs before types are coerced, while all casts are explicit.
+/// The rule for strings, and for local times that share a result with an instant. It runs before types are coerced.
 #[derive(Debug)]
 pub(super) struct ReadInSessionZone;
 
 impl AnalyzerRule for ReadInSessionZone {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let Some(ZonedStrings(zoned)) = ZonedStrings::new(options) else { return Ok(plan) };
+        let (strings, zone) = (ZonedStrings::new(options), session_zone(options).unwrap_or("UTC"));
         let rewritten = plan.transform_up_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
-            rewrite_expressions(node, |it| Ok(read_in_zone(it, &zoned, &schema)))
-                .map(Transformed::yes)
+            let read = |mut expr| {
+                read_before_cast(&mut expr, zone, &schema);
+                Ok(match &strings {
+                    Some(ZonedStrings(zoned)) => read_in_zone(expr, zoned, &schema),
+                    None => expr,
+                })
+            };
+            rewrite_expressions(node, read).map(Transformed::yes)
         });
         Ok(rewritten?.data)
     }
@@ -104,6 +111,17 @@ impl AnalyzerRule for ReadInSessionZone {
 /// Returns the name of the session's time zone, unless that is UTC.
 pub(super) fn session_zone(options: &ConfigOptions) -> Option<&str> {
     options.execution.time_zone.as_deref().filter(|it| !matches!(*it, "UTC" | "+00:00"))
+}
+
+/// Reads a local time in `zone` before an implicit cast to another zone, which would read it in that one.
+fn read_before_cast(expr: &mut Expr, zone: &str, schema: &DFSchema) {
+    if let Expr::Cast(Cast { expr: value, field }) = expr
+        && let DataType::Timestamp(unit, Some(to)) = field.data_type()
+        && (field.name() == IMPLICIT && **to != *zone)
+        && !matches!(value.get_type(schema), Ok(DataType::Timestamp(_, Some(_))))
+    {
+        **value = cast(std::mem::take(&mut **value), DataType::Timestamp(*unit, Some(zone.into())));
+    }
 }
 
 /// Casts the strings that an expression reads as times to the type `zoned`, and keeps the type of the expression.

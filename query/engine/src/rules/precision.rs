@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
-use super::rounding::with_fixed_type;
+use super::rounding::{round_double, with_fixed_type};
 use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
@@ -24,7 +24,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        let replacements = [duration_part, interval_epoch, with_fixed_type];
+        let replacements = [duration_part, interval_epoch, with_fixed_type, round_double];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result| {

@@ -1,11 +1,12 @@
-//! Corrects the rounding of literals, long integers and timestamps.
+//! Corrects the rounding of literals, doubles, long integers and timestamps.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray as _};
+use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, TimeUnit, TimestampMicrosecondType,
+    DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Float64Type, Int64Type, TimeUnit,
+    TimestampMicrosecondType,
 };
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -49,6 +50,57 @@ pub(super) fn with_fixed_type(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
         invoke(&round, arguments, result.clone())
     });
     Some(function.call(call.args.clone()))
+}
+
+/// Replaces `round` and `trunc` of a double to a number of places, which overflow if there are many. It needs coerced types.
+pub(super) fn round_double(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let (name @ ("round" | "trunc"), [value, places]) = (call.name(), &call.args[..]) else {
+        return None;
+    };
+    if value.get_type(schema).ok()? != DataType::Float64 {
+        return None;
+    }
+    let (is_nearest, is_literal) = (name == "round", value.as_literal().is_some());
+    let each = move |value: f64, places: i64| {
+        let places = i16::try_from(places).unwrap_or(if places < 0 { i16::MIN } else { i16::MAX });
+        let exact = is_literal.then(|| round_digits(value, places.into(), is_nearest)).flatten();
+        exact.unwrap_or_else(|| round_scaled(value, places.into(), is_nearest))
+    };
+    let all = move |arguments: &[ArrayRef]| -> Result<ArrayRef> {
+        let values = arguments[0].as_primitive::<Float64Type>();
+        let places = arguments[1].as_primitive::<Int64Type>();
+        let rounded: Float64Array = compute::binary(values, places, each)?;
+        Ok(Arc::new(rounded))
+    };
+    let name = format!("{name}_{}", if is_literal { "digits" } else { "double" });
+    let signature =
+        Signature::exact(vec![DataType::Float64, DataType::Int64], Volatility::Immutable);
+    let function = scalar_function(&name, signature, Some(DataType::Float64), all);
+    Some(function.call(vec![value.clone(), cast(places.clone(), DataType::Int64)]))
+}
+
+fn round_scaled(value: f64, places: i32, is_nearest: bool) -> f64 {
+    let factor = 10_f64.powi(places);
+    let scaled = value * factor;
+    // Such a product has no fraction to remove.
+    if scaled.is_nan() || scaled.abs() >= 1.0 / f64::EPSILON {
+        return value;
+    }
+    let whole = if is_nearest { scaled.round() } else { scaled.trunc() };
+    if factor > 0.0 { whole / factor } else { whole }
+}
+
+/// Rounds or truncates the shortest text of a double. Returns `None` if it is not finite.
+fn round_digits(value: f64, places: i32, is_nearest: bool) -> Option<f64> {
+    let text = format!("{:e}", value.abs()).replace('.', "");
+    let (digits, exponent) = text.split_once('e')?;
+    let own_places = i32::try_from(digits.len()).ok()? - 1 - exponent.parse::<i32>().ok()?;
+    let Ok(dropped) = u32::try_from(own_places - places) else { return Some(value) };
+    let Some(unit) = 10_u64.checked_pow(dropped) else { return Some(0.0) };
+    let kept = (digits.parse::<u64>().ok()? + if is_nearest { unit / 2 } else { 0 }) / unit;
+    let sign = if value < 0.0 && kept > 0 { "-" } else { "" };
+    format!("{sign}{kept}e{}", -places).parse().ok()
 }
 
 /// Removes the detour through a double from `CAST(trunc(n) AS BIGINT)`. It needs the coerced type of `n`.

@@ -6,25 +6,35 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use datafusion::arrow::array::{ArrayRef, make_comparator};
+use datafusion::arrow::compute::{self, SortOptions};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality, Result, plan_err};
+use datafusion::common::{
+    Column, JoinConstraint, JoinType, NullEquality, Result, exec_err, plan_err,
+};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::{
-    Distinct, Expr, ExprFunctionExt as _, Join, LogicalPlan, LogicalPlanBuilder, Projection,
-    RecursiveQuery, lit,
+    Distinct, Expr, ExprFunctionExt as _, ExprSchemable as _, Join, LogicalPlan,
+    LogicalPlanBuilder, Projection, RecursiveQuery, Signature, Volatility, lit,
 };
 use datafusion::sql::sqlparser::ast::{
     self, LimitClause, Offset, OffsetRows, Query, SetExpr, SetOperator, Value, VisitorMut,
 };
 
 use super::classes::is_work_table;
+use super::final_types::check_dates;
 use super::overflow::lossless_with_hint;
 use super::selects::query_of;
 use super::with::reads;
+use crate::function::scalar_function;
 use crate::schema::SYSTEM;
 
 /// The value on both sides of an extra equality that marks a join for [`number_duplicates`].
 const DUPLICATE_NUMBER: &str = "__duplicate_number";
+
+const RECURSIVE_TYPES_HINT: &str = "the first SELECT of a recursive query determines the column types; cast its value to a wider type";
 
 /// Adds `OFFSET 0` to the recursive term of a recursive query. The planner then puts its implicit casts in a separate
 /// projection, where they cannot be confused with explicit ones. The optimizer removes the offset.
@@ -134,24 +144,59 @@ pub(super) fn number_duplicates(node: LogicalPlan) -> Result<LogicalPlan> {
     Projection::try_new(columns, Arc::new(join)).map(LogicalPlan::Projection)
 }
 
-/// Makes the implicit casts of a recursive term fail if they change a number, which could keep the query from ending.
+/// Makes the implicit casts of a recursive term fail if they change a value, which could keep the query from ending.
 fn check_casts(mut query: RecursiveQuery) -> Result<LogicalPlan> {
     if let LogicalPlan::Projection(casts) = &*query.recursive_term {
-        let lossless = lossless_with_hint(
-            "the first SELECT of a recursive query determines the column types; cast its value to a wider type",
-        );
         let mut columns = casts.expr.clone();
         for column in &mut columns {
-            if let Expr::Alias(alias) = column
-                && let Expr::Cast(cast) = &*alias.expr
-                && cast.field.data_type().is_numeric()
-            {
-                let arguments = vec![(*alias.expr).clone(), (*cast.expr).clone()];
-                *alias.expr = lossless.call(arguments);
+            let Expr::Alias(alias) = column else { continue };
+            let Expr::Cast(cast) = &mut *alias.expr else { continue };
+            let from = cast.expr.get_type(casts.input.schema())?;
+            let to = cast.field.data_type().clone();
+            check_dates(&[from.clone(), to.clone()])?;
+            if to.is_numeric() {
+                let arguments = vec![Expr::Cast(cast.clone()), (*cast.expr).clone()];
+                *alias.expr = lossless_with_hint(RECURSIVE_TYPES_HINT).call(arguments);
+            } else if can_truncate(&from, &to) {
+                *cast.expr = fitting(std::mem::take(&mut *cast.expr), to);
             }
         }
         let checked = Projection::try_new(columns, Arc::clone(&casts.input))?;
         query.recursive_term = Arc::new(LogicalPlan::Projection(checked));
     }
     LogicalPlan::RecursiveQuery(query).recompute_schema()
+}
+
+/// Returns whether a cast can drop a part of a value without an error.
+fn can_truncate(from: &DataType, to: &DataType) -> bool {
+    use DataType::{Boolean, Date32, Decimal128, List, Struct, Timestamp};
+    match (from, to) {
+        (List(from), List(to)) => can_truncate(from.data_type(), to.data_type()),
+        (Struct(from), Struct(to)) => from.iter().any(|field| {
+            to.find(field.name()).is_none_or(|it| can_truncate(field.data_type(), it.1.data_type()))
+        }),
+        (Timestamp(..), Date32) => true,
+        (Decimal128(_, from), Decimal128(_, to)) => from > to,
+        (_, Boolean) => from.is_numeric(),
+        _ if from.is_floating() => to.is_integer() || to.is_decimal(),
+        _ => from.is_decimal() && to.is_integer(),
+    }
+}
+
+/// Returns an expression with the same value, which fails if a cast to `to` and back would change that value.
+fn fitting(value: Expr, to: DataType) -> Expr {
+    let name = format!("fitting_{to}");
+    let check = move |arguments: &[ArrayRef]| {
+        let values = &arguments[0];
+        let order = compute::cast(values, &to)
+            .and_then(|it| compute::cast(&it, values.data_type()))
+            .and_then(|it| make_comparator(&it, values, SortOptions::default()));
+        let is_changed = |row: &usize| !order.as_ref().is_ok_and(|it| it(*row, *row).is_eq());
+        let Some(row) = (0..values.len()).find(is_changed) else { return Ok(Arc::clone(values)) };
+        let value = array_value_to_string(values, row)?;
+        exec_err!(
+            "the value {value} does not fit a column of the type {to}\n{RECURSIVE_TYPES_HINT}"
+        )
+    };
+    scalar_function(&name, Signature::any(1, Volatility::Immutable), None, check).call(vec![value])
 }

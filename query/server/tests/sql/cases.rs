@@ -114,6 +114,11 @@ fn numbers_keep_the_digits_that_a_double_lacks() {
 }
 
 #[test]
+fn values_survive_the_conversion_to_a_common_type() {
+    golden("common.slt");
+}
+
+#[test]
 fn json_functions_read_text_and_structs() {
     golden("json.slt");
 }

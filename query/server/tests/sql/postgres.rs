@@ -167,6 +167,20 @@ fn a_statement_is_planned_with_the_types_of_its_parameters() {
 }
 
 #[test]
+fn nullif_and_parameters_of_a_union_have_the_types_of_postgresql() {
+    connected(&LINES, async |client| {
+        client.batch_execute("CREATE TABLE t (i int); INSERT INTO t VALUES (10)").await.unwrap();
+        let sql = "SELECT nullif(i, 7.0) / 4 = 2.5, 1 / nullif(i, 0.0) = 0.1, nullif(i, 7.0), nullif(i, 7) / 4 FROM t";
+        assert_eq!(first_row(client, sql).await, ["t", "t", "10", "2"]);
+        for union in ["SELECT i FROM t UNION ALL SELECT $1", "SELECT $1 UNION SELECT i FROM t"] {
+            let sql = format!("SELECT max(x)::text FROM ({union}) q(x)");
+            let rows = client.query_typed(&sql, &[(&"8", Type::UNKNOWN)]).await.unwrap();
+            assert_eq!(rows[0].get::<_, &str>(0), "10", "{union}");
+        }
+    });
+}
+
+#[test]
 fn a_simple_query_can_have_several_statements() {
     connected(&LINES, async |client| {
         client.simple_query("BEGIN; SET statement_timeout = 0").await.unwrap();

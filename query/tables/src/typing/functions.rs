@@ -43,6 +43,12 @@ impl Typer<'_> {
                 if *value != original
                     && self.type_of(value).is_some_and(|it| it.is_decimal() || it == Char(0))
                 {
+                    let original = match first.filter(|it| it.is_integer()) {
+                        Some(integer) if let Some(to) = integer.as_numeric() => {
+                            self.coerce(original, to)?
+                        }
+                        _ => original,
+                    };
                     let kept =
                         when(value.clone().eq(other.clone()).is_not_true(), original).end()?;
                     return self.tagged(kept, first);

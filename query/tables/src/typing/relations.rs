@@ -202,7 +202,8 @@ impl Typer<'_> {
     }
 }
 
-/// Returns the columns of a derived table. A literal in its select list stands for its column, because it may have no type yet.
+/// Returns the columns of a derived table. A literal or a text parameter in its select list stands for its column, because it
+/// may have no type yet.
 fn outputs(plan: &LogicalPlan) -> Vec<Expr> {
     let items = match plan.inputs()[..] {
         [LogicalPlan::Projection(it)] => &it.expr[..],
@@ -210,7 +211,9 @@ fn outputs(plan: &LogicalPlan) -> Vec<Expr> {
     };
     let output = |(index, column)| {
         let item = items.get(index).cloned().map(Expr::unalias);
-        item.filter(|it| it.as_literal().is_some()).unwrap_or(Expr::Column(column))
+        let is_text = plan.schema().field(index).data_type().is_string();
+        item.filter(|it| it.as_literal().is_some() || is_text && matches!(it, Expr::Placeholder(_)))
+            .unwrap_or(Expr::Column(column))
     };
     plan.schema().columns().into_iter().enumerate().map(output).collect()
 }
