@@ -23,5 +23,5 @@ pub const CANDIDATES_DIVISOR: usize = 16;
 /// Candidates that a search may read, however small the index is.
 pub const CANDIDATES_MIN: usize = 256;
 
-/// New vectors that each thread of a build gets at least. A small index is therefore the same in every build.
-pub const THREAD_VECTORS_MIN: usize = 512;
+/// Vectors up to which one thread builds an index. A small index is therefore the same in every build.
+pub const SEQUENTIAL_VECTORS_MAX: usize = 8192;

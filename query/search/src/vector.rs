@@ -7,7 +7,7 @@ use pyralog_tensor::Element;
 use usearch::{Index, IndexOptions, MetricKind, ScalarKind};
 
 use crate::error::{Result, internal};
-use crate::limits::{CANDIDATES_DIVISOR, CANDIDATES_MIN, SEARCHES_MAX, THREAD_VECTORS_MIN};
+use crate::limits::{CANDIDATES_DIVISOR, CANDIDATES_MIN, SEARCHES_MAX, SEQUENTIAL_VECTORS_MAX};
 use crate::method::{Hnsw, Metric};
 
 /// The entry of a row without a distance, such as a null.
@@ -123,7 +123,9 @@ impl VectorIndex {
         if size > graph.capacity() {
             graph.reserve_capacity_and_threads(size + size / 2, SEARCHES_MAX).map_err(internal)?;
         }
-        let share = nodes.len().div_ceil(threads.clamp(1, SEARCHES_MAX)).max(THREAD_VECTORS_MIN);
+        let threads =
+            if size > SEQUENTIAL_VECTORS_MAX { threads.clamp(1, SEARCHES_MAX) } else { 1 };
+        let share = nodes.len().div_ceil(threads).max(1);
         let add = |nodes: &[(u64, Vec<f32>)]| {
             nodes.iter().try_for_each(|(key, point)| graph.add(*key, point).map_err(internal))
         };

@@ -15,8 +15,7 @@ use crate::cell::{self, Bytes, StorageId};
 use crate::column_type::ColumnType;
 use crate::derived::rows_of;
 use crate::error::{Result, fail};
-use crate::limits::SEARCH_SUPERSEDED_DIVISOR;
-use crate::rows::batches;
+use crate::limits::{BATCH_ROWS, SEARCH_SUPERSEDED_DIVISOR};
 use crate::storage::{Entries, Transaction};
 
 /// The memory for a short key, which is in a list and in a map.
@@ -175,11 +174,15 @@ impl Content {
                 .map(|it| Ok(floats(&Tensor::decode(it)?)))
                 .transpose()
         };
-        for batch in batches(rows) {
-            let (new_keys, rows) = batch?;
-            graph
-                .extend(&rows.iter().map(vector).collect::<Result<Vec<_>>>()?, resources.threads)?;
-            keys.extend(new_keys.iter().map(detached));
+        let mut rows = rows.peekable();
+        while rows.peek().is_some() {
+            let mut vectors = Vec::new();
+            for entry in rows.by_ref().take(BATCH_ROWS) {
+                let (key, row) = entry?;
+                keys.push(detached(&key));
+                vectors.push(vector(&row)?);
+            }
+            graph.extend(&vectors, resources.threads)?;
             resources.check(graph.bytes() + KEY_BYTES * keys.len())?;
         }
         Ok(Self::new(recipe, keys, IndexedColumn::Vectors(graph)))
