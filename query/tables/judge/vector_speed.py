@@ -114,8 +114,9 @@ def judge(ours: System, _theirs: System, options: Namespace) -> int:
         recalls = []
         for divisor in 1, 10, 100, 1000:
             search = our_search(connection, None, f"WHERE id %% {divisor} = 0")
-            started, some = perf_counter(), queries[:20]
-            recalls.append(recall(search, some, exact("cosine", vectors[::divisor], ids[::divisor], some)[1]))
+            expected = exact("cosine", vectors[::divisor], ids[::divisor], queries[:20])[1]
+            started = perf_counter()
+            recalls.append(recall(search, queries[:20], expected))
             print(f"1 row in {divisor}: recall {recalls[-1]:.3f}, {(perf_counter() - started) * 50:.1f} ms")
         systems = {"usearch": usearch_searches(vectors), "LanceDB": lancedb_searches(vectors, folder)}
         systems["Pyralog"] = partial(our_search, connection)
