@@ -169,7 +169,7 @@ impl Content {
         rows: Entries,
         resources: Resources,
     ) -> Result<Self> {
-        let vector = |row: &Bytes| {
+        let vector = |row: &Bytes| -> Result<_> {
             cell::tensor(cell::cell(row, recipe.slot))
                 .map(|it| Ok(floats(&Tensor::decode(it)?)))
                 .transpose()
