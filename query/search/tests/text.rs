@@ -58,6 +58,8 @@ fn queries_match_what_the_manual_says() {
         ("a) [b", "b a", "a"),
         ("muller strasse", "MÜLLER, Straße", "mueller strasse"),
         ("Müller", "Mu\u{308}ller", "Mu ller"),
+        ("hyphen", "hy\u{ad}phen", "hy-phen"),
+        ("كتب", "كَتَبَ", "كِتَاب"),
         ("京都", "東京都に", "都京"),
         ("sql", "用SQL查询", "mysql"),
         ("müller timeout", r#"{"a":"M\u00fcller\ntimeout"}"#, r"M\u00fcller\ntimeout"),

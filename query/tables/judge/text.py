@@ -24,7 +24,8 @@ TEXT = (
     "error errors Errored warn timeout timeouts connection connected connecting refused running runs ran dying user_id "
     "retry disk full the of a GET /api/v1/users main() it's Müller Mu\u0308ller STRASSE Straße café naïve ΟΔΟΣ οδός "
     "Привет 東京タワー 京都 データ 한국어 नमस्ते ภาษาไทย \uff26\uff55\uff4c\uff4c \U0001d400b 👍 C:\\temp\\new --verbose "
-    '-1 ... (see "quoted" \x1b[31mfatal\x1b[0m line\nbreak tab\tbed'
+    '-1 ... (see "quoted" \x1b[31mfatal\x1b[0m line\nbreak '
+    'tab\tbed time\xadout \u0643\u064e\u062a\u064e\u0628\u064e \u0643\u062a\u0628'
 )
 PIECES = TEXT.split(" ")
 

@@ -12,20 +12,21 @@ import snowballstemmer  # type: ignore[import-untyped]
 
 STEMMER = snowballstemmer.stemmer("english")
 UNSPACED = re.compile("[\u0e00-\u0eff\u3005-\u30ff\u3400-\u9fff]")
+IGNORED = re.compile("[\xad\u0300-\u036f\u064b-\u065f\u0670\ufe00-\ufe0f]")
 ESCAPES = re.compile(r'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
 WORD_BYTES_MAX = 1024
 
 
 @cache
 def normalize(word: str, tokenizer: str) -> str:
-    word = re.sub("[\u0300-\u036f\ufe00-\ufe0f]", "", unicodedata.normalize("NFKD", word).casefold())
+    word = IGNORED.sub("", unicodedata.normalize("NFKD", word).casefold())
     word = word.encode()[:WORD_BYTES_MAX].decode(errors="ignore")
     return str(STEMMER.stemWord(word)) if tokenizer == "english" else word
 
 
 @cache
 def character_class(character: str) -> str:
-    category = unicodedata.category(character)[0]
+    category = "M" if character == "\xad" else unicodedata.category(character)[0]
     return "m" if category == "M" else " " if category not in "LN" else "u" if UNSPACED.match(character) else "w"
 
 

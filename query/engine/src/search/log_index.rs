@@ -24,7 +24,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use pyralog_client::{Client, Permission};
 use pyralog_search::text::TextIndex;
-use pyralog_search::{Hnsw, Method, VectorIndex};
+use pyralog_search::{FORMAT, Hnsw, Method, VectorIndex};
 use pyralog_tensor::Element;
 use serde::{Deserialize, Serialize};
 
@@ -40,9 +40,6 @@ pub(crate) use lookup::{ScanRequest, indexed_tasks};
 
 /// The name of the directory with the indexes of all logs.
 const FOLDER: &str = "indexes";
-
-/// The version of the files' content. Words also depend on the version of Unicode.
-const FORMAT: (u32, (u8, u8, u8)) = (1, char::UNICODE_VERSION);
 
 /// An index as the catalog stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,7 +18,6 @@ use tantivy::directory::error::{DeleteError, OpenReadError, OpenWriteError};
 use tantivy::directory::{FileHandle, FileSlice, OwnedBytes, WatchCallback, WatchHandle, WritePtr};
 use tantivy::{Directory, HasLen};
 
-/// The last byte is the version of the format and of the tokenizers.
 const MAGIC: [u8; 8] = *b"PYRTEXT1";
 const TRAILER_BYTES: usize = 8 + 4 + MAGIC.len();
 /// The unit of checksums, which is that of the page cache.

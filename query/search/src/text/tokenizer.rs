@@ -1,8 +1,8 @@
 //! Splits a text into normalized words.
 //!
-//! A word is a run of letters, digits and combining marks. All punctuation separates words, so the parts of `user_id`, of a path,
-//! of an IP address and of a UUID can be found alone; a query finds the whole as a phrase. Scripts without spaces have one word per
-//! character, for the same reason.
+//! A word is a run of letters, digits, combining marks and soft hyphens. All punctuation separates words, so the parts of
+//! `user_id`, of a path, of an IP address and of a UUID can be found alone; a query finds the whole as a phrase. Scripts without spaces
+//! have one word per character, for the same reason.
 //!
 //! Logs have two encodings that would join a letter to the following word: the escapes of a JSON object (`\ntimeout`), and terminal
 //! colors (`ESC[31merror`). Both are decoded first.
@@ -19,6 +19,8 @@ use unicode_normalization::char::{decompose_compatible, is_combining_mark};
 
 use super::limits::WORD_BYTES_MAX;
 use crate::error::{SearchError, error};
+
+const SOFT_HYPHEN: char = '\u{ad}';
 
 /// The rule that turns a text into words.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -97,7 +99,7 @@ impl<'t> Words<'t> {
                 continue;
             }
             let (character, end) = self.decode();
-            let is_mark = !character.is_ascii() && is_combining_mark(character);
+            let is_mark = !character.is_ascii() && is_mark(character);
             let is_letter = !is_mark && character.is_alphanumeric();
             if word.is_empty() && !is_letter {
                 self.position = end;
@@ -121,7 +123,7 @@ impl<'t> Words<'t> {
     fn take_with_marks(&mut self, word: &mut String) {
         while self.position < self.text.len()
             && let (character, end) = self.decode()
-            && (word.is_empty() || is_combining_mark(character))
+            && (word.is_empty() || is_mark(character))
         {
             push_normalized(word, character);
             self.position = end;
@@ -158,6 +160,11 @@ fn color_len(bytes: &[u8]) -> Option<usize> {
     (codes[len] == b'm').then_some(len + 2)
 }
 
+/// Returns whether a character continues a word, but cannot start one.
+fn is_mark(character: char) -> bool {
+    character == SOFT_HYPHEN || is_combining_mark(character)
+}
+
 /// Returns whether a letter belongs to a script that has no spaces between words: Thai, Lao, Burmese, Khmer, Japanese or Chinese.
 fn is_unspaced(letter: char) -> bool {
     matches!(
@@ -167,12 +174,16 @@ fn is_unspaced(letter: char) -> bool {
     )
 }
 
-/// Appends a character in compatibility form, in lower case and without accents.
+/// Appends a character in compatibility form, in lower case, and without accents and Arabic vowel marks.
 fn push_normalized(word: &mut String, character: char) {
     decompose_compatible(character, |part| {
         for lower in part.to_lowercase() {
             match lower {
-                '\u{300}'..='\u{36f}' | '\u{fe00}'..='\u{fe0f}' => {}
+                SOFT_HYPHEN
+                | '\u{300}'..='\u{36f}'
+                | '\u{64b}'..='\u{65f}'
+                | '\u{670}'
+                | '\u{fe00}'..='\u{fe0f}' => {}
                 'ß' => word.push_str("ss"),
                 'ς' => word.push('σ'),
                 other => word.push(other),

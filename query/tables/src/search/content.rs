@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pyralog_search::text::{TextBuilder, TextIndex};
-use pyralog_search::{Hnsw, Method, VectorIndex};
+use pyralog_search::{FORMAT, Hnsw, Method, VectorIndex};
 use pyralog_tensor::vector::floats;
 use pyralog_tensor::{Element, Tensor};
 
@@ -72,9 +72,10 @@ impl Recipe {
         }
     }
 
-    /// Returns the start of the file's name. Another release may split words differently, so it does not use the file.
+    /// Returns the start of the file's name. Another release does not use the file.
     pub(super) fn name(self) -> String {
-        let hash = blake3::hash(format!("{self:?} {}", env!("CARGO_PKG_VERSION")).as_bytes());
+        let hash =
+            blake3::hash(format!("{self:?} {FORMAT:?} {}", env!("CARGO_PKG_VERSION")).as_bytes());
         format!("{}-{:.16}", self.id.0, hash.to_hex().as_str())
     }
 
