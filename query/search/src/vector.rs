@@ -17,17 +17,18 @@ const IRREGULAR: u64 = u64::MAX - 1;
 
 /// The vectors of some rows, which are numbered from 0 in the order of their insertion.
 ///
-/// Equal vectors share a node. Many separate nodes at one point would use up each other's links, and disconnect the graph.
+/// Equal vectors share a node. Many separate nodes at one point would use up each other's links, and disconnect the graph. The
+/// key of a node is its first row, so a search needs no hash lookup for the nodes that it visits.
 pub struct VectorIndex {
     graph: Index,
     metric: Metric,
     /// The greatest magnitude of an element that neither the stored type nor a sum of squares overflows on.
     element_max: f32,
-    /// For each row, the key of its node, which is a hash of the vector; or else [`ABSENT`] or [`IRREGULAR`].
+    /// For each row, the hash of its point; or else [`ABSENT`] or [`IRREGULAR`].
     entries: Vec<u64>,
-    /// The last row that has each entry, and for each row the previous one with its entry.
-    last: HashMap<u64, u32>,
-    previous: Vec<Option<u32>>,
+    /// The first row that has each entry, and for each row the next one in the list of its entry.
+    first: HashMap<u64, u32>,
+    next: Vec<Option<u32>>,
 }
 
 /// One attempt of a search whose rows must also satisfy a condition.
@@ -87,9 +88,9 @@ impl VectorIndex {
             expansion_search: 1,
             multi: false,
         });
-        let (graph, (entries, last, previous)) = (graph.map_err(internal)?, Default::default());
+        let (graph, (entries, first, next)) = (graph.map_err(internal)?, Default::default());
         graph.reserve_capacity_and_threads(1, SEARCHES_MAX).map_err(internal)?;
-        Ok(Self { graph, metric: options.metric, element_max, entries, last, previous })
+        Ok(Self { graph, metric: options.metric, element_max, entries, first, next })
     }
 
     /// Returns the number of rows.
@@ -114,10 +115,8 @@ impl VectorIndex {
         let mut nodes = Vec::new();
         for vector in vectors {
             let point = vector.as_deref().map_or(Err(ABSENT), |it| self.point(it));
-            let entry = point.as_deref().map_or_else(|entry| *entry, node_key);
-            if self.push(entry)? {
-                nodes.extend(point.ok().map(|point| (entry, point)));
-            }
+            let entry = point.as_deref().map_or_else(|entry| *entry, point_hash);
+            nodes.extend(self.push(entry)?.map(u64::from).zip(point.ok()));
         }
         let (graph, size) = (&self.graph, self.graph.size() + nodes.len());
         if size > graph.capacity() {
@@ -136,13 +135,14 @@ impl VectorIndex {
         })
     }
 
-    /// Appends a row, and returns whether it is the first with its entry.
-    fn push(&mut self, entry: u64) -> Result<bool> {
+    /// Appends a row, and returns its number if it is the first with its entry.
+    fn push(&mut self, entry: u64) -> Result<Option<u32>> {
         let row = u32::try_from(self.rows()).map_err(internal)?;
-        let previous = self.last.insert(entry, row);
+        let first = *self.first.entry(entry).or_insert(row);
+        let next = self.next.get_mut(first as usize).and_then(|it| it.replace(row));
         self.entries.push(entry);
-        self.previous.push(previous);
-        Ok(previous.is_none())
+        self.next.push(next);
+        Ok((first == row).then_some(row))
     }
 
     /// Returns what the graph stores for a vector, or else its entry.
@@ -162,13 +162,13 @@ impl VectorIndex {
         }
     }
 
-    fn rows_with(&self, entry: u64) -> impl Iterator<Item = u32> {
-        std::iter::successors(self.last.get(&entry).copied(), |row| self.previous[*row as usize])
+    fn rows_from(&self, first: Option<u32>) -> impl Iterator<Item = u32> {
+        std::iter::successors(first, |row| self.next[*row as usize])
     }
 
     /// Returns the rows that no search returns, although they may be near. A query must read them in addition.
     pub fn irregular_rows(&self) -> impl Iterator<Item = u32> {
-        self.rows_with(IRREGULAR)
+        self.rows_from(self.first.get(&IRREGULAR).copied())
     }
 
     /// Returns up to `count` of the rows that are `included`, nearest first. It returns none if it cannot search for this vector now.
@@ -181,7 +181,7 @@ impl VectorIndex {
         included: impl Fn(u32) -> bool,
     ) -> Vec<u32> {
         let Ok(point) = self.point(query) else { return Vec::new() };
-        let rows = |key| self.rows_with(key).filter(|row| included(*row));
+        let rows = |key: u64| self.rows_from(key.try_into().ok()).filter(|row| included(*row));
         // The last of the candidates that a search keeps are the least reliable.
         let width = ef_search.max(2 * count);
         let found = self.graph.filtered_search(&point, width, |key| rows(key).next().is_some());
@@ -218,8 +218,8 @@ impl VectorIndex {
     }
 }
 
-/// Returns the key of a point's node. After a collision, a search could miss one of the two rows.
-fn node_key(point: &[f32]) -> u64 {
+/// Returns the entry of a point. After a collision, a search could miss one of the two rows.
+fn point_hash(point: &[f32]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(&point.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>());
     hasher.finish() >> 1
