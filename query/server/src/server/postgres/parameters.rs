@@ -14,8 +14,9 @@ use crate::arguments::tuple;
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{EPOCH_DAYS, EPOCH_US, arrow_type};
 use pyralog_engine::failure::Failure;
+use pyralog_engine::tensors::{self, TensorColumn};
 use pyralog_tables::{ColumnType, uuid};
-use pyralog_tensor::{Element, vector};
+use pyralog_tensor::{Element, TensorType, vector};
 
 /// The type and format of a parameter.
 #[derive(Clone, Copy)]
@@ -27,7 +28,7 @@ pub(super) struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Decodes a value; `None` is null. UUIDs, JSON, vectors and text of an unknown type become strings.
+    /// Decodes a value; `None` is null. UUIDs, JSON, vectors in text format and text of an unknown type become strings.
     ///
     /// # Errors
     /// Fails if the value is invalid for its type, or if it is binary and its type is unsupported.
@@ -122,11 +123,11 @@ impl Decoder<'_> {
                 let interval = time_ns.map(|time| IntervalMonthDayNano::new(months, days, time));
                 return Ok(interval.map(|it| ScalarValue::IntervalMonthDayNano(Some(it))));
             }
-            oid::VECTOR => {
-                vector::from_binary(&fields.take(all)?, Element::F32)?.to_string().into()
-            }
-            oid::HALFVEC => {
-                vector::from_binary(&fields.take(all)?, Element::F16)?.to_string().into()
+            oid::VECTOR | oid::HALFVEC => {
+                let element = if self.oid == oid::VECTOR { Element::F32 } else { Element::F16 };
+                let vector = vector::from_binary(&fields.take(all)?, element)?;
+                let array = tensors::collect(TensorType::vector(element, None), [Ok(Some(vector))]);
+                ScalarValue::try_from_array(&array?, 0)?
             }
             // The first byte is a version number.
             oid::JSONB => utf8(fields.take(all)?.get(1..).unwrap_or_default())?.into(),
@@ -160,13 +161,23 @@ impl Decoder<'_> {
             };
             elements.into_iter().map(|it| it.map(Bytes::from)).collect::<Vec<_>>()
         };
-        let values = elements.into_iter().map(|element| self.decode(element));
+        let values = elements.into_iter().map(|element| self.decode(element).map(vector_as_text));
         let values = values.collect::<Result<Vec<_>, _>>()?;
         let mut scales = values.iter().filter(|it| !it.is_null()).map(scale);
         if scales.next().is_some_and(|first| scales.any(|it| it != first)) {
             return Ok(tuple(&values));
         }
         Ok(list(&values, data_type))
+    }
+}
+
+/// Converts a vector to its text, which is the form in which the planner binds it. Only point statements take the vector itself.
+pub(super) fn vector_as_text(value: ScalarValue) -> ScalarValue {
+    match &value {
+        ScalarValue::Struct(array) if let Some(vector) = TensorColumn::of(&**array) => {
+            vector.texts().value(0).into()
+        }
+        _ => value,
     }
 }
 

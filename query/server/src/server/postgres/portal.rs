@@ -11,7 +11,7 @@ use tokio::io::AsyncBufReadExt as _;
 
 use super::blanks::TextParameters;
 use super::fields::Fields;
-use super::parameters::{Decoder, as_number};
+use super::parameters::{Decoder, as_number, vector_as_text};
 use super::statement::{
     Command, Prepared, TypeHints, column_types, needs_inference, stated_columns, translate,
 };
@@ -383,6 +383,7 @@ impl Connection {
         values: Vec<ScalarValue>,
     ) -> Query {
         let declared_types = &prepared.declared_types;
+        let values: Vec<_> = values.into_iter().map(vector_as_text).collect();
         visit(&mut statement, &mut TextParameters { declared_types, values: &values });
         translate(&mut statement, types);
         let parameters = prepare_typed(&mut statement, values);
@@ -430,7 +431,7 @@ impl Connection {
                 sql,
                 statement: None,
                 command,
-                parameters: values,
+                parameters: values.into_iter().map(vector_as_text).collect(),
                 system: None,
                 session,
                 cancel_key: Some(self.key),

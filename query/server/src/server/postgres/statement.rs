@@ -401,7 +401,7 @@ impl VisitorMut for Translator<'_> {
         ControlFlow::Continue(())
     }
 
-    // The value of a vector parameter is its text.
+    // The value of a vector parameter can be its text.
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Some(&oid @ (oid::VECTOR | oid::HALFVEC)) =
             placeholder_index(expr).and_then(|it| self.0.get(it))
