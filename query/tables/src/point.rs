@@ -197,6 +197,12 @@ impl Shape {
         Some(Self { text: sql.to_string(), sql, table, literals: lifter.literals })
     }
 
+    /// Returns whether the statement is a sorted query. It is then a vector search, or else no point statement.
+    #[must_use]
+    pub fn is_search(&self) -> bool {
+        matches!(&self.sql, Sql::Query(query) if query.order_by.is_some())
+    }
+
     /// Returns whether the statement changes rows.
     #[must_use]
     pub fn is_change(&self) -> bool {

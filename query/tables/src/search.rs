@@ -24,6 +24,7 @@ use crate::error::{Result, storage};
 use crate::limits::{SEARCH_CHANGES_DIVISOR, SEARCH_CHANGES_MIN, SEARCH_DEMAND_FACTOR};
 use crate::storage::{Isolation, Snapshot, Transaction};
 use content::{Content, Recipe, Resources};
+pub use view::EarlySearch;
 pub(crate) use view::{IndexView, VectorSearch};
 
 /// The search indexes of a database.
@@ -114,6 +115,12 @@ impl SearchFiles {
             entry.update_later(latest);
         }
         Ok(is_usable.then(|| IndexView::new(content, changed)))
+    }
+
+    /// Returns an index as it was last updated, if it is in memory. It may have rows that no longer exist.
+    pub(crate) fn last_version(&self, table: &Table, index: &SearchIndex) -> Option<IndexView> {
+        let version = self.entry(table, index).current.read(Clone::clone)?;
+        Some(IndexView::new(version.content, Vec::new()))
     }
 
     /// Brings an index up to date. The work continues if the future is dropped.

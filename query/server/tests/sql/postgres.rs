@@ -93,6 +93,28 @@ fn a_parameter_of_a_change_has_the_type_of_the_column_that_it_is_compared_with()
 }
 
 #[test]
+fn a_prepared_search_sees_the_changes_that_its_index_lacks() {
+    connected(&[], async |client| {
+        let create = "CREATE TABLE items (id INT PRIMARY KEY, v VECTOR(2));
+            INSERT INTO items SELECT value, [value, 0] FROM range(100)";
+        client.batch_execute(create).await.unwrap();
+        client.batch_execute("CREATE INDEX ON items USING hnsw (v vector_l2_ops)").await.unwrap();
+        let search = "SELECT id FROM items ORDER BY v <-> '[50.1,0]' LIMIT 2";
+        let search = client.prepare(search).await.unwrap();
+        for (change, expected) in [
+            ("", [50, 51]),
+            ("INSERT INTO items VALUES (100, '[50.1,0]')", [100, 50]),
+            ("DELETE FROM items WHERE id IN (50, 100)", [51, 49]),
+            ("UPDATE items SET v = '[0,9]' WHERE id = 51", [49, 52]),
+        ] {
+            client.batch_execute(change).await.unwrap();
+            let rows = client.query(&search, &[]).await.unwrap();
+            assert_eq!(rows.iter().map(|it| it.get(0)).collect::<Vec<i32>>(), expected, "{change}");
+        }
+    });
+}
+
+#[test]
 fn parameters_and_results_use_the_binary_format() {
     connected(&LINES, async |client| {
         let sql = "SELECT a, b, c, d, e, _partition, _time > '2020-01-01' AS is_new FROM access WHERE a >= $1 AND b <> $2 LIMIT $3";

@@ -15,6 +15,7 @@ use crate::error::Result;
 use crate::execution::{Execution, Outcome};
 use crate::expression::{Inputs, Planner};
 use crate::point::{PointPlan, Shape};
+use crate::search::EarlySearch;
 use crate::shared_read::Arrival;
 use crate::storage::Isolation;
 use crate::writer::Writer;
@@ -31,6 +32,8 @@ pub struct PointRequest<'a> {
     pub rights: &'a Rights,
     /// A point after the statement was received. It sees the commits that were acknowledged before.
     pub arrival: Arrival,
+    /// The result of [`Connection::search_early`] for the same statement and inputs.
+    pub early: Option<EarlySearch>,
 }
 
 /// A point statement with the values of all its parameters.
@@ -91,9 +94,37 @@ impl Connection {
         let has_snapshot = state.open.as_ref().is_some_and(|open| open.view.is_some());
         let name = state.database.as_ref().filter(|_| !has_snapshot);
         let Some(database) = name.and_then(|name| self.databases.opened(name)) else { return };
+        drop(state);
         let both =
             || async { tokio::join!(rights(), database.storage.follower.snapshot()).1.map(drop) };
         database.prefetches.update(arrival, both).await.ok(); // The statement repeats a failed request.
+    }
+
+    /// Searches the vector index of a statement without waiting for its snapshot. Returns `None` for any other statement.
+    pub async fn search_early(
+        &self,
+        shape: &Shape,
+        request: &PointRequest<'_>,
+    ) -> Option<EarlySearch> {
+        let (database, table) = self.known_table(&*self.state.lock().await, &shape.table)?;
+        let call = self.point_call(shape, request).ok()?;
+        let plan = call.plan_for(&database, &table).ok()??;
+        let PointPlan::Nearest(select) = &*plan else { return None };
+        // The vector and the limit do not depend on the time.
+        select.search_early(&database, &table, request.search, call.inputs(0))
+    }
+
+    fn point_call<'a>(
+        &self,
+        shape: &'a Shape,
+        request: &PointRequest<'a>,
+    ) -> Result<PointCall<'a>> {
+        Ok(PointCall {
+            shape,
+            parameters: [request.parameters, &shape.literals].concat(),
+            planner: self.databases.planner(request.time_zone)?,
+            rights: request.rights,
+        })
     }
 
     /// Runs a statement on the calling task. Returns `None`, without any effect, if it needs the engine.
@@ -105,20 +136,16 @@ impl Connection {
         shape: &Shape,
         request: PointRequest<'_>,
     ) -> Result<Option<Outcome>> {
-        let PointRequest { parameters, time_zone, search, rights, arrival } = request;
         let state = &mut *self.state.lock().await;
         if self.known_table(state, &shape.table).is_none() {
             return Ok(None);
         }
-        let call = PointCall {
-            shape,
-            parameters: [parameters, &shape.literals].concat(),
-            planner: self.databases.planner(time_zone)?,
-            rights,
-        };
+        let call = self.point_call(shape, &request)?;
         if !shape.is_change() {
-            let Some(view) = self.view_after(state, arrival).await? else { return Ok(None) };
-            return call.select(&view, state, search);
+            let Some(view) = self.view_after(state, request.arrival).await? else {
+                return Ok(None);
+            };
+            return call.select(&view, state, &request);
         }
         let mut attempts = Attempts::new(self, state);
         loop {
@@ -147,29 +174,36 @@ impl PointCall<'_> {
         View { database, transaction }: &View,
     ) -> Result<Option<(Arc<Table>, Arc<PointPlan>)>> {
         let Ok(table) = transaction.table(&self.shape.table) else { return Ok(None) };
-        let types = self.parameters.iter().map(ScalarValue::data_type).collect();
-        let Some(plan) = database.plans.plan(self.shape, &table, &self.planner, types) else {
-            return Ok(None);
-        };
-        database.authorize(self.rights, &table, plan.privileges()).map(|()| Some((table, plan)))
+        Ok(self.plan_for(database, &table)?.map(|plan| (table, plan)))
     }
 
-    fn inputs(&self, view: &View) -> Inputs<'_> {
-        Inputs { rows: [&[], &[]], parameters: &self.parameters, time_us: view.transaction.time_us }
+    fn plan_for(
+        &self,
+        database: &OpenDatabase,
+        table: &Arc<Table>,
+    ) -> Result<Option<Arc<PointPlan>>> {
+        let types = self.parameters.iter().map(ScalarValue::data_type).collect();
+        let plan = database.plans.plan(self.shape, table, &self.planner, types);
+        plan.map(|it| database.authorize(self.rights, table, it.privileges()).map(|()| it))
+            .transpose()
+    }
+
+    fn inputs(&self, time_us: i64) -> Inputs<'_> {
+        Inputs { rows: [&[], &[]], parameters: &self.parameters, time_us }
     }
 
     fn select(
         &self,
         view: &View,
         state: &State,
-        search: SearchSettings,
+        request: &PointRequest<'_>,
     ) -> Result<Option<Outcome>> {
         let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
-        let inputs = self.inputs(view);
+        let inputs = self.inputs(view.transaction.time_us);
         let select = match &*plan {
             PointPlan::Select(select) => select,
             PointPlan::Nearest(it) => {
-                let rows = it.run((view, state.read_isolation(false)), &table, search, inputs);
+                let rows = it.run((view, state.read_isolation(false)), &table, request, inputs);
                 return Ok(rows.map(|rows| Outcome::table("SELECT", rows)));
             }
             PointPlan::Change(_) => return Ok(None),
@@ -190,7 +224,8 @@ impl PointCall<'_> {
 
     async fn change(&self, view: &mut View) -> Result<Option<Outcome>> {
         let Some((table, plan)) = self.plan(view)? else { return Ok(None) };
-        let (PointPlan::Change(change), inputs) = (&*plan, self.inputs(view)) else {
+        let (PointPlan::Change(change), inputs) = (&*plan, self.inputs(view.transaction.time_us))
+        else {
             return Ok(None);
         };
         let (storage, transaction, mut rows) =

@@ -14,11 +14,13 @@ use pyralog_engine::search::settings::SearchSettings;
 use pyralog_engine::tensors::TensorColumn;
 use pyralog_tensor::vector::floats;
 
-use super::{SearchFiles, VectorSearch};
+use super::view::RowCounter;
+use super::{EarlySearch, SearchFiles, VectorSearch};
 use crate::access::Access;
 use crate::catalog::{SearchIndex, Table};
 use crate::cell::Bytes;
-use crate::connection::View;
+use crate::connection::{PointRequest, View};
+use crate::databases::OpenDatabase;
 use crate::derived::rows_of;
 use crate::dialect::{name, parse_expression};
 use crate::expression::{Expression, Inputs, Scope};
@@ -100,20 +102,44 @@ impl NearestSelect {
         })
     }
 
-    /// Returns the result, or `None` if the statement needs the engine, which also reports any error.
-    pub(crate) fn run(
-        &self,
-        (View { database, transaction }, isolation): (&View, Isolation),
-        table: &Arc<Table>,
-        settings: SearchSettings,
-        inputs: Inputs<'_>,
-    ) -> Option<RecordBatch> {
+    fn search(&self, settings: SearchSettings, inputs: Inputs<'_>) -> Option<VectorSearch> {
         let one = [Bytes::empty()];
         let [query, limit] = [&self.query, &self.limit].map(|it| it.evaluate(inputs.on(&one)).ok());
         let query =
             floats(&TensorColumn::of(&query.filter(|_| settings.uses_indexes)?)?.get(0).ok()??);
         let wanted =
             usize::try_from(limit?.as_primitive_opt::<Int64Type>()?.iter().next()??).ok()?;
+        Some(VectorSearch {
+            query,
+            wanted,
+            ef_search: settings.ef_search,
+            candidates_max: POINT_ROWS_MAX,
+        })
+    }
+
+    /// Does the part of [`Self::run`] that needs no snapshot.
+    pub(crate) fn search_early(
+        &self,
+        database: &OpenDatabase,
+        table: &Table,
+        settings: SearchSettings,
+        inputs: Inputs<'_>,
+    ) -> Option<EarlySearch> {
+        database
+            .search
+            .last_version(table, &self.index)?
+            .search_early(&self.search(settings, inputs)?)
+    }
+
+    /// Returns the result, or `None` if the statement needs the engine, which also reports any error.
+    pub(crate) fn run(
+        &self,
+        (View { database, transaction }, isolation): (&View, Isolation),
+        table: &Arc<Table>,
+        request: &PointRequest<'_>,
+        inputs: Inputs<'_>,
+    ) -> Option<RecordBatch> {
+        let search = self.search(request.search, inputs)?;
         let satisfying = |rows: &[Bytes]| -> Option<Vec<Bytes>> {
             let Some(condition) = &self.condition else { return Some(rows.to_vec()) };
             let holds = condition.test(inputs.on(rows)).ok()?;
@@ -125,16 +151,15 @@ impl NearestSelect {
                     .collect(),
             )
         };
-        let search = VectorSearch {
-            query: &query,
-            wanted,
-            ef_search: settings.ef_search,
-            count: &|rows| Some(satisfying(rows)?.len()),
-            candidates_max: POINT_ROWS_MAX,
-        };
+        let count: RowCounter<'_> = &|rows| Some(satisfying(rows)?.len());
         let index = SearchFiles::find(database, transaction, (table, &self.index)).ok()??;
         let keys = index
-            .nearest(transaction, &search)
+            .nearest(
+                transaction,
+                &search,
+                self.condition.as_ref().map(|_| count),
+                request.early.as_ref(),
+            )
             .ok()?
             .filter(|it| it.len() <= 2 * POINT_ROWS_MAX)?;
         let rows =
@@ -146,7 +171,7 @@ impl NearestSelect {
         let mut ranked: Vec<_> =
             distances.filter_map(|(distance, row)| Some((distance?, row))).collect();
         ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let rows: Vec<_> = ranked.into_iter().take(wanted).map(|it| it.1).collect();
+        let rows: Vec<_> = ranked.into_iter().take(search.wanted).map(|it| it.1).collect();
         if isolation == Isolation::Serializable {
             Access::all(table).guard(transaction);
         }

@@ -67,12 +67,13 @@ impl TableScan {
             return Ok(None);
         };
         let search = VectorSearch {
-            query: &query,
+            query,
             wanted: nearest.wanted,
             ef_search: nearest.ef_search,
-            count: &|rows| condition.count(&columns.batch(&[], rows).ok()?),
             candidates_max: usize::MAX,
         };
-        Ok(view.nearest(&self.transaction, &search)?.map(|keys| (index.name.clone(), keys)))
+        let count = |rows: &[Bytes]| condition.count(&columns.batch(&[], rows).ok()?);
+        let keys = view.nearest(&self.transaction, &search, Some(&count), None)?;
+        Ok(keys.map(|keys| (index.name.clone(), keys)))
     }
 }

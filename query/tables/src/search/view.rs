@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use pyralog_search::Round;
 use pyralog_search::text::{Statistics, TextQuery};
+use pyralog_search::{Round, VectorIndex};
 
 use super::content::{Content, IndexedColumn};
 use crate::cell::Bytes;
@@ -23,14 +23,23 @@ pub(crate) struct IndexView {
 }
 
 /// A search for the rows that are nearest to a vector.
-pub(crate) struct VectorSearch<'a> {
-    pub(crate) query: &'a [f32],
+pub(crate) struct VectorSearch {
+    pub(crate) query: Vec<f32>,
     pub(crate) wanted: usize,
     pub(crate) ef_search: usize,
-    /// Counts the rows that satisfy the query's condition, or returns `None` if that fails.
-    pub(crate) count: &'a dyn Fn(&[Bytes]) -> Option<usize>,
     /// The number of candidates above which the search is abandoned.
     pub(crate) candidates_max: usize,
+}
+
+/// Counts the rows that satisfy a query's condition, or returns `None` if that fails.
+pub(crate) type RowCounter<'a> = &'a dyn Fn(&[Bytes]) -> Option<usize>;
+
+/// The first round of a vector search, which has run before the statement had its snapshot.
+///
+/// The content of an index is immutable, so the result holds for each snapshot in which none of these rows has changed.
+pub struct EarlySearch {
+    content: Arc<Content>,
+    rows: Vec<u32>,
 }
 
 impl IndexView {
@@ -67,21 +76,46 @@ impl IndexView {
         Ok(Some(index.statistics(query, &self.masked)?))
     }
 
-    /// Returns the keys of rows that probably include the wanted ones, or `None` if the query must read the whole table.
+    fn first_round(&self, search: &VectorSearch) -> Option<Round> {
+        Round::first(search.wanted, self.content.rows())
+            .filter(|it| it.count <= search.candidates_max)
+    }
+
+    fn candidates(&self, index: &VectorIndex, search: &VectorSearch, round: Round) -> Vec<u32> {
+        index.search(&search.query, round.count, search.ef_search, |row| self.is_current(row))
+    }
+
+    /// Runs the first round of [`Self::nearest`].
+    pub(crate) fn search_early(&self, search: &VectorSearch) -> Option<EarlySearch> {
+        let IndexedColumn::Vectors(index) = &self.content.column else { return None };
+        let rows = self.candidates(index, search, self.first_round(search)?);
+        Some(EarlySearch { content: Arc::clone(&self.content), rows })
+    }
+
+    /// Returns the keys of rows that probably include the wanted ones, or `None` if the query must read the whole table. `count` is
+    /// `None` if the query has no condition.
     pub(crate) fn nearest(
         &self,
         view: &Transaction,
-        search: &VectorSearch<'_>,
+        search: &VectorSearch,
+        count: Option<RowCounter<'_>>,
+        early: Option<&EarlySearch>,
     ) -> Result<Option<Vec<Bytes>>> {
         let IndexedColumn::Vectors(index) = &self.content.column else { return Ok(None) };
-        let mut next = Round::first(search.wanted, self.content.rows());
+        let mut early = early.filter(|it| {
+            Arc::ptr_eq(&it.content, &self.content)
+                && it.rows.iter().all(|row| self.is_current(*row))
+        });
+        let mut next = self.first_round(search);
         while let Some(round) = next.filter(|it| it.count <= search.candidates_max) {
-            let rows = index
-                .search(search.query, round.count, search.ef_search, |row| self.is_current(row));
-            let (keys, mut passed) = (self.keys(rows), 0);
-            for batch in batches(rows_of(view, keys.clone())) {
-                let Some(count) = (search.count)(&batch?.1) else { return Ok(None) };
-                passed += count;
+            let rows = early.take().map(|it| it.rows.clone());
+            let keys = self.keys(rows.unwrap_or_else(|| self.candidates(index, search, round)));
+            let mut passed = if count.is_some() { 0 } else { keys.len() };
+            if let Some(count) = count {
+                for batch in batches(rows_of(view, keys.clone())) {
+                    let Some(count) = count(&batch?.1) else { return Ok(None) };
+                    passed += count;
+                }
             }
             if passed >= search.wanted {
                 return Ok(Some(

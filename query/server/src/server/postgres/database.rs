@@ -1,13 +1,15 @@
 //! The parts of the protocol that concern databases: point statements, `COPY … FROM STDIN` and implicit transactions.
 
+use std::sync::Arc;
+
 use axum::body::Bytes;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as EngineStatement;
 use pyralog_engine::failure::{Failure, Status};
 use pyralog_tables::{
-    Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, PointCypher, PointRequest, Shape,
-    Statement,
+    Arrival, Command as DatabaseCommand, CopyFrom, CopyInput, EarlySearch, PointCypher,
+    PointRequest, Shape, Statement,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _};
 use tokio::time::Instant;
@@ -207,15 +209,27 @@ impl Connection {
             PointStatement::Table(shape, columns) => (shape.is_change(), &columns[..]),
             PointStatement::Graph(_) => (false, &[][..]),
         };
-        let (arrival, user) = (Arrival::now(), &self.user);
-        if !is_change {
-            self.tables().prefetch(arrival, || user.again()).await;
+        let (arrival, forms) = (Arrival::now(), self.forms(codes.to_vec(), columns));
+        let (time_zone, search) =
+            (&forms.time_zone, self.session.variables.read(Variables::search));
+        let mut request = PointRequest {
+            parameters: values,
+            time_zone,
+            search,
+            rights: &Arc::clone(&self.user.rights),
+            arrival,
+            early: None,
+        };
+        match point {
+            PointStatement::Table(shape, _) if shape.is_search() => {
+                request.early = Box::pin(self.search_during_prefetch(shape, &request)).await;
+            }
+            _ if is_change => {}
+            _ => self.tables().prefetch(arrival, || self.user.again()).await,
         }
         self.check_rights(arrival).await?;
-        let (forms, tables) = (self.forms(codes.to_vec(), columns), self.tables());
-        let (time_zone, rights) = (&forms.time_zone, &self.user.rights);
-        let search = self.session.variables.read(Variables::search);
-        let request = PointRequest { parameters: values, time_zone, search, rights, arrival };
+        let (request, tables) =
+            (PointRequest { rights: &self.user.rights, ..request }, self.tables());
         let outcome = match point {
             PointStatement::Table(shape, _) => Box::pin(tables.run_point(shape, request)).await?,
             PointStatement::Graph(query) => Box::pin(tables.run_point_cypher(query, request)).await,
@@ -227,6 +241,22 @@ impl Connection {
             &mut Printer::new(&mut encoded, Format::Postgres, None, rows_max).with_forms(forms),
         )?;
         Ok(Some(encoded.into()))
+    }
+
+    /// Searches a vector index while the log server responds to the requests for the snapshot and the rights.
+    async fn search_during_prefetch(
+        &self,
+        shape: &Shape,
+        request: &PointRequest<'_>,
+    ) -> Option<EarlySearch> {
+        let (tables, user, arrival) = (self.tables().clone(), self.user.clone(), request.arrival);
+        // Other statements share these requests. On this task, they would have to wait for the search.
+        let prefetch = tokio::spawn(async move { tables.prefetch(arrival, || user.again()).await });
+        // The search blocks this thread, so the tasks that send the requests must run first.
+        tokio::task::yield_now().await;
+        let early = self.tables().search_early(shape, request).await;
+        prefetch.await.ok(); // The statement repeats a failed request.
+        early
     }
 
     /// Runs `COPY … FROM STDIN`, and returns its command tag.
