@@ -3,5 +3,6 @@
 pub mod definition;
 pub(crate) mod log_index;
 pub mod nearest;
+mod request;
 pub mod settings;
 pub mod text;

@@ -12,20 +12,20 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray as _, RecordBatch};
-use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::arrow::datatypes::Schema;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err};
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, LogicalPlan, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Volatility, lit,
+    BinaryExpr, Expr, LogicalPlan, Operator, Signature, Volatility, lit,
 };
 use datafusion::physical_expr::PhysicalExpr;
 use pyralog_search::Metric;
 use pyralog_tensor::vector::floats;
 
+use super::request::RequestFilter;
 use super::settings::SearchSettings;
 use crate::Function;
 use crate::tensors::{self, TensorColumn};
@@ -54,7 +54,6 @@ pub struct Nearest {
     query: ScalarValue,
     /// All conditions between the scan and the sort.
     condition: Option<Expr>,
-    signature: Signature,
 }
 
 /// The condition that the wanted rows must satisfy.
@@ -87,10 +86,7 @@ impl Nearest {
     /// Returns the request among the filters of a scan.
     #[must_use]
     pub fn of(filters: &[Expr]) -> Option<&Self> {
-        filters.iter().find_map(|filter| match filter {
-            Expr::ScalarFunction(call) => call.func.inner().downcast_ref(),
-            _ => None,
-        })
+        filters.iter().find_map(RequestFilter::of).map(|it| it.0)
     }
 
     /// Returns the vector that the rows must be near, unless it is null.
@@ -127,24 +123,6 @@ impl RowCondition {
     }
 }
 
-impl ScalarUDFImpl for Nearest {
-    fn name(&self) -> &'static str {
-        "nearest"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Boolean)
-    }
-
-    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(ColumnarValue::Scalar(true.into()))
-    }
-}
-
 /// The requirements of the nodes above, in terms of the columns of the current node.
 struct Demand {
     /// The first key of the sort, and those of the windows below it. They must all be the same distance.
@@ -177,7 +155,9 @@ impl Demand {
     fn push(mut self, node: &LogicalPlan) -> Option<LogicalPlan> {
         if let LogicalPlan::TableScan(scan) = node {
             let mut scan = Some(scan.clone()).filter(|it| it.fetch.is_none())?;
-            scan.filters.push(ScalarUDF::from(self.request()?).call(Vec::new()));
+            let (signature, request) = (Signature::nullary(Volatility::Volatile), self.request()?);
+            scan.filters
+                .push(RequestFilter { name: "nearest", signature, request }.call(Vec::new()));
             return Some(LogicalPlan::TableScan(scan));
         }
         let input = *node.inputs().first()?;
@@ -223,7 +203,6 @@ impl Demand {
             ef_search: self.ef_search,
             query: query.clone(),
             condition,
-            signature: Signature::nullary(Volatility::Volatile),
         })
     }
 }

@@ -6,15 +6,13 @@
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
-use datafusion::arrow::datatypes::DataType;
 use datafusion::catalog::Session;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SendableRecordBatchStream;
 use datafusion::logical_expr::{
-    ColumnarValue, Distinct, Expr, LogicalPlan, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TableScan, Volatility,
+    Distinct, Expr, LogicalPlan, LogicalPlanBuilder, Signature, TableScan, Volatility,
 };
 use datafusion::physical_plan::execute_stream_partitioned;
 use futures_util::TryStreamExt as _;
@@ -25,13 +23,13 @@ use crate::bridge::give_way;
 use crate::error::external;
 use crate::failure::Failure;
 use crate::rules::{is_work_table, rewrite_expressions};
+use crate::search::request::RequestFilter;
 
 /// A filter that requests the statistics of all rows of a scan. It is true for every row, and is the scan's only filter.
 #[derive(Debug)]
 pub struct StatisticsRequest {
     query: TextQuery,
     supplied: Arc<OnceLock<Statistics>>,
-    signature: Signature,
 }
 
 /// The values of an expression in all rows of a table.
@@ -45,9 +43,9 @@ impl StatisticsRequest {
     /// Returns the request among the filters of a scan, with the scored text and the query.
     #[must_use]
     pub fn among(filters: &[Expr]) -> Option<(&Self, TextSearch<'_>)> {
-        let [Expr::ScalarFunction(call)] = filters else { return None };
-        let request = call.func.inner().downcast_ref::<Self>()?;
-        Some((request, TextSearch { operand: call.args.first()?, query: request.query.clone() }))
+        let [filter] = filters else { return None };
+        let (request, arguments) = RequestFilter::<Self>::of(filter)?;
+        Some((request, TextSearch { operand: arguments.first()?, query: request.query.clone() }))
     }
 
     /// Reports the statistics of the rows that the scan omits.
@@ -70,24 +68,6 @@ impl Eq for StatisticsRequest {}
 impl Hash for StatisticsRequest {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.query.hash(state);
-    }
-}
-
-impl ScalarUDFImpl for StatisticsRequest {
-    fn name(&self) -> &'static str {
-        "text_statistics"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Boolean)
-    }
-
-    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Ok(ColumnarValue::Scalar(true.into()))
     }
 }
 
@@ -229,13 +209,11 @@ impl Collection {
 
     async fn count(&self, query: &TextQuery, session: &dyn Session) -> Result<Statistics> {
         let supplied = Arc::<OnceLock<_>>::default();
-        let request = StatisticsRequest {
-            query: query.clone(),
-            supplied: Arc::clone(&supplied),
-            signature: Signature::any(1, Volatility::Stable),
-        };
+        let request = StatisticsRequest { query: query.clone(), supplied: Arc::clone(&supplied) };
+        let signature = Signature::any(1, Volatility::Stable);
+        let request = RequestFilter { name: "text_statistics", signature, request };
         let plan = LogicalPlanBuilder::from(LogicalPlan::TableScan(self.scan.clone()))
-            .filter(ScalarUDF::from(request).call(vec![self.text.clone()]))?
+            .filter(request.call(vec![self.text.clone()]))?
             .project([self.text.clone()])?
             .build()?;
         let plan = session.create_physical_plan(&plan).await?;
