@@ -101,11 +101,10 @@ impl Session {
 
     /// Fails unless the account has `permission` on the name of a log that was not found. Only such an account may
     /// learn that the log does not exist.
-    pub(crate) async fn require(
-        &mut self,
-        permission: Permission,
-        name: &str,
-    ) -> Result<(), Failure> {
+    ///
+    /// # Errors
+    /// Also fails with a connection, timeout or server error.
+    pub async fn require(&mut self, permission: Permission, name: &str) -> Result<(), Failure> {
         let Err(refusal) = self.rights().await?.require(permission, Scope::Log, name) else {
             return Ok(());
         };

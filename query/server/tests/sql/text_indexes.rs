@@ -103,6 +103,15 @@ fn invalid_indexes_are_rejected() {
 }
 
 #[test]
+fn different_indexes_get_different_default_names() {
+    let shop = Shop::new("");
+    shop.served.fill("a", 1, [r#"{"msg":"x","http":{"msg":"y"}}"#]);
+    let create = |field| shop.run(&format!("CREATE INDEX ON a USING inverted ({field})"));
+    create("msg").and_then(|_| create("http.msg")).unwrap();
+    assert!(create("http.msg").unwrap_err().contains("`a_msg_idx1` already exists"));
+}
+
+#[test]
 fn indexes_need_grants() {
     let world = World::new();
     let ann = |sql: &str| world.sql(Protocol::Postgres, ANN, sql);
@@ -119,6 +128,8 @@ fn indexes_need_grants() {
     assert!(plan.unwrap().contains("in index orders_value_idx"));
     assert_refused(ann("SELECT bm25(value, 'gold') FROM secret"), "42501", "secret");
     assert_refused(ann("DROP INDEX orders_value_idx"), "42501", "manage:query");
+    world.grant(&["manage:query", "read:query", "read:log:orders"]);
+    assert_refused(ann(&create("secret")), "42501", "read:log:secret");
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Passes `CREATE INDEX` and `DROP INDEX` to the engine if they concern logs. Tables and their indexes take precedence.
 
 use datafusion::sql::sqlparser::ast::{ObjectType, Statement as Sql};
+use pyralog_client::Permission;
+use pyralog_engine::search::definition::search_index;
 use pyralog_engine::session::Session;
 use pyralog_engine::statement::dotted;
 
@@ -28,9 +30,15 @@ impl Connection {
         match sql {
             Sql::CreateIndex(create)
                 if !table_name(&create.table_name)
-                    .is_ok_and(|it| catalog.tables.contains_key(&it))
-                    && session.has_log(&dotted(&create.table_name)).await? =>
+                    .is_ok_and(|it| catalog.tables.contains_key(&it)) =>
             {
+                let name = dotted(&create.table_name);
+                if !session.has_log(&name).await? {
+                    if search_index(create)?.is_some() {
+                        session.require(Permission::Read, &name).await?;
+                    }
+                    return Ok(None);
+                }
                 if is_in_transaction {
                     return Err(in_transaction());
                 }

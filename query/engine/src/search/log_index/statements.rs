@@ -52,14 +52,12 @@ impl Session {
         let client = self.index_client().await?;
         let schema = Box::pin(self.complete_schema(&log)).await.map_err(|it| explain(&it))?;
         let field = indexed_field(&log, &schema, column, method)?;
-        let name = create.name.as_ref().map_or_else(
-            || format!("{}_{}_idx", log.name, field.last().map_or("value", String::as_str)),
-            dotted,
-        );
-        let definition = IndexDefinition { name, log: log.name.clone(), field, method };
         self.clean_indexes().await?;
         // An attempt may see its own earlier change, so the existence is checked only before the first.
         let catalog = Catalog::read(&client).await.map_err(refused)?;
+        let name = create.name.as_ref();
+        let name = name.map_or_else(|| default_name(&catalog, &log, &field, method), dotted);
+        let definition = IndexDefinition { name, log: log.name.clone(), field, method };
         match check_new(&catalog, &log, &definition) {
             Err(failure) if create.if_not_exists && failure.sqlstate() == Some("42P07") => {
                 return Ok(true);
@@ -142,6 +140,7 @@ impl Session {
         if let Some(name) = &only
             && !self.has_log(name).await?
         {
+            self.require(Permission::Read, name).await?;
             let failure =
                 Failure::usage(format!("there is no log `{name}`")).with_sqlstate("42P01");
             return Err(
@@ -304,6 +303,19 @@ impl Session {
             _ => None,
         })
     }
+}
+
+/// Returns a name that no different index has. As in `PostgreSQL`, it gets a number if necessary.
+fn default_name(catalog: &Catalog, log: &Log, field: &[String], method: Method) -> String {
+    let plain = format!("{}_{}_idx", log.name, field.last().map_or("value", String::as_str));
+    let mut others: Vec<_> = catalog.indexes().into_values().flatten().collect();
+    others.retain(|it| (&it.log, &it.field[..], it.method) != (&log.name, field, method));
+    let (mut name, mut number) = (plain.clone(), 0);
+    while others.iter().any(|it| it.name.eq_ignore_ascii_case(&name)) {
+        number += 1;
+        name = format!("{plain}{number}");
+    }
+    name
 }
 
 /// Fails if the catalog cannot take a new index.
