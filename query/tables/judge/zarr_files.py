@@ -181,21 +181,23 @@ def check_writing(shell: Shell, seed: int) -> Results:
 
 def check_xarray(shell: Shell, version: Literal[2, 3]) -> Results:
     attributes = {"units": 'K "é" NaN', "range": [0.1, 2**62]}
-    variables = {"t": (("time", "x"), [[1.5, np.nan], [0, 4]], attributes), "n": ("time", [0, 2])}
+    variables = {"t": (("time", "x"), [[1.5, np.nan], [0, 4]], attributes), "n": ("time", [0, 2]), "z": 7}
     data = xr.Dataset(variables, {"time": np.array(["2020-01-01", "2020-01-03"], "M8[ns]"), "x": ["a", "b"]})
     packed = {"t": {"dtype": "i2", "_FillValue": -9999, "scale_factor": 0.5}}
     data.to_zarr(shell.directory / f"xarray{version}", zarr_format=version, encoding=packed)
     source = f"FROM read_zarr('xarray{version}')"
     rows = [json.loads(it) for it in shell.run(f"SELECT name, shape, dimensions {source}", "json").splitlines()]
-    listed = [
-        {"name": it, "shape": list(data[it].shape), "dimensions": list(data[it].dims)} for it in ("n", "t", "time", "x")
-    ]
+    dimensions: dict[str, object] = {it: list(data[it].dims) for it in ("n", "t", "time", "x")}
+    # In version 3, a scalar has no list of dimensions.
+    dimensions["z"] = [] if version == 2 else None
+    listed = [{"name": name, "shape": list(data[name].shape), "dimensions": it} for name, it in dimensions.items()]
     yield f"the arrays of xarray {version}", rows == listed
     yield f"the strings of xarray {version}", "data type" in error(shell, f"SELECT tensor {source}")
     query = f"SELECT name, tensor, attributes, dimensions {source} WHERE name <> 'x'"
-    shell.run(f"COPY ({query}) TO 'copy.zarr' OPTIONS (version {version})")
-    copy = xr.open_zarr(shell.directory / "copy.zarr", consolidated=False)
-    yield f"a copy for xarray {version}", copy.identical(data.drop_vars("x"))
+    for target in 2, 3:
+        shell.run(f"COPY ({query}) TO 'copy.zarr' OPTIONS (version {target})")
+        copy = xr.open_zarr(shell.directory / "copy.zarr", consolidated=False)
+        yield f"a copy for xarray from {version} to {target}", copy.identical(data.drop_vars("x"))
 
 
 def check_needed_chunks(shell: Shell) -> Results:

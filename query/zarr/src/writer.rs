@@ -181,8 +181,9 @@ impl StoreWriter {
             NUMBER_TYPES.into_iter().find(|it| it.0 == element).expect("all types are listed");
         let (compressor, codec) = self.compression.metadata();
         let documents = if self.is_version_2 {
-            let dimensions =
-                array.dimensions.as_ref().map(|it| to_raw_value(it).expect("it is a list"));
+            // xarray needs the attribute even for a scalar, although version 3 omits its empty list of names.
+            let dimensions = array.dimensions.as_deref().or(shape.is_empty().then_some(&[]));
+            let dimensions = dimensions.map(|it| to_raw_value(it).expect("it is a list"));
             attributes.0.extend(dimensions.map(|it| (DIMENSIONS_2.to_owned(), it)));
             // xarray would treat the elements that equal a fill value as missing.
             let document = json!({
