@@ -89,20 +89,29 @@ impl Method {
         }
     }
 
+    /// Returns the operator class for a column whose type has this name, if the method has one.
+    #[must_use]
+    pub fn operator_class(self, type_name: &str) -> Option<String> {
+        let Self::Hnsw(Hnsw { metric, .. }) = self else { return None };
+        OPERATOR_CLASSES.iter().find(|it| it.1 == metric).map(|it| format!("{type_name}_{}", it.0))
+    }
+
+    /// Returns the options after `WITH`, with their values between `quote`.
+    #[must_use]
+    pub fn options(self, quote: &str) -> String {
+        match self {
+            Self::Inverted(tokenizer) => format!("tokenizer={quote}{tokenizer}{quote}"),
+            Self::Hnsw(Hnsw { m, ef_construction, .. }) => {
+                format!("m={quote}{m}{quote}, ef_construction={quote}{ef_construction}{quote}")
+            }
+        }
+    }
+
     /// Returns the part of `CREATE INDEX` from `USING` on, for a column whose type has this name.
     #[must_use]
     pub fn clauses(self, column: &str, type_name: &str) -> String {
-        match self {
-            Self::Inverted(tokenizer) => {
-                format!("USING inverted ({column}) WITH (tokenizer='{tokenizer}')")
-            }
-            Self::Hnsw(Hnsw { metric, m, ef_construction }) => {
-                let class = OPERATOR_CLASSES.iter().find(|it| it.1 == metric).map_or("", |it| it.0);
-                format!(
-                    "USING hnsw ({column} {type_name}_{class}) WITH (m='{m}', ef_construction='{ef_construction}')"
-                )
-            }
-        }
+        let class = self.operator_class(type_name).map(|it| format!(" {it}")).unwrap_or_default();
+        format!("USING {} ({column}{class}) WITH ({})", self.name(), self.options("'"))
     }
 }
 

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import asyncpg
 import numpy as np
@@ -21,6 +22,7 @@ import pgvector.psycopg2
 import psycopg
 import psycopg2
 import sqlalchemy
+from django.db.backends.postgresql.introspection import DatabaseIntrospection  # type: ignore[import-untyped]
 from dml import Result
 from expressions import cases, execute
 from pgvector import HalfVector, Vector
@@ -119,6 +121,9 @@ def with_sqlalchemy(system: System) -> Iterator[object]:
         key = sqlalchemy.Column("id", sqlalchemy.Integer, primary_key=True)
         columns = sqlalchemy.Column("v", VECTOR(3)), sqlalchemy.Column("h", HALFVEC(2))
         table = sqlalchemy.Table(f"with_{driver}", sqlalchemy.MetaData(), key, *columns)
+        options: dict[str, Any] = {"postgresql_using": "hnsw", "postgresql_with": {"m": 8, "ef_construction": 32}}
+        for column, operators in ("v", "vector_l2_ops"), ("h", "halfvec_ip_ops"):
+            sqlalchemy.Index(f"{driver}_{column}", table.c[column], postgresql_ops={column: operators}, **options)
         with engine.begin() as connection:
             table.create(connection)
             connection.execute(table.insert().returning(key), [{"v": [it, 1, 2], "h": [it, 0.5]} for it in range(5)])
@@ -127,11 +132,20 @@ def with_sqlalchemy(system: System) -> Iterator[object]:
                 yield plain(connection.execute(nearest))
             yield plain(connection.execute(sqlalchemy.select(sqlalchemy.func.avg(table.c.v))))
             yield [repr(it["type"]) for it in sqlalchemy.inspect(connection).get_columns(table.name)]
+            yield repr(sqlalchemy.inspect(connection).get_indexes(table.name))
         engine.dispose()
 
 
+def with_django(system: System) -> Iterator[object]:
+    with system.connect() as connection:
+        introspection = DatabaseIntrospection(None)
+        constraints = introspection.get_constraints(psycopg.ClientCursor(connection), "with_psycopg")
+        yield repr([constraints[it] for it in ("psycopg_v", "psycopg_h")])
+
+
 def client_results(system: System) -> list[object]:
-    return [*with_psycopg(system), *with_psycopg2(system), *asyncio.run(with_asyncpg(system)), *with_sqlalchemy(system)]
+    drivers = [*with_psycopg(system), *with_psycopg2(system), *asyncio.run(with_asyncpg(system))]
+    return [*drivers, *with_sqlalchemy(system), *with_django(system)]
 
 
 def judge(ours: System, theirs: System, options: Namespace) -> int:

@@ -16,6 +16,8 @@ const OID_BIT: i32 = 1 << 30;
 /// The OIDs of `PostgreSQL`'s access methods for tables and indexes.
 const HEAP: i32 = 2;
 const BTREE: i32 = 403;
+/// The OID of the first operator class. It is above those of `PostgreSQL`, and fits into `indclass`.
+const OPERATOR_CLASS_FIRST: usize = 20_000;
 /// The number that `PostgreSQL` adds to the length or precision in a type modifier.
 const MODIFIER_BASE: i64 = 4;
 
@@ -55,12 +57,8 @@ impl Definitions {
             for (position, index) in table.indexes.iter().enumerate() {
                 this.add_index(table, index, position);
             }
-            for SearchIndex { name, slot, method } in &table.search_indexes {
-                let type_name = table.columns[*slot].column_type.to_string();
-                let type_name = if type_name.starts_with("halfvec") { "halfvec" } else { "vector" };
-                let (using, clauses) =
-                    (method.name(), method.clauses(&element(table, *slot), type_name));
-                this.add_index_rows((table, name), &[*slot], (using, &clauses), json!({}));
+            for index in &table.search_indexes {
+                this.add_search_index(table, index);
             }
             for (name, check) in &table.checks {
                 let row = json!({ "conkey": numbers(table, &table.checked_slots(check)) });
@@ -289,7 +287,34 @@ impl Definitions {
         }
     }
 
-    /// Describes an index of any kind, and returns its OID. `flags` has the columns of `pg_index` that are true.
+    fn add_search_index(
+        &mut self,
+        table: &Table,
+        SearchIndex { name, slot, method }: &SearchIndex,
+    ) {
+        let type_name = table.columns[*slot].column_type.to_string();
+        let type_name = if type_name.starts_with("halfvec") { "halfvec" } else { "vector" };
+        let (using, clauses) = (method.name(), method.clauses(&element(table, *slot), type_name));
+        let class = method.operator_class(type_name).map_or(0, |it| self.operator_class(&it));
+        let row = json!({ "indclass": [class] });
+        let oid = self.add_index_rows((table, name), &[*slot], (using, &clauses), row);
+        self.add_text("pg_index_options", (oid, 0), method.options(""));
+    }
+
+    /// Returns the OID of an operator class of `hnsw`, and describes the class at its first use.
+    fn operator_class(&mut self, name: &str) -> usize {
+        let classes = self.rows.entry("pg_opclass").or_default();
+        let (known, count) = (classes.iter().position(|it| it["opcname"] == name), classes.len());
+        let oid = OPERATOR_CLASS_FIRST + known.unwrap_or(count);
+        if known.is_none() {
+            let method = self.oid("method", "hnsw");
+            let row = json!({ "oid": oid, "opcname": name, "opcmethod": method, "opcnamespace": self.namespace });
+            self.add("pg_opclass", row);
+        }
+        oid
+    }
+
+    /// Describes an index of any kind, and returns its OID. `flags` has the columns of `pg_index` that differ from their defaults.
     fn add_index_rows(
         &mut self,
         (table, name): (&Table, &str),

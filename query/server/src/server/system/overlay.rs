@@ -27,11 +27,12 @@ use super::definitions::Definitions;
 
 /// The catalog tables that describe definitions, each with the columns that the catalog of logs lacks or types differently.
 /// A column is text, unless it ends in `#` for an integer or `[]` for a list of integers.
-const TABLES: [(&str, &str, &str); 18] = [
+const TABLES: [(&str, &str, &str); 19] = [
     ("pg_catalog", "pg_class", ""),
     ("pg_catalog", "pg_attribute", ""),
     ("pg_catalog", "pg_type", ""),
     ("pg_catalog", "pg_am", ""),
+    ("pg_catalog", "pg_opclass", ""),
     ("pg_catalog", "pg_tables", ""),
     ("pg_catalog", "pg_attrdef", ""),
     ("pg_catalog", "pg_database", ""),
@@ -73,9 +74,10 @@ const TABLES: [(&str, &str, &str); 18] = [
 ];
 
 /// The functions that return a text of [`Definitions`] for an OID and an optional position.
-const LOOKUPS: [&str; 6] = [
+const LOOKUPS: [&str; 7] = [
     "pg_get_constraintdef",
     "pg_get_indexdef",
+    "pg_index_options",
     "pg_class_name",
     "pg_column_default",
     "pg_identity_start",
@@ -144,7 +146,7 @@ impl Overlay {
             "pg_class" => "relname",
             "pg_tables" => "tablename",
             "tables" | "columns" => "table_name",
-            "pg_attribute" | "pg_type" | "pg_am" => return rows.collect().await,
+            "pg_attribute" | "pg_type" | "pg_am" | "pg_opclass" => return rows.collect().await,
             _ => return Ok(Vec::new()),
         };
         let hidden = self.definitions.table_names.iter().map(lit).collect();

@@ -46,14 +46,20 @@ const DJANGO_CONSTRAINTS: &str = "SELECT c.conname, CAST(k.names AS TEXT[]) AS n
     LEFT JOIN pg_catalog.pg_attribute target ON target.attrelid = c.confrelid AND target.attnum = array_element(c.confkey, 1)
     WHERE cl.relname = ";
 const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER BY array_position(k.indkey, k.number)) AS TEXT[]) AS names,
-    k.indisunique, k.indisprimary, CAST(array_agg('ASC') AS TEXT[]) AS orders, 'btree' AS method, NULL AS definition, NULL AS options
+    k.indisunique, k.indisprimary, CAST(array_agg(CASE m.amname WHEN 'btree' THEN 'ASC' END) AS TEXT[]) AS orders, m.amname,
+    NULL AS definition, CAST(string_to_array(pg_index_options(i.oid), ', ') AS TEXT[]) AS options
     FROM (SELECT indexrelid, indrelid, indisunique, indisprimary, indkey, unnest(indkey) AS number FROM pg_catalog.pg_index) k
     JOIN pg_catalog.pg_class c ON c.oid = k.indrelid JOIN pg_catalog.pg_class i ON i.oid = k.indexrelid
+    JOIN pg_catalog.pg_am m ON m.oid = i.relam
     LEFT JOIN pg_catalog.pg_attribute a ON a.attrelid = k.indrelid AND a.attnum = k.number
     WHERE c.relname = ";
 
-/// Fragments of the queries of Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
-const REPLACEMENTS: [(&str, &str); 12] = [
+/// Fragments of the queries of SQLAlchemy, Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
+const REPLACEMENTS: [(&str, &str); 13] = [
+    (
+        "pg_catalog.pg_class.reloptions, pg_catalog.pg_class.relam",
+        "CAST(string_to_array(pg_index_options(pg_catalog.pg_class.oid), ', ') AS TEXT[]) AS reloptions, pg_catalog.pg_class.relam",
+    ),
     ("oid::regtype::text AS regtype", "format_type(oid, -1) AS regtype"),
     // asyncpg expects the bytes of the type `"char"`.
     ("t.typtype     AS kind", "CAST(t.typtype AS BYTEA) AS kind"),
@@ -126,7 +132,7 @@ pub(super) fn text(sql: &str) -> String {
         }
         Some((table, _)) if sql.contains("WITH ORDINALITY koi(key, option, arridx)") => {
             return format!(
-                "{DJANGO_INDEXES}{table} GROUP BY i.relname, k.indisunique, k.indisprimary"
+                "{DJANGO_INDEXES}{table} GROUP BY i.oid, i.relname, m.amname, k.indisunique, k.indisprimary"
             );
         }
         _ => {}
