@@ -1,5 +1,6 @@
 """Compares searches in vector indexes with exact ones in FAISS, while rows change and servers are killed."""
 
+import json
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,10 +14,12 @@ from numpy.typing import NDArray
 from pgvector import Vector
 from pgvector.psycopg import register_vector
 from servers import Connection, System, wait
+from text import run
 
 Vectors: TypeAlias = NDArray[np.float32]
 Ids: TypeAlias = NDArray[np.int64]
 WANTED, DIMENSIONS, RECALL_MIN = 10, 24, 0.95
+SPAN_RECORDS = 4096
 OPERATORS = {"l2": "<->", "cosine": "<=>", "ip": "<#>"}
 # Each condition, and the same for NumPy. Ids follow the clusters, so the last one selects rows that lie together.
 FILTERS: dict[str, Callable[[Ids], Any]] = {
@@ -151,11 +154,39 @@ def table_problems(system: System, table: Table) -> Iterator[str]:
     yield from table.problems(first, queries)
 
 
+def log_problems(system: System, options: Namespace) -> Iterator[str]:
+    """Search a log that has two index files, and records that no file covers."""
+    random, ids = np.random.default_rng(options.seed), np.arange(2 * SPAN_RECORDS + 200)
+    drawn = random.normal(0, 20, (20, DIMENSIONS))[random.integers(0, 20, len(ids) + 6)]
+    vectors, queries = np.split((drawn + random.normal(0, 12, drawn.shape)).astype(np.float32), [len(ids)])
+    records = (json.dumps({"id": key, "v": it}) for key, it in enumerate(vectors.tolist()))
+    run(system, options, "log", "create", "points", "--partitions", "1")
+    run(system, options, "produce", "points", lines=records)
+    with connect(system, 0) as connection:
+        for metric, operator in OPERATORS.items():
+            connection.execute(f"CREATE INDEX of_{metric} ON points USING hnsw (v vector_{metric}_ops)")
+            hits = []
+            for condition, selects in FILTERS.items():
+                truth = exact(metric, vectors[selects(ids)], ids[selects(ids)], queries)[1]
+                for query, expected in zip(queries, truth, strict=True):
+                    distance = f"v::vector {operator} '{Vector(query).to_text()}'"
+                    sql = f"SELECT id FROM points WHERE {condition} ORDER BY {distance} LIMIT {WANTED}"
+                    keys = np.array([it[0] for it in connection.execute(sql)])
+                    if len(set(keys)) != len(expected) or not selects(keys).all():
+                        yield f"{sql}: wrong rows {keys}"
+                    hits.append(np.isin(expected, keys).mean())
+            if f"{2 * SPAN_RECORDS} in index of_{metric}" not in str(connection.execute(f"EXPLAIN {sql}").fetchall()):
+                yield f"the index of_{metric} is not used"
+            if np.mean(hits) < RECALL_MIN:
+                yield f"of_{metric}: the recall is {np.mean(hits):.3f}"
+
+
 def judge(ours: System, _theirs: System, options: Namespace) -> int:
     problems: list[str] = []
     with connect(ours, 0) as connection:
         for metric, element in ("cosine", "f32"), ("l2", "i8"), ("ip", "f16"):
             table = Table(connection, metric, f"vector({DIMENSIONS}, {element})", options.neighbors, options.seed)
             problems += table_problems(ours, table)
-    print(f"seed {options.seed}, {options.neighbors} vectors in each of 3 tables", *problems[:10], sep="\n")
+    problems += log_problems(ours, options)
+    print(f"seed {options.seed}, {options.neighbors} vectors in each of 3 tables, and a log", *problems[:10], sep="\n")
     return len(problems)
