@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::Result;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -168,7 +168,8 @@ impl Files {
             Some(schema) => config.with_schema(Arc::new(schema)),
             None => config.infer_schema(state).await?,
         })?;
-        without_large_text(Arc::new(table)).map(Some)
+        let zone = state.config_options().execution.time_zone.as_deref();
+        with_usual_types(Arc::new(table), zone).map(Some)
     }
 
     /// Infers the schema with up to `streams` tasks, each of which reads at most `records_max` records.
@@ -208,15 +209,34 @@ fn only_classes(schema: &Schema) -> Schema {
     Schema::new(fields.collect::<Vec<_>>())
 }
 
-/// Replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
-fn without_large_text(table: Arc<dyn TableProvider>) -> Result<Arc<dyn TableProvider>> {
+/// Gives instants the session's zone, which determines their days and hours.
+fn in_zone(data_type: &DataType, zone: &str) -> DataType {
+    let part =
+        |it: &FieldRef| Arc::new((**it).clone().with_data_type(in_zone(it.data_type(), zone)));
+    match data_type {
+        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.into())),
+        DataType::List(item) => DataType::List(part(item)),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(part).collect()),
+        other => other.clone(),
+    }
+}
+
+/// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.
+fn with_usual_types(
+    table: Arc<dyn TableProvider>,
+    zone: Option<&str>,
+) -> Result<Arc<dyn TableProvider>> {
+    let usual = |own: &DataType| match (own, zone) {
+        (DataType::LargeUtf8, _) => Some(DataType::Utf8View),
+        (_, zone) => Some(in_zone(own, zone?)).filter(|it| it != own),
+    };
     let schema = table.schema();
-    if schema.fields().iter().all(|it| *it.data_type() != DataType::LargeUtf8) {
+    if schema.fields().iter().all(|it| usual(it.data_type()).is_none()) {
         return Ok(table);
     }
-    let columns = schema.fields().iter().map(|field| match field.data_type() {
-        DataType::LargeUtf8 => cast(ident(field.name()), DataType::Utf8View).alias(field.name()),
-        _ => ident(field.name()),
+    let columns = schema.fields().iter().map(|field| match usual(field.data_type()) {
+        Some(to) => cast(ident(field.name()), to).alias(field.name()),
+        None => ident(field.name()),
     });
     let scan = LogicalPlanBuilder::scan("file", provider_as_source(table), None)?;
     Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))

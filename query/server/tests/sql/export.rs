@@ -93,6 +93,19 @@ fn the_statistics_of_parquet_hide_no_nan() {
 }
 
 #[test]
+fn instants_of_a_file_are_in_the_zone_of_the_session() {
+    let mut local = Local::new();
+    for file in ["@/a.arrow", "@/a.parquet"] {
+        let time = "TIMESTAMP '2026-01-01 23:30:00' AT TIME ZONE 'UTC'";
+        local.csv(&format!("COPY (SELECT {time} AS t, [{time}] AS l) TO '{file}'"));
+        let found = local.csv(&format!(
+            "SET TIME ZONE 'Europe/Berlin'; SELECT t::DATE AS d, l[1] AS e FROM '{file}' WHERE t > '2026-01-02 00:00'"
+        ));
+        assert_eq!(found, "d,e\n2026-01-02,2026-01-02T00:30:00+01:00\n", "{file}");
+    }
+}
+
+#[test]
 fn large_strings_of_a_file_are_ordinary_text() {
     let mut local = Local::new();
     for file in ["@/a.arrow", "@/a.parquet"] {
