@@ -1,6 +1,7 @@
-//! Computes floating-point aggregates over a sliding frame without subtraction.
+//! Replaces the aggregate functions that `DataFusion` computes wrongly over a window frame.
 //!
-//! `DataFusion` subtracts the values that leave the frame. One NaN, infinity or large value then spoils all later results.
+//! It subtracts the floats that leave a sliding frame, so one NaN, infinity or large value spoils all later results. To save a sort,
+//! it also reads a frame backwards, which reverses the result of `array_agg`.
 
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable as _, LogicalPlan, Signature,
-    WindowFunctionDefinition,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable as _, LogicalPlan,
+    ReversedUDAF, Signature, WindowFunctionDefinition,
 };
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 
@@ -45,8 +46,43 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         {
             *function = Arc::new(Sliding(Arc::clone(function)).into());
         }
+        if let Expr::WindowFunction(call) = &mut expr
+            && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
+            && matches!(function.reverse_udf(), ReversedUDAF::Reversed(_))
+        {
+            *function = Arc::new(Forwards(Arc::clone(function)).into());
+        }
         Ok(expr)
     })
+}
+
+/// An aggregate function that cannot be reversed.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Forwards(Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for Forwards {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        self.0.return_type(arguments)
+    }
+
+    fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.0.accumulator(call)
+    }
+
+    fn create_sliding_accumulator(
+        &self,
+        call: AccumulatorArgs<'_>,
+    ) -> Result<Box<dyn Accumulator>> {
+        self.0.create_sliding_accumulator(call)
+    }
 }
 
 /// An aggregate function whose accumulator is a [`Frame`].
