@@ -15,8 +15,11 @@ mod floats;
 mod guarded;
 mod instants;
 mod lists;
+mod literals;
 mod local_times;
+mod long_literals;
 mod numbers;
+mod operands;
 mod order;
 mod overflow;
 mod parameters;
@@ -38,6 +41,7 @@ mod table_functions;
 #[cfg(test)]
 mod tests;
 mod text;
+mod text_operands;
 mod unnest;
 mod using;
 mod values;
@@ -50,15 +54,16 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{Column, Result};
+use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Expr, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery,
     Window,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::resolve_grouping_function::ResolveGroupingFunction;
-use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::parser::Statement;
 
 use crate::statement::{try_visit, visit};
@@ -70,7 +75,9 @@ pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
+pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
+pub(crate) use long_literals::LongLiterals;
 pub use numbers::scale_interval;
 pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
@@ -122,7 +129,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
         Arc::new(local_times::ReadInSessionZone),
         Arc::new(Rule("order_equal_values", equal_values::before_coercion)),
-        Arc::new(TypeCoercion::new()),
+        Arc::new(casts::CheckedCoercion),
         Arc::new(Rule("keep_integers", rounding::keep_integers)),
         Arc::new(Rule("round_quotients", quotients::rewrite)),
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
@@ -132,7 +139,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),
         Arc::new(Rule("order_floats", floats::rewrite)),
-        Arc::new(Rule("slide_without_subtraction", sliding::rewrite)),
+        Arc::new(Rule("correct_frames", sliding::rewrite)),
         Arc::new(Rule("hide_circular_equality", equivalence::rewrite)),
         Arc::new(Rule("number_duplicates", sets::number_duplicates)),
         Arc::new(Rule("evaluate_once", crate::repeated::wrap_marked)),
@@ -190,6 +197,26 @@ fn compared_operands(expr: &mut Expr) -> Vec<&mut Expr> {
     }
 }
 
+/// Like [`compared_operands`], but returns the elements of the one-element structs that a comparison of rows has become.
+fn compared_values(expr: &mut Expr) -> Vec<&mut Expr> {
+    let is_row = |it: &Expr| matches!(it, Expr::ScalarFunction(it) if it.name() == "struct" && it.args.len() == 1);
+    let operands = compared_operands(expr);
+    if !operands.iter().all(|it| is_row(it)) {
+        return operands;
+    }
+    let elements = operands.into_iter().map(|row| match row {
+        Expr::ScalarFunction(it) => &mut it.args[0],
+        other => other,
+    });
+    elements.collect()
+}
+
+/// Returns the value of an expression that depends on neither a row nor the time.
+fn constant(expr: &Expr) -> Option<ScalarValue> {
+    let simplified = ExprSimplifier::new(SimplifyContext::default()).simplify(expr.clone());
+    simplified.ok()?.as_literal().cloned()
+}
+
 /// Converts a value and the column of the subquery that it is compared with.
 fn convert_with_rows(
     value: &mut Expr,
@@ -197,11 +224,16 @@ fn convert_with_rows(
     convert: impl Fn(Expr) -> Expr,
 ) -> Result<()> {
     let column = Expr::Column(rows.subquery.schema().qualified_field(0).into());
+    *value = convert(std::mem::take(value));
+    project_rows(rows, convert(column))
+}
+
+/// Replaces the only column of a subquery with an expression of it.
+fn project_rows(rows: &mut Subquery, column: Expr) -> Result<()> {
     // Without the alias, `DataFusion` confuses a column of the subquery with an outer column of the same name.
     let converted = LogicalPlanBuilder::from(Arc::clone(&rows.subquery))
-        .project([convert(column).alias("__value")])?
+        .project([column.alias("__value")])?
         .alias("__compared")?;
-    *value = convert(std::mem::take(value));
     rows.subquery = Arc::new(converted.build()?);
     Ok(())
 }

@@ -107,7 +107,8 @@ impl MaterializedPlan {
                 return Ok(TreeNodeRecursion::Continue);
             };
             let program = (env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
-            let recipe = (program, definition, parts.len(), scan.fingerprint());
+            let types = aggregate.schema().to_string();
+            let recipe = (program, definition, parts.len(), scan.fingerprint(), types);
             let states = DerivedFiles::open(source, folder, "arrow", recipe);
             let (aggregate, ranges) = (aggregate.clone(), ranges.clone());
             parts.push(Part { aggregate, ranges, states });

@@ -7,29 +7,26 @@ use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use chrono::TimeDelta;
 use datafusion::arrow::array::{AsArray as _, StringViewArray};
 use datafusion::arrow::datatypes::{
     DECIMAL_DEFAULT_SCALE, DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, IntervalUnit,
     TimeUnit,
 };
 use datafusion::common::tree_node::TreeNode as _;
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
-    Case, Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, TryCast, Volatility, cast, lit, try_cast,
+    Cast, ColumnarValue, Expr, ExprSchemable as _, Operator, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, TryCast, Volatility, cast, try_cast,
 };
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, ExactNumberInfo, FunctionArg, FunctionArgExpr, FunctionArguments,
     UnaryOperator, Value, VisitorMut,
 };
 
-use super::casts::EXPLICIT;
 use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
-use crate::json::{Digits, Length};
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -47,9 +44,6 @@ const ROUNDED: &str = "$rounded";
 
 /// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
 const NARROWED: &str = "$narrowed";
-
-/// The operator that marks `nullif` or a simple `CASE` whose value is matched with a long literal.
-const MATCHED: &str = "$matched";
 
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
@@ -81,12 +75,6 @@ impl VisitorMut for MarkExactCasts {
                 mark(expr, NARROWED);
             }
         }
-        for operand in compared(expr) {
-            keep_long_literal(operand);
-        }
-        if matched(expr).into_iter().map(keep_long_literal).filter(|it| *it).count() > 0 {
-            mark(expr, MATCHED);
-        }
         let ast::Expr::Cast { expr: value, data_type, .. } = expr else {
             return ControlFlow::Continue(());
         };
@@ -98,10 +86,7 @@ impl VisitorMut for MarkExactCasts {
                 if *size == ExactNumberInfo::None { PLAIN_NUMERIC } else { EXACT_NUMBER }
             }
             TinyInt(_) | SmallInt(_) | Int(_) | Integer(_) | BigInt(_) | Int2(_) | Int4(_)
-            | Int8(_) => {
-                keep_long_literal(value);
-                EXACT_NUMBER
-            }
+            | Int8(_) => EXACT_NUMBER,
             _ => return ControlFlow::Continue(()),
         };
         mark(expr, marker);
@@ -120,88 +105,6 @@ fn most_places(places: &ast::Expr) -> ast::Expr {
     }
 }
 
-/// Returns the operands of a comparison, `BETWEEN` or an `IN` list.
-fn compared(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
-    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-    match expr {
-        ast::Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right }
-        | ast::Expr::IsDistinctFrom(left, right)
-        | ast::Expr::IsNotDistinctFrom(left, right) => vec![left, right],
-        ast::Expr::Between { expr, low, high, .. } => vec![expr, low, high],
-        ast::Expr::InList { expr, list, .. } => list.iter_mut().chain([&mut **expr]).collect(),
-        _ => Vec::new(),
-    }
-}
-
-/// Returns the values that `nullif` or a simple `CASE` compares its first operand with.
-fn matched(expr: &mut ast::Expr) -> Vec<&mut ast::Expr> {
-    match expr {
-        ast::Expr::Case { operand: Some(_), conditions, .. } => {
-            conditions.iter_mut().map(|it| &mut it.condition).collect()
-        }
-        ast::Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("nullif") => {
-            let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
-            match &mut list.args[..] {
-                [_, FunctionArg::Unnamed(FunctionArgExpr::Expr(other))] => vec![other],
-                _ => Vec::new(),
-            }
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// Makes doubles of the long literals in `nullif` or a simple `CASE` again, unless they are matched with an exact number.
-fn match_inexactly(expr: &mut Expr, schema: &DFSchema) {
-    let (value, others): (&Expr, Vec<&mut Expr>) = match expr {
-        Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
-            (value, when_then_expr.iter_mut().map(|it| &mut *it.0).collect())
-        }
-        Expr::ScalarFunction(call) => {
-            let [value, other] = &mut call.args[..] else { return };
-            (value, vec![other])
-        }
-        _ => return,
-    };
-    if value.get_type(schema).is_ok_and(|it| it.is_decimal() || it.is_integer()) {
-        return;
-    }
-    for other in others {
-        if let Expr::Cast(it) = other
-            && it.field.data_type().is_decimal()
-            && let Some(text) = it.expr.as_literal().and_then(|it| it.try_as_str()?)
-            && let Ok(double) = text.parse::<f64>()
-        {
-            *other = lit(double);
-        }
-    }
-}
-
-/// Makes a decimal of a literal that a double would change, also in a row. Returns whether `literal` itself is replaced.
-fn keep_long_literal(literal: &mut ast::Expr) -> bool {
-    if let ast::Expr::Tuple(row) = literal {
-        for element in row {
-            keep_long_literal(element);
-        }
-    }
-    let Some(text) = fraction_literal(literal) else { return false };
-    let Digits { whole, places, length } = Digits::of(text.as_bytes());
-    let precision = whole.saturating_add(places);
-    // From 16 digits, a double also equals several integers.
-    let is_long = (length > Length::Double || u32::from(whole) > f64::DIGITS)
-        && precision <= DECIMAL128_MAX_PRECISION;
-    if is_long {
-        let size = ExactNumberInfo::PrecisionAndScale(precision.into(), places.into());
-        *literal = ast::Expr::Cast {
-            kind: ast::CastKind::Cast,
-            expr: Box::new(ast::Expr::value(Value::SingleQuotedString(text))),
-            data_type: ast::DataType::Decimal(size),
-            array: false,
-            format: None,
-        };
-    }
-    is_long
-}
-
 pub(super) fn mark(expr: &mut ast::Expr, marker: &str) {
     let null = || Box::new(ast::Expr::value(Value::Null));
     let left = Box::new(std::mem::replace(expr, *null()));
@@ -209,7 +112,7 @@ pub(super) fn mark(expr: &mut ast::Expr, marker: &str) {
         ast::Expr::BinaryOp { left, op: BinaryOperator::Custom(marker.to_owned()), right: null() };
 }
 
-/// Returns the text of a number that has a decimal point or a negative exponent, in a form without an exponent.
+/// Returns the text of a number that has a decimal point or an exponent, in a form without an exponent.
 fn fraction_literal(expr: &ast::Expr) -> Option<String> {
     match expr {
         ast::Expr::Nested(inner) => fraction_literal(inner),
@@ -220,7 +123,7 @@ fn fraction_literal(expr: &ast::Expr) -> Option<String> {
             Value::Number(it, _) if it.contains('.') && !it.contains(['e', 'E', '_']) => {
                 Some(it.clone())
             }
-            Value::Number(it, _) if it.contains('-') => Some(it.parse::<f64>().ok()?.to_string()),
+            Value::Number(it, _) if it.contains(['e', 'E']) => without_exponent(it),
             _ => None,
         },
         _ => None,
@@ -256,10 +159,6 @@ impl ExprPlanner for ExactArithmetic {
                     if name == TRUNCATED { before_truncation(value, schema) } else { value };
                 return Ok(PlannerResult::Planned(value));
             }
-            BinaryOperator::Custom(name) if name == MATCHED => {
-                match_inexactly(&mut expr.left, schema);
-                return Ok(PlannerResult::Planned(expr.left));
-            }
             BinaryOperator::Custom(name) if name == NARROWED => {
                 return Ok(PlannerResult::Planned(narrowed(expr.left, schema)));
             }
@@ -283,24 +182,41 @@ impl ExprPlanner for ExactArithmetic {
                     return Ok(PlannerResult::Planned(narrowed(product, schema)));
                 }
             }
-            BinaryOperator::Plus | BinaryOperator::Minus => {
-                // The left operand may be a long chain, whose type takes long to compute.
-                let (date, interval) = match expr.right.get_type(schema) {
-                    Ok(DataType::Interval(_)) => (&mut expr.left, &expr.right),
-                    Ok(DataType::Date32) => (&mut expr.right, &expr.left),
-                    _ => return Ok(PlannerResult::Original(expr)),
+            BinaryOperator::Plus | BinaryOperator::Minus => refine_time(&mut expr, schema),
+            BinaryOperator::BitwiseXor => {
+                let has_fraction = |it: &Expr| {
+                    it.get_type(schema).is_ok_and(|it| it.is_floating() || it.is_decimal())
                 };
-                if matches!(date.get_type(schema), Ok(DataType::Date32))
-                    && matches!(interval.get_type(schema), Ok(DataType::Interval(_)))
-                    && !is_whole_days(interval)
-                {
-                    let midnight = DataType::Timestamp(TimeUnit::Microsecond, None);
-                    *date = cast(std::mem::take(date), midnight);
+                if has_fraction(&expr.right) || has_fraction(&expr.left) {
+                    return plan_err!(
+                        "^ is the exclusive or of integers\nuse power(a, b) for a power"
+                    );
                 }
             }
             _ => {}
         }
         Ok(PlannerResult::Original(expr))
+    }
+}
+
+/// Casts a date or a coarse timestamp to microseconds, unless the interval that is added is a multiple of its unit.
+fn refine_time(sum: &mut RawBinaryExpr, schema: &DFSchema) {
+    // The left operand may be a long chain, whose type takes long to compute.
+    let (time, interval) = match sum.right.get_type(schema) {
+        Ok(DataType::Interval(_)) => (&mut sum.left, &sum.right),
+        Ok(DataType::Date32 | DataType::Timestamp(..)) => (&mut sum.right, &sum.left),
+        _ => return,
+    };
+    let (unit_ns, zone) = match time.get_type(schema) {
+        Ok(DataType::Date32) => (86_400 * 1_000_000_000, None),
+        Ok(DataType::Timestamp(TimeUnit::Second, zone)) => (1_000_000_000, zone),
+        Ok(DataType::Timestamp(TimeUnit::Millisecond, zone)) => (1_000_000, zone),
+        _ => return,
+    };
+    if matches!(interval.get_type(schema), Ok(DataType::Interval(_)))
+        && !is_multiple(interval, unit_ns)
+    {
+        *time = cast(std::mem::take(time), DataType::Timestamp(TimeUnit::Microsecond, zone));
     }
 }
 
@@ -335,26 +251,21 @@ fn narrowed(value: Expr, schema: &DFSchema) -> Expr {
     }
 }
 
-/// Returns whether an interval is a constant without a time of day.
-fn is_whole_days(interval: &Expr) -> bool {
+/// Returns whether an interval is a constant whose time of day is a multiple of a unit.
+fn is_multiple(interval: &Expr, unit_ns: i64) -> bool {
     match interval {
         Expr::Literal(value, _) => matches!(
             value.cast_to(&DataType::Interval(IntervalUnit::MonthDayNano)),
-            Ok(ScalarValue::IntervalMonthDayNano(value)) if value.is_none_or(|it| {
-                let time = TimeDelta::nanoseconds(it.nanoseconds);
-                time == TimeDelta::days(time.num_days())
-            })
+            Ok(ScalarValue::IntervalMonthDayNano(value)) if value.is_none_or(|it| it.nanoseconds % unit_ns == 0)
         ),
-        Expr::Cast(Cast { expr, .. }) | Expr::Negative(expr) => is_whole_days(expr),
+        Expr::Cast(Cast { expr, .. }) | Expr::Negative(expr) => is_multiple(expr, unit_ns),
         Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
-            is_whole_days(&it.left) && is_whole_days(&it.right)
+            is_multiple(&it.left, unit_ns) && is_multiple(&it.right, unit_ns)
         }
-        Expr::Case(it) => it
-            .when_then_expr
-            .iter()
-            .map(|it| &it.1)
-            .chain(&it.else_expr)
-            .all(|it| is_whole_days(it)),
+        Expr::Case(it) => {
+            let mut results = it.when_then_expr.iter().map(|it| &it.1).chain(&it.else_expr);
+            results.all(|it| is_multiple(it, unit_ns))
+        }
         _ => false,
     }
 }
@@ -371,15 +282,11 @@ fn exact_cast(mut converted: Expr, schema: &DFSchema) -> Expr {
         } else if has_quotient(value) {
             **value = Step::Precise.of(std::mem::take(&mut **value));
         }
-        if field.data_type().is_decimal() && value.get_type(schema).is_ok_and(|it| it.is_floating())
-        {
-            *field = Arc::new(field.as_ref().clone().with_name(EXPLICIT));
-        }
     }
     converted
 }
 
-fn has_quotient(value: &Expr) -> bool {
+pub(super) fn has_quotient(value: &Expr) -> bool {
     value.exists(|it| Ok(Step::Precise.argument(it).is_some())).unwrap_or(false)
 }
 
@@ -428,7 +335,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    fn of(self, value: Expr) -> Expr {
+    pub(super) fn of(self, value: Expr) -> Expr {
         ScalarUDF::from(StepFunction(self, Signature::any(1, Volatility::Immutable)))
             .call(vec![value])
     }

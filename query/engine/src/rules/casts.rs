@@ -2,45 +2,125 @@
 //! floats exact.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use chrono::FixedOffset;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, ListArray, StringViewArray};
+use datafusion::arrow::array::{
+    ArrayRef, AsArray as _, BooleanArray, ListArray, StringViewArray, make_array,
+};
 use datafusion::arrow::compute::kernels::cast_utils::string_to_datetime;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{CastOptions, cast_with_options, nullif};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type};
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, Decimal256Type, FieldRef, Float64Type,
+};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, exec_err};
+use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast};
 use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 
-use super::final_types::IMPLICIT;
+use super::literals::{element, with_element};
 use super::local_times::session_zone;
 use super::rewrite_expressions;
 use crate::function::conversion;
-use crate::mixed::{parse_timestamp, without_exponent};
+use crate::mixed::{fraction_digits, parse_timestamp, without_exponent};
 use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 
-/// The name of the field of a cast that the statement has written, and which may therefore round.
-pub(super) const EXPLICIT: &str = "$explicit";
-
-/// The functions whose arguments have the type of their result.
-const CHOICES: [&str; 6] = ["coalesce", "greatest", "least", "make_array", "nullif", "nvl2"];
-
-/// The least scale of the type that `DataFusion` chooses for a float and a decimal.
-const COMMON_SCALE_MIN: i8 = 7;
-
-/// The fraction by which that type may change a float. A `REAL` has about this precision.
-const CHANGE_MAX: f64 = 1e-6;
+/// The name of the field of a cast that coercion has not added, and which may therefore round.
+const EXPLICIT: &str = "$explicit";
 
 /// Returns the text that Arrow can parse, or `None` to keep the text.
 type Normalizer = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-/// The rule. It needs coerced types.
+/// Coerces types, and makes it an error if that rounds a float or text to a decimal. [`super::operands`] avoids most of these
+/// casts, but not those among the fields of structs.
+#[derive(Debug)]
+pub(super) struct CheckedCoercion;
+
+impl AnalyzerRule for CheckedCoercion {
+    fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+        let plan = change_roundings(plan, |cast, _| {
+            if cast.field.name().is_empty() {
+                cast.field = Arc::new((*cast.field).clone().with_name(EXPLICIT));
+            }
+        })?;
+        change_roundings(TypeCoercion::new().analyze(plan, options)?, |cast, from| {
+            let to = cast.field.data_type().clone();
+            let name = format!("fitting_places_of_{to}");
+            let check = move |all: &ArrayRef| check_places(all, &to).map(|()| Arc::clone(all));
+            *cast.expr = conversion(&name, [from.clone(), from], check)
+                .call(vec![std::mem::take(&mut *cast.expr)]);
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        "type_coercion"
+    }
+}
+
+/// Calls `change` with each cast that is not [`EXPLICIT`] from a type with floats or text to one with decimals, and with the former type.
+fn change_roundings(plan: LogicalPlan, change: fn(&mut Cast, DataType)) -> Result<LogicalPlan> {
+    let changed = plan.transform_up_with_subqueries(|node| {
+        let schema = merge_schema(&node.inputs());
+        let each = |mut expr| {
+            if let Expr::Cast(cast) = &mut expr
+                && cast.field.name() != EXPLICIT
+                && contains(cast.field.data_type(), DataType::is_decimal)
+                && let Ok(from) = cast.expr.get_type(&schema)
+                && contains(&from, has_free_places)
+            {
+                change(cast, from);
+            }
+            Ok(expr)
+        };
+        rewrite_expressions(node, each).map(Transformed::yes)
+    });
+    Ok(changed?.data)
+}
+
+fn has_free_places(data_type: &DataType) -> bool {
+    data_type.is_floating() || data_type.is_string()
+}
+
+fn parts(data_type: &DataType) -> &[FieldRef] {
+    use DataType::{FixedSizeList, LargeList, List, Map, Struct};
+    match data_type {
+        List(it) | LargeList(it) | FixedSizeList(it, _) | Map(it, _) => std::slice::from_ref(it),
+        Struct(fields) => fields,
+        _ => &[],
+    }
+}
+
+fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> bool {
+    test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
+}
+
+/// Fails if a float or text has more places than the decimal at its position in `to`.
+fn check_places(values: &ArrayRef, to: &DataType) -> Result<()> {
+    if let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) = *to
+        && has_free_places(values.data_type())
+    {
+        let texts = cast_with_options(values, &DataType::Utf8View, &CastOptions::default())?;
+        let mut texts = texts.as_string_view().iter().flatten();
+        if let Some(text) = texts.find(|it| fraction_digits(it) > Some(scale.into())) {
+            return exec_err!(
+                "{text} is combined with a decimal, and has more places than its {scale}\ncast both to DOUBLE, or to a decimal with more places"
+            );
+        }
+    }
+    let own = parts(values.data_type()).iter().zip(values.to_data().child_data().to_vec());
+    own.enumerate().try_for_each(|(index, (field, values))| {
+        let target = parts(to).iter().find(|it| it.name() == field.name()).or(parts(to).get(index));
+        target.map_or(Ok(()), |it| check_places(&make_array(values), it.data_type()))
+    })
+}
+
+/// The rule that corrects casts. It needs coerced types.
 #[derive(Debug)]
 pub(super) struct CorrectCasts;
 
@@ -56,20 +136,7 @@ impl AnalyzerRule for CorrectCasts {
 }
 
 fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan> {
-    let (schema, is_values) =
-        (merge_schema(&node.inputs()), matches!(node, LogicalPlan::Values(_)));
-    let node = rewrite_expressions(node, |mut expr| {
-        match &mut expr {
-            Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) => {
-                call.args.iter_mut().for_each(|it| check_shared_type(it, &schema));
-            }
-            Expr::Cast(it) if is_values || it.field.name() == IMPLICIT => {
-                check_shared_type(&mut expr, &schema);
-            }
-            _ => {}
-        }
-        Ok(expr)
-    })?;
+    let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
         let is_try = matches!(expr, Expr::TryCast(_));
         let (Expr::Cast(Cast { expr: value, field })
@@ -115,39 +182,6 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
     })
 }
 
-/// Checks floats that become decimals only because they share a result with one, as in `CASE`, `UNION` or `coalesce`.
-fn check_shared_type(expr: &mut Expr, schema: &DFSchema) {
-    if let Expr::Cast(Cast { expr: value, field }) = expr
-        && field.name() != EXPLICIT
-        && let DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) =
-            *element(field.data_type())
-        && scale >= COMMON_SCALE_MIN
-        && let Ok(from) = value.get_type(schema)
-        && element(&from).is_floating()
-    {
-        **value = keeping_digits(std::mem::take(&mut **value), from, scale);
-    }
-}
-
-fn keeping_digits(value: Expr, floats: DataType, scale: i8) -> Expr {
-    let factor = 10_f64.powi(scale.into());
-    let is_lost = move |it: &f64| {
-        ((it * factor).round() / factor - it).abs() > it.abs() * CHANGE_MAX && it.abs() < 1.0
-    };
-    let check = move |all: &ArrayRef| {
-        let elements = all.as_list_opt::<i32>().map_or(all, |it| it.values());
-        let doubles = cast_with_options(elements, &DataType::Float64, &CastOptions::default())?;
-        match doubles.as_primitive::<Float64Type>().iter().flatten().find(is_lost) {
-            Some(lost) => exec_err!(
-                "{lost:e} is combined with a decimal, and does not fit in their {scale} places\ncast the decimal to DOUBLE"
-            ),
-            None => Ok(Arc::clone(all)),
-        }
-    };
-    conversion(&format!("fitting_{scale}_places"), [floats.clone(), floats], check)
-        .call(vec![value])
-}
-
 /// Returns an exact conversion between a float and a decimal of more than 15 digits, or between lists of them.
 fn convert_number(
     value: &Expr,
@@ -160,16 +194,13 @@ fn convert_number(
     let function = match (element(&from), element(&to)) {
         _ if from.is_nested() != to.is_nested() => return None,
         // Arrow divides two rounded floats, and turns 1.5 with 44 decimal places into 1.4999999999999998.
-        (&Decimal128(16.., scale @ 0..=22), Float64) if !from.is_nested() => {
+        (&(Decimal128(16.., scale @ 0..=22) | Decimal256(16.., scale @ 0..=22)), Float64)
+            if !from.is_nested() =>
+        {
             conversion("nearest_double", [from, to], move |it| Ok(nearest_doubles(it, scale)))
         }
         (Decimal128(16.., _) | Decimal256(16.., _), float) if float.is_floating() => {
-            let text = if from.is_nested() {
-                DataType::new_list(DataType::Utf8, true)
-            } else {
-                DataType::Utf8
-            };
-            return Some(cast(value.clone(), text));
+            return Some(cast(value.clone(), with_element(&from, &DataType::Utf8)));
         }
         (Float64, &(Decimal128(16.., scale) | Decimal256(16.., scale))) => {
             let name = format!("{}shortest_{to}", if options.safe { "try_" } else { "" });
@@ -186,12 +217,15 @@ fn convert_number(
 #[expect(clippy::cast_precision_loss, reason = "a double holds the integer")]
 fn nearest_doubles(decimals: &ArrayRef, scale: i8) -> ArrayRef {
     let divisor = 10_i128.pow(scale.unsigned_abs().into()) as f64;
-    Arc::new(decimals.as_primitive::<Decimal128Type>().unary::<_, Float64Type>(|it| {
-        if it.unsigned_abs() < 1 << f64::MANTISSA_DIGITS {
-            return it as f64 / divisor;
-        }
-        format!("{it}e-{scale}").parse().expect("it is a number")
-    }))
+    let divided =
+        |it: i128| (it.unsigned_abs() < 1 << f64::MANTISSA_DIGITS).then(|| it as f64 / divisor);
+    let parsed = |it: &dyn Display| format!("{it}e-{scale}").parse().expect("it is a number");
+    Arc::new(match decimals.as_primitive_opt::<Decimal128Type>() {
+        Some(all) => all.unary::<_, Float64Type>(|it| divided(it).unwrap_or_else(|| parsed(&it))),
+        None => decimals
+            .as_primitive::<Decimal256Type>()
+            .unary(|it| it.to_i128().and_then(divided).unwrap_or_else(|| parsed(&it))),
+    })
 }
 
 /// Converts doubles as their shortest texts read. Arrow multiplies by a power of ten, which invents the digits after the 15th.
@@ -216,10 +250,6 @@ fn shortest_decimals(
     let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(|it| it.to_string()));
     let long = cast_with_options(&texts.collect::<StringViewArray>(), to, options)?;
     Ok(zip(&are_long, &long, &short)?)
-}
-
-fn element(data_type: &DataType) -> &DataType {
-    if let DataType::List(element) = data_type { element.data_type() } else { data_type }
 }
 
 fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {

@@ -17,8 +17,8 @@ use datafusion::logical_expr::{
 use super::arithmetic::Step;
 use super::classes::{Scope, output_classes};
 use super::{
-    LOSSLESS, ResultConversion, call_parts, compared_operands, convert_aggregates,
-    convert_with_rows, lists, overflow, rewrite_expressions, sum,
+    LOSSLESS, ResultConversion, call_parts, compared_operands, compared_values, convert_aggregates,
+    convert_with_rows, lists, operands, overflow, rewrite_expressions, sum, text_operands,
 };
 use crate::mixed::{Classes, KeyConversion, TextClass, is_timestamp};
 use crate::time_text::to_rfc_3339;
@@ -27,6 +27,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
     let scope = Scope::new(inputs.iter().collect());
     let node = rewrite_expressions(node, |expr| scope.compare_with_list(expr))?;
+    let node = operands::align_comparisons(node)?;
     let mut node = rewrite_expressions(node, |expr| scope.rewrite(expr))?;
     match &mut node {
         LogicalPlan::Sort(sort) => scope.sort_by_keys(&mut sort.expr)?,
@@ -137,7 +138,12 @@ impl Scope<'_> {
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
         sum::replace_placeholder(&mut expr);
         lists::unwrap_union(&mut expr)?;
-        self.compare_as_doubles(&mut expr);
+        let operands = compared_values(&mut expr);
+        let has_keys =
+            |it: &Expr| matches!(self.operand(it), Operand::Text(it) if it > TextClass::Plain);
+        if !operands.iter().any(|it| has_keys(it)) {
+            text_operands::read_compared(operands, &self.schema);
+        }
         self.reject_relative_times(&mut expr)?;
         // The cast around a mixed value rounds it by another rule.
         if let Some(value) = Step::RoundText.argument(&expr)
@@ -158,6 +164,7 @@ impl Scope<'_> {
                         "RANGE with an offset cannot order text or mixed values\ncast the ORDER BY column to a number or a TIMESTAMP"
                     );
                 }
+                text_operands::read_offsets(&mut call.params, &self.schema);
                 self.sort_by_keys(&mut call.params.order_by)?;
             }
             Expr::Cast(Cast { expr: value, field })
@@ -203,26 +210,6 @@ impl Scope<'_> {
             return plan_err!("'{word}' is not a timestamp\nuse now() or current_date");
         }
         Ok(())
-    }
-
-    /// Casts the decimals that are compared with a column of doubles to doubles, as `PostgreSQL` does. `DataFusion` would
-    /// cast the column to a decimal, which fails from 10^15 on and drops all digits after the 15th decimal place.
-    ///
-    /// Other doubles keep that cast, because they may come from a literal with a fraction, which users expect to be exact.
-    fn compare_as_doubles(&self, expr: &mut Expr) {
-        let operands = compared_operands(expr);
-        let is_double_column = |it: &Expr| {
-            let is_field = matches!(it, Expr::ScalarFunction(it) if it.name() == "get_field");
-            (is_field || matches!(it, Expr::Column(_) | Expr::OuterReferenceColumn(..)))
-                && matches!(it.get_type(&self.schema), Ok(DataType::Float64))
-        };
-        if operands.iter().any(|it| is_double_column(it)) {
-            for operand in operands {
-                if operand.get_type(&self.schema).is_ok_and(|it| it.is_decimal()) {
-                    *operand = cast(std::mem::take(operand), DataType::Float64);
-                }
-            }
-        }
     }
 
     fn rewrite_comparison(&self, expr: Expr) -> Result<Expr> {

@@ -9,15 +9,13 @@ use datafusion::arrow::datatypes::{
 };
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
-use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
-use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use super::rounding::{round_double, with_fixed_type};
-use super::{ResultConversion, call_parts, convert_aggregates, rewrite_expressions};
+use super::{ResultConversion, call_parts, constant, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -44,8 +42,7 @@ fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
         && let ("lag" | "lead", [value, _, default]) = (call.fun.name(), &call.params.args[..])
         && let to = value.get_type(schema)?
         && (to.is_integer() || to.is_decimal())
-        && let Ok(Expr::Literal(default, _)) =
-            ExprSimplifier::new(SimplifyContext::default()).simplify(default.clone())
+        && let Some(default) = constant(default)
         && (default.data_type().is_floating() || default.data_type().is_decimal())
         && default.cast_to(&to)?.cast_to(&default.data_type())? != default
     {

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, Float64Type, Int64Type, TimeUnit,
-    TimestampMicrosecondType,
+    DataType, Decimal128Type, Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType,
 };
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::common::{DFSchema, Result, exec_err};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility, cast, lit,
-    try_cast,
+    Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, TryCast, Volatility, cast, try_cast,
 };
 
 use super::arithmetic::Step;
@@ -26,9 +23,6 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     rewrite_expressions(node, |mut expr| {
         round_timestamp(&mut expr, &schema);
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
-        if let Some(rounded) = round_literal(call) {
-            return Ok(rounded);
-        }
         // The type of `round(decimal, places)` depends on whether `places` is a literal, so coercion must not wrap it in a cast.
         if let ("round", [_, Expr::Literal(places, _)]) = (call.func.name(), &mut call.args[..])
             && places.data_type().is_integer()
@@ -121,47 +115,27 @@ pub(super) fn keep_integers(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
-/// Fails if an array has an integer that a double cannot hold.
+/// Fails if an array or its lists have an integer that a double cannot hold.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     reason = "this detects the loss"
 )]
 pub(super) fn check_fits_double(values: &ArrayRef) -> Result<()> {
+    if let Some(lists) = values.as_list_opt::<i32>() {
+        return check_fits_double(lists.values());
+    }
     if values.data_type().is_integer() {
         let integers = compute::cast(values, &DataType::Decimal128(20, 0))?;
         let mut integers = integers.as_primitive::<Decimal128Type>().iter().flatten();
         if let Some(integer) = integers.find(|it| *it as f64 as i128 != *it) {
             return exec_err!(
-                "trunc, floor and ceil return a DOUBLE, which cannot hold all digits of {integer}\n\
-                 cast the argument to DECIMAL(20, 0) to keep them, or to DOUBLE"
+                "the result is a DOUBLE, which cannot hold all digits of {integer}\n\
+                 cast the integer to DECIMAL(20, 0) to keep them, or to DOUBLE"
             );
         }
     }
     Ok(())
-}
-
-/// Rounds or truncates a literal by its decimal digits. The double that is nearest to 1.005 is less than that.
-fn round_literal(call: &ScalarFunction) -> Option<Expr> {
-    let ("round" | "trunc", [value, places]) = (call.name(), &call.args[..]) else { return None };
-    let (ScalarValue::Float64(Some(value)), ScalarValue::Int64(Some(count))) =
-        (value.as_literal()?, places.as_literal()?)
-    else {
-        return None;
-    };
-    let text = value.to_string();
-    let scale = i8::try_from(text.split_once('.')?.1.len()).ok()?;
-    if *count >= scale.into() {
-        return Some(lit(*value));
-    }
-    if text.len() > DECIMAL128_MAX_PRECISION.into() || *count < 0 {
-        return None;
-    }
-    let decimal = cast(lit(text), DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale));
-    // Arrow converts text to the nearest double, but not a long decimal.
-    let rounded =
-        cast(call.func.call(vec![decimal, lit(i32::try_from(*count).ok()?)]), DataType::Utf8);
-    Some(cast(rounded, DataType::Float64))
 }
 
 /// Makes a cast to a timestamp in seconds or milliseconds round. A tie goes away from 1970, as in `DuckDB`.

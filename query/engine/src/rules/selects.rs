@@ -38,6 +38,20 @@ pub(super) fn each_select(
     visit(statement, &mut Selects(change));
 }
 
+/// Calls `change` with each `VALUES` that is the body of a query, or an operand of its set operations.
+pub(super) fn each_values(body: &mut SetExpr, change: &mut impl FnMut(&mut SetExpr)) {
+    let mut operands = vec![body];
+    while let Some(operand) = operands.pop() {
+        match operand {
+            SetExpr::Values(_) => change(operand),
+            SetExpr::SetOperation { left, right, .. } => {
+                operands.extend([&mut **right, &mut **left])
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Calls `change` with each expression outside subqueries, after its operands. The name of a field is not an expression.
 pub(super) fn each_own_expression(node: &mut impl VisitMut, change: impl FnMut(&mut Expr)) {
     struct Own<F> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, ScalarFunction};
@@ -14,8 +14,11 @@ use datafusion::logical_expr::{
 };
 
 use super::floats::normalize_zero;
-use super::rewrite_expressions;
+use super::{compared_operands, constant, rewrite_expressions};
 use crate::function::{invoke, scalar_function};
+
+/// The name of the function that hides an expression.
+const OPAQUE: &str = "opaque";
 
 /// Hides a scalar subquery, which has the nullability of its column although it is null if there is no row.
 pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
@@ -33,7 +36,9 @@ pub(super) fn hide_subqueries(node: LogicalPlan) -> Result<LogicalPlan> {
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
+        reveal_times(compared_operands(&mut expr), &schema);
         match &mut expr {
+            widening if coarse_time(widening, &schema).is_some() => hide(widening),
             Expr::BinaryExpr(binary) => protect_operands(binary, &schema),
             Expr::Between(between) => protect_cast(&mut between.expr, &schema),
             Expr::Case(case) => protect_guards(case, &schema),
@@ -43,6 +48,31 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(expr)
     })
+}
+
+/// Returns the type of the times in seconds or milliseconds that a cast makes finer. The simplifier would truncate the constants
+/// that they are compared with to that type, so the cast is hidden.
+fn coarse_time(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
+    let Expr::Cast(Cast { expr: value, field }) = expr else { return None };
+    let DataType::Timestamp(to, _) = field.data_type() else { return None };
+    let from = value.get_type(schema).ok().filter(|_| value.any_column_refs())?;
+    matches!(from, DataType::Timestamp(unit, _) if unit < TimeUnit::Microsecond && unit < *to)
+        .then_some(from)
+}
+
+/// Restores such a cast if it is compared only with constants that need no truncation, so that it can prune rows.
+fn reveal_times(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
+    operands.sort_by_key(|it| !it.any_column_refs());
+    let Some((times, constants)) = operands.split_first_mut() else { return };
+    let Expr::ScalarFunction(call) = &**times else { return };
+    let (OPAQUE, [widened]) = (call.name(), &call.args[..]) else { return };
+    let Some(own) = coarse_time(widened, schema) else { return };
+    let fits = |it: ScalarValue| {
+        it.cast_to(&own).and_then(|cut| cut.cast_to(&it.data_type())).is_ok_and(|cut| cut == it)
+    };
+    if constants.iter().all(|it| constant(it).is_some_and(fits)) {
+        **times = widened.clone();
+    }
 }
 
 /// Keeps `array_has` from becoming an `IN` list, which is null instead of false if an element is null.
@@ -187,5 +217,5 @@ fn hide(expr: &mut Expr) {
 /// Wraps an expression in a function that returns its argument, and whose result is nullable.
 fn opaque(expr: Expr) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
-    scalar_function("opaque", signature, None, |it| Ok(Arc::clone(&it[0]))).call(vec![expr])
+    scalar_function(OPAQUE, signature, None, |it| Ok(Arc::clone(&it[0]))).call(vec![expr])
 }

@@ -103,18 +103,39 @@ impl Session {
         } else {
             visit(&mut statement, &mut rules::MarkExactCasts);
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
+            if let Some(planner) = rules::LongLiterals::mark(&mut statement) {
+                state.register_expr_planner(Arc::new(planner))?;
+            }
         }
         visit(&mut statement, &mut rules::ExpandRowComparisons::BySortOrder);
-        if rewrites.is_none() {
-            let planner = rules::FinalTypes::mark(&mut statement, &self.parameters);
-            state.register_expr_planner(Arc::new(planner))?;
+        if let Some(rewrites) = rewrites {
+            return (rewrites.plan)(Box::pin(resolve_names(&state, statement, true)).await?);
         }
-        let plan = Box::pin(resolve_names(&state, statement, rewrites.is_some())).await?;
-        match rewrites {
-            Some(rewrites) => (rewrites.plan)(plan),
-            None => rules::unify_unions(plan),
+        let zone = state.config_options().execution.time_zone.as_deref();
+        let mut planner = rules::FinalTypes::mark(
+            &mut statement,
+            &self.parameters,
+            zone.filter(|it| *it != IMPLIED_ZONE),
+        );
+        let mut plan = Box::pin(with_final_types(&state, &statement, &planner)).await?;
+        // The marks of the second plan can keep an output from matching its group key.
+        if planner.find_exact_columns(&plan)?
+            && let Ok(exact) = Box::pin(with_final_types(&state, &statement, &planner)).await
+        {
+            plan = exact;
         }
+        rules::compute_exactly(plan, state.config_options())
     }
+}
+
+async fn with_final_types(
+    state: &SessionState,
+    statement: &Statement,
+    planner: &rules::FinalTypes,
+) -> Result<LogicalPlan> {
+    let mut state = state.clone();
+    state.register_expr_planner(Arc::new(planner.clone()))?;
+    rules::unify_unions(Box::pin(resolve_names(&state, statement.clone(), false)).await?)
 }
 
 fn is_query(statement: &Statement) -> bool {

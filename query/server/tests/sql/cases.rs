@@ -119,6 +119,11 @@ fn values_survive_the_conversion_to_a_common_type() {
 }
 
 #[test]
+fn operands_of_different_types_keep_their_values() {
+    golden("operands.slt");
+}
+
+#[test]
 fn json_functions_read_text_and_structs() {
     golden("json.slt");
 }

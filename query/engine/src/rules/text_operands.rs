@@ -1,0 +1,73 @@
+//! Reads the text that stands for a decimal or a time with all its digits.
+//!
+//! Coercion would round it to the places of the other operand, or read it as nanoseconds, which end in the year 2262.
+
+use datafusion::arrow::datatypes::{
+    DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, TimeUnit,
+};
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::expr::WindowFunctionParams;
+use datafusion::logical_expr::{
+    Expr, ExprSchemable as _, WindowFrameBound, WindowFrameUnits, cast,
+};
+
+use super::literals::Exact;
+use super::quotients::wide_decimal;
+use crate::mixed::{fraction_digits, without_exponent};
+
+/// The digits of a fraction of a second that microseconds hold.
+const MICROSECOND_DIGITS: usize = 6;
+
+/// Casts the text among the operands of a comparison. None of them may be mixed.
+pub(super) fn read_compared(operands: Vec<&mut Expr>, schema: &DFSchema) {
+    let types: Vec<_> =
+        operands.iter().map(|it| it.get_type(schema).unwrap_or(DataType::Null)).collect();
+    let other = types.iter().find(|it| it.is_decimal() || matches!(it, DataType::Timestamp(..)));
+    let Some(other) = other else { return };
+    for (text, _) in operands.into_iter().zip(&types).filter(|it| it.1.is_string()) {
+        let literal = text.as_literal().and_then(|it| it.try_as_str()?);
+        *text = match other {
+            DataType::Timestamp(_, zone) if literal.is_some_and(|it| !has_nanoseconds(it)) => {
+                cast(text.clone(), DataType::Timestamp(TimeUnit::Microsecond, zone.clone()))
+            }
+            DataType::Timestamp(..) => continue,
+            _ if let Some(exact) = literal.and_then(without_exponent).and_then(Exact::literal) => {
+                exact.value
+            }
+            _ => cast(text.clone(), wide_decimal(DECIMAL128_MAX_SCALE)),
+        };
+    }
+}
+
+fn has_nanoseconds(time: &str) -> bool {
+    let digits = |it: &str| it.bytes().take_while(u8::is_ascii_digit).count();
+    time.split('.').skip(1).any(|it| digits(it) > MICROSECOND_DIGITS)
+}
+
+/// Gives the key of a `RANGE` frame the resolution of its offsets, which are text until they get the type of that key.
+pub(super) fn read_offsets(window: &mut WindowFunctionParams, schema: &DFSchema) {
+    let frame = &window.window_frame;
+    let offsets =
+        [&frame.start_bound, &frame.end_bound].into_iter().filter_map(|bound| match bound {
+            WindowFrameBound::Preceding(it) | WindowFrameBound::Following(it) => it.try_as_str()?,
+            WindowFrameBound::CurrentRow => None,
+        });
+    let places = offsets.map(|it| fraction_digits(it).unwrap_or(0)).max();
+    let (WindowFrameUnits::Range, [key], Some(places)) =
+        (frame.units, &mut window.order_by[..], places)
+    else {
+        return;
+    };
+    let places = i8::try_from(places).unwrap_or(i8::MAX).min(DECIMAL128_MAX_SCALE);
+    let finer = match key.expr.get_type(schema) {
+        Ok(DataType::Decimal128(_, scale)) if scale < places => {
+            DataType::Decimal128(DECIMAL128_MAX_PRECISION, places)
+        }
+        Ok(DataType::Date32) => DataType::Timestamp(TimeUnit::Microsecond, None),
+        Ok(DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, zone)) => {
+            DataType::Timestamp(TimeUnit::Microsecond, zone)
+        }
+        _ => return,
+    };
+    key.expr = cast(std::mem::take(&mut key.expr), finer);
+}
