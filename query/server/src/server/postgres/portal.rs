@@ -4,19 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{DataFusionError, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement;
 use tokio::io::AsyncBufReadExt as _;
 
 use super::blanks::TextParameters;
 use super::fields::Fields;
 use super::parameters::{Decoder, as_number, vector_as_text};
-use super::statement::{
-    Command, Prepared, TypeHints, column_types, needs_inference, stated_columns, translate,
-};
+use super::statement::{Command, Prepared, TypeHints, column_types, stated_columns, translate};
 use super::{Connection, Stop, missing_portal, unless_disconnected};
-use crate::arguments::{elements, prepare_typed};
+use crate::arguments::prepare_typed;
 use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
 use crate::output::postgres::oid::{self, array_of};
 use crate::output::postgres::{Forms, StatedColumn, count, message, row_description, string};
@@ -24,7 +21,7 @@ use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_v
 use crate::server::session::{Variables, view_command};
 use crate::server::system::System;
 use crate::server::user::User;
-use pyralog_engine::failure::{Failure, Status, explain};
+use pyralog_engine::failure::{Failure, Status};
 use pyralog_engine::statement::visit;
 
 /// A statement with its parameter values, and its result once the statement has started.
@@ -278,7 +275,7 @@ impl Connection {
     async fn parameter_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
         let mut types = match prepared.types.get() {
             Some(types) => types.clone(),
-            None if prepared.declared_types.iter().copied().any(needs_inference) => {
+            None if prepared.declared_types.contains(&oid::UNSPECIFIED) => {
                 Box::pin(self.infer_types(prepared)).await?
             }
             None => prepared.declared_types.clone(),
@@ -301,12 +298,10 @@ impl Connection {
         let mut hints = TypeHints { types: &mut types, arrays: BTreeSet::new() };
         visit(&mut statement, &mut hints);
         let arrays = hints.arrays;
-        if !types.iter().copied().any(needs_inference) {
+        if !types.contains(&oid::UNSPECIFIED) {
             return Ok(types);
         }
-        let known =
-            types.iter().map(|&oid| if needs_inference(oid) { oid::UNSPECIFIED } else { oid });
-        let nulls = self.nulls(&known.collect::<Vec<_>>())?;
+        let nulls = self.nulls(&types)?;
         let query = self.query(prepared, (system, statement), &types, nulls);
         let mut inferred =
             match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
@@ -321,7 +316,7 @@ impl Connection {
                 }
                 Err(stop) => return Err(stop),
             };
-        let (mut floats, mut mixed_operands) = (Vec::new(), Vec::new());
+        let mut mixed_operands = Vec::new();
         for (index, known) in types.iter_mut().enumerate() {
             let mut oid = inferred.long()?;
             if oid == oid::UNKNOWN {
@@ -330,12 +325,6 @@ impl Connection {
                     mixed_operands.push(index);
                 }
             }
-            if matches!(oid, oid::FLOAT4 | oid::FLOAT8)
-                && needs_inference(*known)
-                && *known != oid::UNSPECIFIED
-            {
-                floats.push(index);
-            }
             if arrays.contains(&index) {
                 oid = array_of(oid).or(array_of(oid::TEXT)).unwrap_or(oid);
             }
@@ -343,7 +332,6 @@ impl Connection {
                 *known = oid;
             }
         }
-        prepared.floats.get_or_init(|| floats);
         prepared.mixed_operands.get_or_init(|| mixed_operands);
         Ok(types)
     }
@@ -420,7 +408,7 @@ impl Connection {
     async fn run_statement(
         &mut self,
         prepared: &Prepared,
-        mut values: Vec<ScalarValue>,
+        values: Vec<ScalarValue>,
         codes: Vec<u16>,
         output: fn(Forms) -> Output,
     ) -> Result<(Bytes, Option<RunningQuery>), Stop> {
@@ -446,9 +434,6 @@ impl Connection {
             return Ok((part, Some(query)));
         }
         let types = self.parameter_types(prepared).await?;
-        for &index in prepared.floats.get().into_iter().flatten() {
-            values[index] = to_float(&values[index]).map_err(|error| explain(&error))?;
-        }
         let texts = TextParameters { declared_types: &prepared.declared_types, values: &values };
         if matches!(output(Forms::default()), Output::Rows(_))
             && !texts.have_blanks()
@@ -511,21 +496,6 @@ impl Connection {
                 part.ok_or_else(|| Failure::new(Status::Failure, "the result is incomplete"))??;
         }
     }
-}
-
-/// Converts a decimal or a list of decimals to the nearest floats. Arrow's direct cast can be off by one bit.
-fn to_float(value: &ScalarValue) -> Result<ScalarValue, DataFusionError> {
-    if let ScalarValue::Struct(_) = value {
-        let floats = elements(value)
-            .unwrap_or_default()
-            .iter()
-            .map(to_float)
-            .collect::<Result<Vec<_>, _>>()?;
-        return Ok(ScalarValue::List(ScalarValue::new_list(&floats, &DataType::Float64, true)));
-    }
-    let is_list = matches!(value, ScalarValue::List(_));
-    let target = |element| if is_list { DataType::new_list(element, true) } else { element };
-    value.cast_to(&target(DataType::Utf8))?.cast_to(&target(DataType::Float64))
 }
 
 /// Returns the length and the number of the `DataRow` messages at the start of `messages`, up to `rows_max` of them.

@@ -52,9 +52,6 @@ pub(super) struct Prepared {
     pub(super) declared_types: Vec<u32>,
     /// The parameter types after inference.
     pub(super) types: OnceLock<Vec<u32>>,
-    /// The `numeric` parameters that are compared or combined with a float. `PostgreSQL` converts these to floats, whereas the
-    /// engine would convert the float to a decimal, which can overflow or lose digits.
-    pub(super) floats: OnceLock<Vec<usize>>,
     /// The untyped parameters that are compared with mixed values. Their type is text, but a number is compared as a number.
     pub(super) mixed_operands: OnceLock<Vec<usize>>,
     /// Set once the client has described the statement itself, instead of only its portals.
@@ -91,7 +88,6 @@ impl Prepared {
             point: OnceLock::new(),
             declared_types,
             types,
-            floats: OnceLock::new(),
             mixed_operands: OnceLock::new(),
             is_described,
             columns: SharedCell::default(),
@@ -224,7 +220,7 @@ impl VisitorMut for TypeHints<'_> {
             Expr::AnyOp { left, compare_op, right, .. }
             | Expr::AllOp { left, compare_op, right } => {
                 if let Some(index) = placeholder_index(right)
-                    && self.types.get(index).is_some_and(|oid| needs_inference(*oid))
+                    && self.types.get(index) == Some(&oid::UNSPECIFIED)
                 {
                     self.arrays.insert(index);
                     *expr = Expr::BinaryOp {
