@@ -22,6 +22,7 @@ from typing import Any
 
 import decimals
 import duckdb
+import operands
 import sources
 from questions import CODES, TABLE, WORDS, Questions, dialects
 
@@ -102,7 +103,7 @@ class Pyralog:
 
 
 def load(program: str, server: str, lines: list[str]) -> None:
-    """Create the three logs with the same records, and one with decimals."""
+    """Create the three logs with the same records, and two with numbers."""
 
     def run(*arguments: str, text: str = "") -> None:
         command = [program, *arguments, "--server", server]
@@ -111,8 +112,9 @@ def load(program: str, server: str, lines: list[str]) -> None:
     for log, durability in [(COLD, "written"), (TABLE, "synced")]:
         run("log", "create", log, "--partitions", "3", "--durability", durability)
         run("produce", log, text="".join(lines))
-    run("log", "create", decimals.LOG, "--partitions", "1")
-    run("produce", decimals.LOG, text=decimals.lines())
+    for log, text in [(decimals.LOG, decimals.lines()), (operands.LOG, operands.lines())]:
+        run("log", "create", log, "--partitions", "1")
+        run("produce", log, text=text)
     padding = 2**16 - COPIED_RECORDS
     run("log", "create", COPIED, "--partitions", "1")
     run("produce", COPIED, text='{"id":0}\n' * padding + "".join(lines))
@@ -142,6 +144,7 @@ def main(program: str, questions: int = 1000, seed: int = 1) -> int:
                 assert f"({COPIED_RECORDS} copied)" in str(pyralog.ask(f"EXPLAIN SELECT * FROM {COPIED}"))
                 failed = compare(pyralog, duck, Questions(random), questions)
                 failed |= decimals.compare(pyralog.fetch, random, questions // 50)
+                failed |= operands.compare(pyralog.fetch, random, questions // 2)
             return sources.compare(program, server, random, questions // 50) | failed
 
 
