@@ -1,6 +1,6 @@
-"""Combine integers, decimals, doubles and literals in every kind of comparison and choice, and check them with fractions.
+"""Combine integers, decimals, doubles and literals in each kind of comparison and choice, and check the results.
 
-The rule is PostgreSQL's: numbers are exact unless one of them is a double. DuckDB rounds when it converts long decimals.
+The rule is PostgreSQL's: numbers are exact unless one of them is a double. Python's fractions compute it.
 """
 
 import operator
