@@ -44,7 +44,7 @@ server with their reasons. The query packages have theirs in `limits.rs`.
 /// limit's name in that package.
 type Section = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
-const SECTIONS: [Section; 8] = [
+const SECTIONS: [Section; 9] = [
     (
         "Records",
         &[
@@ -99,6 +99,16 @@ const SECTIONS: [Section; 8] = [
             ("Numbers in one request", "wire", "NUMBERS_PER_REQUEST_MAX"),
             ("Name of a counter", "wire", "COUNTER_NAME_BYTES_MAX"),
             ("Counters of a core", "shard", "COUNTERS_PER_SHARD_MAX"),
+        ],
+    ),
+    (
+        "Leases",
+        &[
+            ("Name of a lease", "wire", "LEASE_NAME_BYTES_MAX"),
+            ("Shortest time to live", "wire", "LEASE_TTL_MS_MIN"),
+            ("Longest time to live", "wire", "LEASE_TTL_MS_MAX"),
+            ("Holder and waiters of one lease", "groups", "LEASE_QUEUE_MAX"),
+            ("Holders and waiters of all leases", "groups", "LEASE_CLAIMS_MAX"),
         ],
     ),
     (

@@ -260,6 +260,13 @@ codes! {
     TransactionAborted = 332, Never,
         "the transaction cannot be committed: abort it, then repeat it in a new transaction";
 
+    /// The lease has expired, or was released or broken. A fenced append with this error has appended nothing.
+    LeaseLost = 340, Never,
+        "the lease has expired, or was released or broken: stop the work that it protects";
+    /// The lease or the cluster has reached its limit of holders and waiters.
+    TooManyLeases = 341, Never,
+        "too many clients hold or wait for leases";
+
     /// The sequence number is higher than expected, so an earlier batch is missing.
     SequenceGap = 400, Same,
         "an earlier batch of the producer session is missing: resend from the expected sequence \

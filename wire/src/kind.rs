@@ -73,6 +73,8 @@ kinds! {
     FindStableOffset = 28,
     /// Appends the batches of the payload only if the partition ends at a given offset.
     AppendIf = 29,
+    /// Appends the batches of the payload only if a fence belongs to the current holder of its lease.
+    AppendFenced = 30,
     /// Returns the owners of the partitions of the given logs.
     Metadata = 32,
     /// Creates a log.
@@ -129,6 +131,10 @@ kinds! {
     ListCounters = 67,
     /// Advances a counter, so that it continues above a given value.
     RaiseCounter = 68,
+    /// Acquires, renews, releases, checks or breaks a lease.
+    AskLease = 72,
+    /// Returns a page of the leases, ordered by name.
+    ListLeases = 73,
     /// Returns the newest Merkle tree checkpoint of a partition.
     GetCheckpoint = 80,
     /// Returns a proof that a batch is included in the Merkle tree of a partition.
@@ -199,6 +205,7 @@ impl Kind {
             self,
             Self::Append
                 | Self::AppendIf
+                | Self::AppendFenced
                 | Self::AppendInTransaction
                 | Self::AskCoordinator
                 | Self::AskSpace

@@ -164,6 +164,17 @@ declare_limits! {
     /// Maximum time that a consumer group member may spend processing its records while it keeps sending heartbeats. It
     /// equals Kafka's default `max.poll.interval.ms`.
     pub const MEMBER_BUSY_MS_MAX: u32 = 300_000, "milliseconds";
+    /// Maximum length of a lease name. The name must fit into the pattern of a grant together with a prefix.
+    pub const LEASE_NAME_BYTES_MAX: usize = 200, "bytes";
+    /// Minimum time to live of a lease. Its holder then sends four renewals per second.
+    pub const LEASE_TTL_MS_MIN: u32 = 1000, "milliseconds";
+    /// Maximum time to live of a lease. Even a broken lease can stay unavailable for this long after its holder dies.
+    pub const LEASE_TTL_MS_MAX: u32 = 600_000, "milliseconds";
+    /// Maximum time that one request waits for a lease. It bounds how long a waiter takes to notice an unresponsive
+    /// coordinator.
+    pub const LEASE_WAIT_MS_MAX: u32 = 5000, "milliseconds";
+    /// Maximum number of leases in one listing page. With the longest names and owners, a page needs half a frame body.
+    pub const LIST_PAGE_LEASES_MAX: usize = 1024, "leases";
     /// Default number of in-flight requests that a server grants to a connection. It is four times what 8 partitions
     /// need with 8 batches in flight each.
     pub const CREDIT_REQUESTS: u32 = 256, "requests";
@@ -191,6 +202,10 @@ const _: () = assert!(
     (ACCOUNT_ROLES_MAX + 1) * ACCOUNT_GRANTS_MAX * (NAME_BYTES_MAX + 16) < BODY_BYTES_MAX as usize
 );
 const _: () = assert!(COUNTER_NAME_BYTES_MAX <= NAME_BYTES_MAX);
+const _: () = assert!(
+    LIST_PAGE_LEASES_MAX * (LEASE_NAME_BYTES_MAX + CLIENT_TEXT_BYTES_MAX + 64)
+        <= BODY_BYTES_MAX as usize
+);
 const _: () = assert!(NAMES_PER_REQUEST_MAX * (NAME_BYTES_MAX + 8) <= BODY_BYTES_MAX as usize);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT.is_multiple_of(SEGMENT_BYTES_UNIT));
 const _: () = assert!(SEGMENT_BYTES_MAX.is_multiple_of(SEGMENT_BYTES_UNIT));

@@ -17,6 +17,7 @@ pub mod health;
 pub mod ids;
 mod joining;
 pub mod keys;
+pub mod leases;
 pub mod logs;
 pub mod node;
 pub mod proofs;
@@ -59,6 +60,9 @@ pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
 pub use health::{ClusterHealth, DescribeHealth, MemberCondition, Relay, Relaying};
 pub use ids::{DealIds, IdsDealt};
 pub use keys::{FetchKey, KeyFetched};
+pub use leases::{
+    AppendFenced, AskLease, Fence, LeaseAction, LeaseAnswered, LeaseInfo, LeasePage, ListLeases,
+};
 pub use logs::{
     AddPartitions, AlterLog, CompactionInfo, CreateLog, CreateLogWith, DeleteLog, Deleted,
     DescribeLog, FileFound, FindFile, FindReplicas, ListLogs, LogDescription, LogPage, LogRoute,
@@ -200,6 +204,7 @@ messages! {
     SnapshotOffsets => SnapshotOffsets, OffsetSnapshot;
     FindStableOffset => FindStableOffset, StableOffset;
     AppendIf => AppendIf, Appended;
+    AppendFenced => AppendFenced, Appended;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;
     DescribeLog => DescribeLog, LogDescription;
@@ -228,6 +233,8 @@ messages! {
     DescribeCounter => DescribeCounter, CounterInfo;
     ListCounters => ListCounters, CounterPage;
     RaiseCounter => RaiseCounter, CounterInfo;
+    AskLease => AskLease, LeaseAnswered;
+    ListLeases => ListLeases, LeasePage;
     GetCheckpoint => GetCheckpoint, CheckpointGot;
     ProveRecord => ProveRecord, Proven;
     ProveConsistency => ProveConsistency, Proven;

@@ -570,30 +570,30 @@ impl ServerConnection {
 
 /// Returns the outbox bytes to reserve for the reply to a request, excluding the payload.
 const fn reply_bytes_max(kind: u16) -> u64 {
-    let small = match Kind::from_number(kind) {
-        None => true,
-        Some(kind) => matches!(
-            kind,
-            Kind::Ping
-                | Kind::Append
-                | Kind::AppendIf
-                | Kind::AppendInTransaction
-                | Kind::Fetch
-                | Kind::FetchEncrypted
-                | Kind::FetchBatch
-                | Kind::FindOffset
-                | Kind::DeleteLog
-                | Kind::TruncateLog
-                | Kind::Consensus
-                | Kind::Beat
-                | Kind::FollowLeader
-                | Kind::Replicate
-                | Kind::CommitRecords
-                | Kind::ReportEpochs
-                | Kind::HandOverKey
-                | Kind::KeepCheckpoint
-                | Kind::CopyTree
-        ),
-    };
+    let Some(kind) = Kind::from_number(kind) else { return SMALL_REPLY_BYTES_MAX as u64 };
+    let small = matches!(
+        kind,
+        Kind::Ping
+            | Kind::Append
+            | Kind::AppendIf
+            | Kind::AppendFenced
+            | Kind::AskLease
+            | Kind::AppendInTransaction
+            | Kind::Fetch
+            | Kind::FetchEncrypted
+            | Kind::FetchBatch
+            | Kind::FindOffset
+            | Kind::DeleteLog
+            | Kind::TruncateLog
+            | Kind::Consensus
+            | Kind::Beat
+            | Kind::FollowLeader
+            | Kind::Replicate
+            | Kind::CommitRecords
+            | Kind::ReportEpochs
+            | Kind::HandOverKey
+            | Kind::KeepCheckpoint
+            | Kind::CopyTree
+    );
     if small { SMALL_REPLY_BYTES_MAX as u64 } else { HEADER_BYTES as u64 + BODY_BYTES_MAX as u64 }
 }

@@ -1,13 +1,15 @@
-//! The coordinators of consumer groups, share groups and transactions. They are independent of client protocols.
+//! The coordinators of consumer groups, share groups, transactions and leases. They are independent of client
+//! protocols.
 //!
-//! All three run on the core that leads the offsets log, and store their state in that log. [`membership`] is a state
-//! machine without clock or I/O. [`shares`] and [`transactions`] reach logs through a [`Host`], which the server
-//! provides. [`offsets`] reads committed offsets on any core.
+//! All four run on the core that leads the offsets log, and store their state in that log. [`membership`] and
+//! [`leases`] are state machines without clock or I/O. [`shares`] and [`transactions`] reach logs through a [`Host`],
+//! which the server provides. [`offsets`] reads committed offsets on any core.
 
 #![forbid(unsafe_code)]
 
 mod error;
 mod host;
+pub mod leases;
 pub mod limits;
 pub mod membership;
 pub mod offsets;
@@ -26,4 +28,5 @@ pub type PartitionKey = (LogId, u32);
 
 /// The producer sessions in which coordinators write to the offsets log. A client that appended in one of these
 /// sessions could fence the session's coordinator.
-pub const COORDINATOR_SESSIONS: [SessionId; 2] = [shares::COORDINATOR, transactions::COORDINATOR];
+pub const COORDINATOR_SESSIONS: [SessionId; 3] =
+    [leases::COORDINATOR, shares::COORDINATOR, transactions::COORDINATOR];

@@ -60,6 +60,14 @@ declare_limits! {
     /// Time without a transaction after which a transactional id expires, as in Kafka.
     pub const TRANSACTION_ID_UNUSED_MAX: Duration = Duration::from_hours(7 * 24), "ms";
 
+    /// Maximum number of clients that hold or wait for one lease. Each change rewrites the whole queue, which then
+    /// needs at most 72 KB.
+    pub const LEASE_QUEUE_MAX: usize = 256, "clients";
+
+    /// Maximum number of clients that hold or wait for any lease. With the default time to live, they send 2,700
+    /// requests per second to one core.
+    pub const LEASE_CLAIMS_MAX: usize = 10_000, "clients";
+
     /// Maximum size of the metadata of a committed offset, as in Kafka.
     pub const METADATA_BYTES_MAX: usize = 4096, "bytes";
 

@@ -34,6 +34,7 @@ use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::service::Guest;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
+use self::required_permissions::lease_resource;
 use crate::limits::{ACCOUNT_PAGE_BYTES, LEADER_LOOK, LEADER_WAIT};
 use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, PendingRequest, busy};
@@ -152,7 +153,10 @@ async fn authorize_request(
         (Request::WhoAmI(_), _) => answer(Response::WhoAmI((*visitor.rights(shard)?).clone())),
         (Request::ListAccounts(list), _) => answer(accounts(shard, list, limited.map(|it| &**it))),
         (
-            Request::ListLogs(_) | Request::ListCounters(_) | Request::ListSpaces(_),
+            Request::ListLogs(_)
+            | Request::ListCounters(_)
+            | Request::ListLeases(_)
+            | Request::ListSpaces(_),
             Some(rights),
         ) => Ok(AccessDecision::Filter(Rc::clone(rights))),
         (Request::Fetch(fetch), _) => {
@@ -288,7 +292,7 @@ fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Res
     Response::ListAccounts(AccountPage { accounts, more: shown.next().is_some() })
 }
 
-/// Returns the next page of logs or counters. Skips pages that contain no entry that the account may see.
+/// Returns the next page of logs, counters or leases. Skips pages that contain no entry that the account may see.
 async fn list_visible_entries(
     shard: Rc<Shard>,
     rights: Rc<Rights>,
@@ -306,6 +310,13 @@ async fn list_visible_entries(
                 list.after = page.counters.last().map(|it| it.name.clone()).unwrap_or_default();
                 page.counters.retain(|counter| rights.show(Scope::Counter, &counter.name));
                 page.more && page.counters.is_empty() && !list.after.is_empty()
+            }
+            (Request::ListLeases(list), Response::ListLeases(page)) => {
+                list.after =
+                    page.leases.last().map(|it| it.fence.lease.clone()).unwrap_or_default();
+                page.leases
+                    .retain(|it| rights.show(Scope::Counter, &lease_resource(&it.fence.lease)));
+                page.more && page.leases.is_empty() && !list.after.is_empty()
             }
             (_, Response::ListSpaces(list)) => {
                 list.spaces.retain(|space| rights.show(Scope::Log, &space.name));

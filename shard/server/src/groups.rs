@@ -2,6 +2,7 @@
 
 mod heartbeat;
 pub(crate) mod host;
+mod leases;
 mod native;
 mod shares;
 mod term;
@@ -32,6 +33,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use self::host::LocalHost;
+use self::leases::LeaseCoordinator;
 use self::term::{CoordinatorTerm, deposed};
 use crate::catalog::Catalog;
 use crate::connection::run_until_interrupted;
@@ -42,7 +44,8 @@ use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 
-/// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership and native transactions.
+/// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership, native transactions and
+/// leases.
 const STORED_GROUPS_FEATURE_LEVEL: u32 = 6;
 
 /// The consumer groups of a core, and their members' requests that await a response.
@@ -51,6 +54,9 @@ pub(crate) struct Coordinator {
     groups: RefCell<Groups>,
     transactions: RefCell<Option<Rc<Transactions>>>,
     shares: RefCell<Option<Rc<Shares>>>,
+    leases: RefCell<Option<Rc<LeaseCoordinator>>>,
+    /// The lock that is held while leases are loaded.
+    loading_leases: FairLock,
     /// The coordinator term for which the consumer groups are loaded.
     term: Cell<Option<CoordinatorTerm>>,
     /// The lock that is held while groups are loaded or stored.
@@ -88,6 +94,9 @@ impl Coordinator {
         self.groups.take();
         self.transactions.take();
         self.shares.take();
+        if let Some(leases) = self.leases.take() {
+            leases.close(self);
+        }
         self.waiting.take();
         self.unloads.update(|count| count + 1);
     }
@@ -183,21 +192,24 @@ pub(crate) fn handle_request(
         let text = "a coordinator request must be addressed to the offsets log";
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
-    let shard = Rc::clone(pending.shard());
     let term = CoordinatorTerm::current(
-        &shard,
+        pending.shard(),
         AskCoordinator { log: owned.log(), partition: owned.number() },
     );
-    let answering = async move { pending.answer(execute(shard, term, request, payload).await) };
+    let answering = async move {
+        let outcome = execute(&pending, term, request, payload).await;
+        pending.answer(outcome);
+    };
     spawn(answering).detach(); // The task owns the request.
 }
 
 async fn execute(
-    shard: Rc<Shard>,
+    pending: &PendingRequest,
     term: CoordinatorTerm,
     request: Request,
     payload: Vec<u8>,
 ) -> Outcome {
+    let shard = Rc::clone(pending.shard());
     shard.coordinator.load(&shard, term).await?;
     start_watching(&shard);
     let active = ActiveCoordinator { unloads: shard.coordinator.unloads.get(), shard, term };
@@ -212,6 +224,8 @@ async fn execute(
             Response::CountMembers(MemberCount { members })
         }
         Request::Transact(it) => Response::Transact(Box::pin(active.transact(it)).await?),
+        Request::AskLease(it) => Response::AskLease(Box::pin(active.ask_lease(pending, it)).await?),
+        Request::ListLeases(it) => Response::ListLeases(Box::pin(active.list_leases(it)).await?),
         Request::SnapshotOffsets(it) => {
             Response::SnapshotOffsets(Box::pin(active.snapshot(it.names)).await?)
         }

@@ -102,6 +102,12 @@ counters! {
     DifferingRecords = "replicas_differing_records",
     /// Records that share groups have abandoned after their last delivery attempt.
     ShareRecordsGivenUp = "share_records_given_up",
+    /// Leases granted.
+    LeaseGrants = "lease_grants",
+    /// Leases that expired because their holder neither renewed nor released them.
+    LeaseExpirations = "lease_expirations",
+    /// Appends rejected because their fence was stale.
+    StaleFences = "stale_fence_appends",
     /// Logins with a wrong name or password.
     LoginsFailed = "logins_failed",
     /// Requests rejected because the account lacks a permission.

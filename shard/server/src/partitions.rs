@@ -76,6 +76,8 @@ pub(crate) struct OwnedPartition {
     leader_epoch: RefCell<Option<LeaderEpoch>>,
     /// The appends that wait for the partition's leader.
     pub(crate) waiting: LeaderWaitQueue,
+    /// The lock that a fenced append holds from the check of its fence until the partition has accepted it.
+    pub(crate) fencing: FairLock,
     /// Ensures that only one task at a time closes and reopens the partition.
     opening: FairLock,
     /// The earliest time of the next attempt to reopen the partition.
@@ -423,6 +425,7 @@ impl Shard {
             state: RefCell::new(state),
             leader_epoch: RefCell::default(),
             waiting: LeaderWaitQueue::default(),
+            fencing: FairLock::default(),
             opening: FairLock::default(),
             reopen_after: Cell::default(),
             repair_after: Cell::default(),

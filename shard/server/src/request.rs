@@ -14,6 +14,7 @@ use crate::service::{CoreReply, Outcome, PendingRequest, RequestTarget};
 use crate::shard::Shard;
 
 pub(crate) mod append;
+pub(crate) mod append_fenced;
 pub(crate) mod append_if;
 pub(crate) mod append_in_transaction;
 pub(crate) mod errors;

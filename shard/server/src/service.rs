@@ -233,9 +233,8 @@ fn dispatch_append(
 
 /// Starts any request other than a plain append. The response is sent asynchronously.
 fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
-    if matches!(request, Request::AppendIf(_) | Request::AppendInTransaction(_))
-        && !pending.hold(payload.len())
-    {
+    let appends = [Kind::AppendIf, Kind::AppendFenced, Kind::AppendInTransaction];
+    if appends.contains(&request.kind()) && !pending.hold(payload.len()) {
         return pending.refuse(busy(IN_FLIGHT_FULL));
     }
     let shard = Rc::clone(pending.shard());
@@ -259,6 +258,9 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             match request {
                 Request::AppendIf(append) => {
                     return request::append_if::handle(pending, owned, append, payload);
+                }
+                Request::AppendFenced(it) => {
+                    return request::append_fenced::handle(pending, owned, it, payload.to_vec());
                 }
                 Request::AppendInTransaction(it) => {
                     return request::append_in_transaction::handle(pending, &owned, &it, payload);

@@ -8,14 +8,15 @@ use crate::error::{ErrorCode, ErrorReply};
 use crate::kind::Kind;
 use crate::limits::{
     CLIENT_TEXT_BYTES_MAX, COUNTER_NAME_BYTES_MAX, FETCH_BYTES_MAX, IDS_PER_REQUEST_MAX,
+    LEASE_NAME_BYTES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LEASE_WAIT_MS_MAX,
     LIST_PAGE_COUNTERS_MAX, LIST_PAGE_LOGS_MAX, LOG_PROPERTIES_BYTES_MAX, LOGIN_BYTES_MAX,
     NAMES_PER_REQUEST_MAX, NODE_SHARDS_MAX, NODE_TEXT_BYTES_MAX, NUMBERS_PER_REQUEST_MAX,
     PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
-    ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom,
-    FollowLeader, GroupHeartbeat, Hello, LogProperty, MemberIntent, ReadTree, Request, SetReplicas,
-    Transact, TransactionStep,
+    AskLease, ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom,
+    FollowLeader, GroupHeartbeat, Hello, LeaseAction, LogProperty, MemberIntent, ReadTree, Request,
+    SetReplicas, Transact, TransactionStep,
 };
 use crate::name::{self, NameError};
 
@@ -109,6 +110,12 @@ impl Request {
             Self::CountMembers(count) => check_group_name(&count.group),
             Self::Transact(transact) => transact.check(),
             Self::AppendInTransaction(append) => check_transactional_id(&append.id),
+            Self::AppendFenced(append) => check_lease_name(&append.fence.lease),
+            Self::AskLease(ask) => ask.check(),
+            Self::ListLeases(list) => {
+                name::check_part(&list.prefix)?;
+                Ok(name::check_part(&list.after)?)
+            }
             Self::SnapshotOffsets(snapshot) => check_log_names(&snapshot.names),
             Self::Metadata(metadata) => check_log_names(&metadata.names),
             Self::CreateLog(create) => {
@@ -234,6 +241,18 @@ impl Transact {
     }
 }
 
+impl AskLease {
+    fn check(&self) -> Result<(), ErrorReply> {
+        check_lease_name(&self.name)?;
+        let LeaseAction::Acquire { ttl_ms, wait_ms, owner, .. } = &self.action else {
+            return Ok(());
+        };
+        in_range("ttl_ms", (*ttl_ms).into(), LEASE_TTL_MS_MIN.into(), LEASE_TTL_MS_MAX.into())?;
+        in_range("wait_ms", (*wait_ms).into(), 0, LEASE_WAIT_MS_MAX.into())?;
+        in_range("bytes of owner", owner.len() as u64, 0, CLIENT_TEXT_BYTES_MAX as u64)
+    }
+}
+
 impl SetReplicas {
     fn check(&self) -> Result<(), ErrorReply> {
         name::check_existing(&self.name)?;
@@ -297,6 +316,11 @@ fn check_transactional_id(id: &str) -> Result<(), ErrorReply> {
     name::check(id).map_err(|error| {
         ErrorReply::new(ErrorCode::InvalidName, format!("transactional id: {error}"))
     })
+}
+
+fn check_lease_name(name: &str) -> Result<(), ErrorReply> {
+    name::check(name)?;
+    in_range("bytes of name", name.len() as u64, 1, LEASE_NAME_BYTES_MAX as u64)
 }
 
 /// Validates the list of log names in a request.

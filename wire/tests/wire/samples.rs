@@ -10,6 +10,7 @@ use quickcheck::{Arbitrary, Gen};
 
 mod accounts;
 mod cluster;
+mod leases;
 mod spaces;
 
 /// 2025-01-01T00:00:00Z.
@@ -129,9 +130,8 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
     ]
     .into_iter()
     .chain(of_version_2())
-    .chain(cluster::requests())
-    .chain(accounts::requests())
-    .chain(spaces::requests())
+    .chain([cluster::requests(), accounts::requests()].concat())
+    .chain([spaces::requests(), leases::requests()].concat())
     .collect()
 }
 
@@ -239,6 +239,7 @@ pub(crate) fn responses() -> Vec<(&'static str, Response, u32)> {
     .chain(cluster::responses())
     .chain(accounts::responses())
     .chain(spaces::responses())
+    .chain(leases::responses())
     .collect()
 }
 

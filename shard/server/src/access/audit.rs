@@ -15,7 +15,9 @@ use pyralog_log::ids::{PartitionId, Timestamp};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{Acks, Append, AppendIf, CreateLog};
+use pyralog_wire::message::{
+    Acks, Append, AppendFenced, AppendIf, AskLease, CreateLog, LeaseAction,
+};
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG};
 use pyralog_wire::positions::PositionKey;
 use pyralog_wire::service::GuestAction;
@@ -69,7 +71,9 @@ impl AuditedChange {
         let what = match request {
             Request::ChangeAccount(change) => change.to_string(),
             _ if catalog.accounts().has_no_users() => return None,
-            Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) => {
+            Request::Append(Append { log, .. })
+            | Request::AppendIf(AppendIf { log, .. })
+            | Request::AppendFenced(AppendFenced { log, .. }) => {
                 catalog.get(*log).filter(|log| log.name == POSITIONS_LOG)?;
                 let groups = groups_with_deleted_offsets(payload)?;
                 return Some(Box::new(Self::new(shard, visitor, "DeleteGroupOffsets", &groups)));
@@ -104,6 +108,9 @@ impl AuditedChange {
             }
             Request::CreateCounter(create) => create.name.clone(),
             Request::RaiseCounter(raise) => format!("{} to {}", raise.name, raise.value),
+            Request::AskLease(AskLease { name, action: LeaseAction::Break { fence } }) => {
+                format!("break {name} with fence {fence}")
+            }
             Request::SetReplicas(set) => format!("{} to {}", set.name, set.replicas),
             Request::MoveLeader(lead) => format!("{}/{}", lead.name, lead.partition),
             Request::JoinCluster(join) => format!("{} at {}", join.node.name, join.node.address),

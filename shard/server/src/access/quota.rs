@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{Append, AppendIf, AppendInTransaction, Quota};
+use pyralog_wire::message::{Append, AppendFenced, AppendIf, AppendInTransaction, Quota};
 use pyralog_wire::name::{is_internal, user_of};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
@@ -98,6 +98,7 @@ impl Meter {
     ) -> Result<(), ErrorReply> {
         if let Request::Append(Append { log, .. })
         | Request::AppendIf(AppendIf { log, .. })
+        | Request::AppendFenced(AppendFenced { log, .. })
         | Request::AppendInTransaction(AppendInTransaction { log, .. }) = request
         {
             let (most, stored) = (self.quota.get().stored_bytes, self.sum(|it| it.stored_bytes));

@@ -7,12 +7,12 @@ use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, AppendInTransaction,
-    CatalogSection, ChangeAccount, ConfigureLog, CreateEncryptedLog, CreateLog, CreateLogWith,
-    CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition, DescribeProperties,
-    FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas, FindStableOffset,
-    GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree,
-    Scrub, SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendFenced, AppendIf,
+    AppendInTransaction, CatalogSection, ChangeAccount, ConfigureLog, CreateEncryptedLog,
+    CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog, DescribePartition,
+    DescribeProperties, FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas,
+    FindStableOffset, GetCheckpoint, LeaseAction, ListReplicas, MeasureLogs, Metadata,
+    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -36,13 +36,16 @@ pub(super) fn check(
     payload: &[u8],
 ) -> Allowed {
     match request {
-        Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. })
+        Request::Append(Append { log, .. })
+        | Request::AppendIf(AppendIf { log, .. })
+        | Request::AppendFenced(AppendFenced { log, .. })
             if is_audit_log(shard, *log) =>
         {
             Err(ErrorReply::new(ErrorCode::Denied, "only the server writes to the audit log"))
         }
         Request::Append(Append { log, .. })
         | Request::AppendIf(AppendIf { log, .. })
+        | Request::AppendFenced(AppendFenced { log, .. })
         | Request::TruncateLog(TruncateLog { log, .. })
             if shard.catalog.borrow().space(*log).is_some() =>
         {
@@ -54,6 +57,7 @@ pub(super) fn check(
         }
         Request::Append(Append { log, .. })
         | Request::AppendInTransaction(AppendInTransaction { log, .. })
+        | Request::AppendFenced(AppendFenced { log, .. })
         | Request::TruncateLog(TruncateLog { log, .. })
             if bypasses_database(shard, *log, request) =>
         {
@@ -70,7 +74,7 @@ pub(super) fn check(
         _ if rights.are_unlimited() => Ok(()),
         // Reserved producer sessions require admin rights. The Kafka listener is exempt, because it derives the
         // producer session from the account.
-        Request::Append(_) | Request::AppendIf(_)
+        Request::Append(_) | Request::AppendIf(_) | Request::AppendFenced(_)
             if visitor.protocol != "kafka"
                 && Items::new(payload)
                     .batches()
@@ -93,6 +97,12 @@ pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId
         POSITIONS_LOG => Ok(()),
         name => rights.require(Read, Scope::Log, name),
     }
+}
+
+/// Returns the name in the scope `counter` whose grants apply to a lease. Leases have no scope of their own, because
+/// released clients and nodes could not decode a grant with a new scope.
+pub(super) fn lease_resource(lease: &str) -> String {
+    format!("lease.{lease}")
 }
 
 fn is_audit_log(shard: &Shard, log: LogId) -> bool {
@@ -131,6 +141,7 @@ impl PermissionChecker<'_> {
             | Request::ListLogs(_)
             | Request::ListSpaces(_)
             | Request::ListCounters(_)
+            | Request::ListLeases(_)
             | Request::DealIds(_)
             | Request::JoinCluster(_) => Ok(()),
 
@@ -153,11 +164,13 @@ impl PermissionChecker<'_> {
                 self.by_id(*log, |_| Ok(()))
             }
 
-            Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) => self
-                .by_id(*log, |name| match name {
-                    POSITIONS_LOG => self.check_offset_commits(payload),
-                    name => on_log(Write)(name),
-                }),
+            Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) => {
+                self.check_append(*log, payload)
+            }
+            Request::AppendFenced(append) => {
+                self.check_append(append.log, payload)?;
+                rights.require(Write, Scope::Counter, &lease_resource(&append.fence.lease))
+            }
             Request::Fetch(fetch) => self.by_id(fetch.log, |name| match name {
                 POSITIONS_LOG => rights.require(Read, Scope::Group, "*"),
                 name => on_log(Read)(name),
@@ -214,6 +227,11 @@ impl PermissionChecker<'_> {
             Request::TakeNumbers(it) => rights.require(Write, Scope::Counter, &it.name),
             Request::CreateCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
             Request::RaiseCounter(it) => rights.require(Manage, Scope::Counter, &it.name),
+            Request::AskLease(it) => {
+                let is_break = matches!(it.action, LeaseAction::Break { .. });
+                let permission = if is_break { Manage } else { Write };
+                rights.require(permission, Scope::Counter, &lease_resource(&it.name))
+            }
 
             Request::Stats(_)
             | Request::Health(_)
@@ -247,6 +265,13 @@ impl PermissionChecker<'_> {
             | Request::CopyTree(_)
             | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),
         }
+    }
+
+    fn check_append(&self, log: LogId, payload: &[u8]) -> Allowed {
+        self.by_id(log, |name| match name {
+            POSITIONS_LOG => self.check_offset_commits(payload),
+            name => self.rights.require(Write, Scope::Log, name),
+        })
     }
 
     /// Checks that the account may know that a log exists. The log of committed offsets is visible to all accounts.

@@ -102,7 +102,7 @@ impl ActiveCoordinator {
         Ok(OffsetSnapshot { logs, ends: ends.collect() })
     }
 
-    fn check_upgraded(&self) -> Result<(), ErrorReply> {
+    pub(super) fn check_upgraded(&self) -> Result<(), ErrorReply> {
         let text = "a node of the cluster runs an older release: upgrade all nodes first";
         if is_upgraded(&self.shard) {
             Ok(())

@@ -3,10 +3,11 @@
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_wire::Request;
 use pyralog_wire::message::{
-    Append, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords, CopyTree,
-    CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile,
-    FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency,
-    ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
+    Append, AppendFenced, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords,
+    CopyTree, CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey,
+    FindFile, FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint,
+    ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub,
+    TakeNumbers, TruncateLog,
 };
 
 use crate::ownership::{self, CATALOG_SHARD};
@@ -16,7 +17,7 @@ use crate::ownership::{self, CATALOG_SHARD};
 pub(crate) enum RequestTarget<'r> {
     /// A partition. Its owning core executes the request.
     Partition(LogId, PartitionId),
-    /// The coordinator of groups and transactions. The core that leads the offsets log executes the request.
+    /// The coordinator of groups, transactions and leases. The core that leads the offsets log executes the request.
     Coordinator,
     /// The named counter. Its owning core executes the request.
     Counter(&'r str),
@@ -34,6 +35,7 @@ impl<'r> RequestTarget<'r> {
         match request {
             Request::Append(Append { log, partition, .. })
             | Request::AppendIf(AppendIf { log, partition, .. })
+            | Request::AppendFenced(AppendFenced { log, partition, .. })
             | Request::AppendInTransaction(AppendInTransaction { log, partition, .. })
             | Request::FindStableOffset(FindStableOffset { log, partition })
             | Request::Fetch(Fetch { log, partition, .. })
@@ -59,6 +61,8 @@ impl<'r> RequestTarget<'r> {
             Request::GroupHeartbeat(_)
             | Request::CountMembers(_)
             | Request::Transact(_)
+            | Request::AskLease(_)
+            | Request::ListLeases(_)
             | Request::SnapshotOffsets(_) => Self::Coordinator,
             Request::CreateCounter(CreateCounter { name, .. })
             | Request::TakeNumbers(TakeNumbers { name, .. })

@@ -119,6 +119,7 @@ impl Shard {
                     };
                     let response = match pending.kind() {
                         Kind::AppendIf => Response::AppendIf(message),
+                        Kind::AppendFenced => Response::AppendFenced(message),
                         Kind::AppendInTransaction => Response::AppendInTransaction(message),
                         _ => Response::Append(message),
                     };

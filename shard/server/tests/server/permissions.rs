@@ -24,7 +24,7 @@ use crate::support::{Peer, append, assert_refused, batch, fetch, memory_config, 
 const BOB: &str = "Ym9iOmEgcGFzc3dvcmQgZm9yIHRlc3Rz";
 
 /// The grants that Bob receives in turn, weakest first. `*` stands for the resource name.
-const TRIED: [&str; 19] = [
+const TRIED: [&str; 20] = [
     "",
     "read:log:*",
     "write:log:*",
@@ -37,6 +37,7 @@ const TRIED: [&str; 19] = [
     "read:counter:*",
     "write:counter:*",
     "manage:counter:*",
+    "write:counter:* write:log:*",
     "read:schema:*",
     "write:schema:*",
     "manage:schema:*",
@@ -122,6 +123,14 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         SnapshotOffsets { names: names() }.into(),
         FindStableOffset { log, partition }.into(),
         AppendIf { log, partition, expected_end: offset, waits_for_all: false }.into(),
+        AppendFenced {
+            fence: Fence { lease: name(), number: 1 },
+            log,
+            partition,
+            durability: None,
+            waits_for_all: false,
+        }
+        .into(),
         Metadata { names: names() }.into(),
         CreateLog { name: name(), config }.into(),
         DescribeLog { name: name() }.into(),
@@ -150,6 +159,8 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         DescribeCounter { name: name() }.into(),
         ListCounters { prefix: prefix(), after: after(), limit: 9 }.into(),
         RaiseCounter { name: name(), value: 1 }.into(),
+        AskLease { name: name(), action: LeaseAction::Release { claim: 1 } }.into(),
+        ListLeases { prefix: prefix(), after: after() }.into(),
         GetCheckpoint { log, partition }.into(),
         ProveRecord { log, partition, offset, tree_size: 1 }.into(),
         ProveConsistency { log, partition, first: 1, second: 1 }.into(),
@@ -281,7 +292,7 @@ fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
         let asked = requests(log, name).into_iter().filter(is_about_it).map(|request| {
             let payload =
                 if request.kind().request_has_payload() { batch(&[b"x"]) } else { Vec::new() };
-            let answer = format!("{:?}", bob.ask(request, &payload));
+            let answer = format!("{:?}", bob.ask(request, &payload)).replace(":lease.", ":");
             answer.replace(&format!(":{name}"), ":NAME").replace(&format!("id {log}"), "id N")
         });
         asked.collect::<Vec<_>>()
