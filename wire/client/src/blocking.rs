@@ -94,10 +94,12 @@ macro_rules! tells {
 
 // This module is declared after the macros because it uses them.
 mod conditional;
+mod leases;
 mod runtime;
 mod spaces;
 mod transactions;
 pub use conditional::ConditionalWriter;
+pub use leases::Lease;
 pub use spaces::{KeyWatcher, Space};
 pub use transactions::TransactionalProducer;
 

@@ -346,14 +346,24 @@ impl Client {
     pub async fn producer(
         &self,
         log: &str,
+        config: ProducerConfig,
+    ) -> Result<Producer, ClientError> {
+        self.start_producer(log, config, None).await
+    }
+
+    /// Creates a producer. With a `fence`, all its appends are fenced.
+    pub(crate) async fn start_producer(
+        &self,
+        log: &str,
         mut config: ProducerConfig,
+        fence: Option<crate::Fence>,
     ) -> Result<Producer, ClientError> {
         config.check()?;
         let log = self.route(log).await?;
         if log.route.config.storage == LogStorage::Memory {
             config = config.for_memory(log.route.config.memory_bytes_max);
         }
-        Producer::start(self.clone(), log, config)
+        Producer::start(self.clone(), log, config, fence)
     }
 
     /// Creates a consumer of a log. A consumer that starts at [`StartFrom::Latest`] receives every record that is

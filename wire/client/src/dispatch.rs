@@ -99,11 +99,13 @@ impl From<Reply> for Answer {
     /// Classifies the server's response to an append.
     fn from(reply: Reply) -> Self {
         match reply {
-            Reply::Done(Response::Append(appended)) => Self::Appended(Appended {
-                base_offset: appended.base_offset,
-                append_time: appended.append_time,
-                duplicate: appended.duplicate,
-            }),
+            Reply::Done(Response::Append(appended) | Response::AppendFenced(appended)) => {
+                Self::Appended(Appended {
+                    base_offset: appended.base_offset,
+                    append_time: appended.append_time,
+                    duplicate: appended.duplicate,
+                })
+            }
             Reply::Refused(reply) => Self::Refused(Refusal::from(reply)),
             Reply::Done(_) => {
                 let text = "the server sent an unexpected response to an append";

@@ -12,7 +12,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use pyralog_formats::batch::Session;
 use pyralog_formats::ids::PartitionId;
-use pyralog_wire::message::Append;
+use pyralog_wire::Request;
+use pyralog_wire::message::{Acks, Append, AppendFenced};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Client;
@@ -335,25 +336,32 @@ impl Driver {
             }
             Command::Send { partition, ordinal, attempt, shard, stamp } => {
                 let payload = self.bytes(partition, ordinal, stamp);
-                let request = Append {
-                    log: self.log.route.id,
-                    partition,
-                    durability: self.shared.config.durability,
-                    acks: self.client.acks(),
-                };
+                let request = self.append_request(partition);
                 if stamp.is_none() {
                     self.shared.ledger.retried();
                 }
                 let token = (partition.get(), ordinal.0, attempt.0);
                 let reply_to = ReplyTo::Queue(token, self.answer.clone());
                 let payload = Some(payload);
-                self.send(shard, Outgoing { request: request.into(), payload, reply_to });
+                self.send(shard, Outgoing { request, payload, reply_to });
             }
             Command::Resolve { partition, ordinal, outcome } => {
                 self.resolved(partition, ordinal, outcome);
             }
             Command::Reset { shard } => self.reset(shard),
             Command::Refresh => self.refresh(),
+        }
+    }
+
+    fn append_request(&self, partition: PartitionId) -> Request {
+        let (log, durability, acks) =
+            (self.log.route.id, self.shared.config.durability, self.client.acks());
+        match self.shared.fence.clone() {
+            None => Append { log, partition, durability, acks }.into(),
+            Some(fence) => {
+                let waits_for_all = acks == Acks::All;
+                AppendFenced { fence, log, partition, durability, waits_for_all }.into()
+            }
         }
     }
 

@@ -60,6 +60,7 @@ mod groups;
 mod hub;
 mod ids;
 mod key_reader;
+mod leases;
 mod ledger;
 mod link;
 mod logs;
@@ -99,6 +100,7 @@ pub use groups::{CommittedPosition, GroupMember, GroupProgress};
 pub use hub::ServerInfo;
 pub use ids::{IdConfig, IdSource, Ids, Timestamps};
 pub use key_reader::{KeyReader, LatestRecord};
+pub use leases::{Lease, LeaseConfig};
 pub use ledger::ProducerStats;
 pub use partitioner::{Partitioner, partition_of_key};
 pub use producer::Producer;
@@ -125,11 +127,12 @@ pub use pyralog_formats::scarab::{ScarabId, Slot, Tick};
 pub use pyralog_wire::message::{
     Account, AccountKind, ChangeAccount, ClusterDescription, ClusterGroup, ClusterHealth,
     ClusterJoined, ClusterMember, ClusterNode, CompactionInfo, CounterConfig, CounterInfo,
-    CounterMode, CreateSpace, DamagedRange, EpochBegan, Eviction, Gauge, LogDescription,
-    LogProperty, LogReplicas, LogRoute, MemberChange, MemberCondition, MemberHealth, MemberState,
-    NodeHealth, NodeStats, OffsetFound, PartitionDescription, PartitionInfo, PartitionReplicas,
-    PartitionUsage, Quota, ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats,
-    SpaceConfig, SpaceInfo, SpaceStats, StoreInfo, TreeInfo, WrappedKey,
+    CounterMode, CreateSpace, DamagedRange, EpochBegan, Eviction, Fence, Gauge, LeaseInfo,
+    LogDescription, LogProperty, LogReplicas, LogRoute, MemberChange, MemberCondition,
+    MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound, PartitionDescription,
+    PartitionInfo, PartitionReplicas, PartitionUsage, Quota, ReplicaDescription, ReplicaStatus,
+    Scrubbed, ShardAddress, ShardStats, SpaceConfig, SpaceInfo, SpaceStats, StoreInfo, TreeInfo,
+    WrappedKey,
 };
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
 pub use pyralog_wire::resp::Reply;
@@ -144,3 +147,8 @@ pub use pyralog_wire::{
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust.md")]
 mod manual {}
+
+/// Compiles the examples of the manual page about leases.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/clients/leases.md")]
+mod leases_manual {}

@@ -17,6 +17,7 @@ use crossbeam_queue::ArrayQueue;
 use pyralog_formats::batch::BuilderConfig;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::PARTITIONS_MAX;
+use pyralog_wire::message::Fence;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::{Client, Clock};
@@ -54,6 +55,8 @@ pub(crate) struct ProducerShared {
     /// The time at which the dispatcher's clock was zero, measured by the host's clock.
     pub(crate) began: Duration,
     pub(crate) config: ProducerConfig,
+    /// The fence that every append carries, if the producer is fenced.
+    pub(crate) fence: Option<Fence>,
     builder: BuilderConfig,
 }
 
@@ -118,6 +121,7 @@ impl Producer {
         client: Client,
         log: RoutedLog,
         config: ProducerConfig,
+        fence: Option<Fence>,
     ) -> Result<Self, ClientError> {
         let partitions = log.partitions();
         if let Partitioner::Fixed(partition) = config.partitioner {
@@ -138,6 +142,7 @@ impl Producer {
             began: client.host().now(),
             builder: BuilderConfig { flags: client.terms().batch_flags, ..config.builder() },
             config,
+            fence,
         });
         let (clock, token) = (client.clock(), client.token(&log));
         let handoff = driver::start(client, log.clone(), Arc::clone(&shared), dispatcher);

@@ -11,6 +11,7 @@ mod files;
 mod groups;
 mod kafka;
 mod large_records;
+mod leases;
 mod node;
 mod permissions;
 mod pressure;
