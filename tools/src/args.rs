@@ -11,6 +11,7 @@ mod cluster;
 mod consume;
 mod group;
 mod kv;
+mod lease;
 mod lifecycle;
 mod log;
 mod migrate;
@@ -44,6 +45,9 @@ pub(crate) use group::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArg
 pub(crate) use kv::{
     KvAlterArgs, KvCommand, KvCreateArgs, KvKeyArgs, KvPrefixArgs, KvPutArgs, KvSpaceArgs,
 };
+pub(crate) use lease::{
+    LeaseBreakArgs, LeaseCommand, LeaseListArgs, LeaseRunArgs, LeaseSuperviseArgs,
+};
 pub(crate) use log::{
     AlterArgs, CreateArgs, DeleteArgs, GetArgs, ListArgs, LogCommand, ReplicaArgs, ScrubArgs,
     Switch, TruncateArgs,
@@ -73,6 +77,8 @@ Exit codes:
   4    verification failed: the data read differs from the data written
   5    the key does not exist (log get, kv get, kv del)
   6    the partition does not end at the expected offset (produce --if-end)
+  75   another client holds the lease (lease run)
+  76   the lease was lost (lease run, produce --fenced)
   130  stopped by Ctrl-C";
 
 const FIRST_STEPS: &str = "\
@@ -178,6 +184,9 @@ pub(crate) enum Command {
     /// List and abort open transactions
     #[command(subcommand)]
     Txn(TxnCommand),
+    /// Run a command under a distributed lock, and list and break such leases
+    #[command(subcommand)]
+    Lease(LeaseCommand),
     /// Add, list, limit and remove users, or recover access without a password
     #[command(subcommand)]
     User(UserCommand),
@@ -266,6 +275,7 @@ impl Command {
             | Self::Partition(_)
             | Self::Group(_)
             | Self::Txn(_)
+            | Self::Lease(LeaseCommand::List(_) | LeaseCommand::Break(_))
             | Self::Role(_)
             | Self::Token(_)
             | Self::Grant(_)

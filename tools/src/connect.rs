@@ -203,6 +203,7 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
         }
         ClientError::Server(reply) if reply.is(ErrorCode::InvalidConfig) => Status::Usage,
         ClientError::Unverified { .. } => Status::VerificationFailed,
+        _ if error.code() == Some(ErrorCode::LeaseLost) => Status::LeaseLost,
         _ if error.is_unavailable() => Status::Unavailable,
         _ => Status::Failure,
     };
@@ -277,6 +278,7 @@ fn hint_for_error_code(code: ErrorCode) -> Option<&'static str> {
             "add --ca FILE with a copy of the CA certificate; `pyralog tls show` on the server prints its path",
         ),
         ErrorCode::ShuttingDown => Some("run the command again when the server is back"),
+        ErrorCode::UnknownKind => Some("a server runs an older release: upgrade all nodes first"),
         ErrorCode::UnknownCounter => Some(
             "`pyralog obelisk list` lists the counters; a counter exists only on the server where \
              it was created",

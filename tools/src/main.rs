@@ -23,6 +23,7 @@ mod id_marks;
 mod inspect;
 mod key_command;
 mod kv;
+mod lease;
 mod limits;
 mod log_command;
 mod migrate;
@@ -83,6 +84,7 @@ fn run(command: Command, global: &GlobalArgs, mut session: Session) -> Result<()
         Command::Kv(command) => kv::run(&session, &command),
         Command::Group(command) => group::run(&session, &command),
         Command::Txn(command) => txn::run(&session, &command),
+        Command::Lease(command) => lease::run(&session, &command),
         Command::User(command) => account::user(session, command),
         Command::Role(command) => account::role(&session, command),
         Command::Token(command) => account::token(&session, command),

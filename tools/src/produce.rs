@@ -73,6 +73,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     if args.format == InputFormat::Lines && args.key_field.is_some() {
         return Err(Failure::usage("--key-field requires --format ndjson"));
     }
+    let fence = crate::lease::fence_for_produce(args)?;
     let sources = InputSource::all(&args.files)?;
     let mut layout = LineFormat::of(args);
     for source in sources.iter().filter(|source| source.is_file()) {
@@ -87,7 +88,11 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         (client, layout.record_bytes_max) = (client.with_large_records(), LARGE_BATCH_BYTES_MAX);
     }
     let conditional = ConditionalAppend::of(args, &client, &config)?;
-    let producer = client.producer(&args.log, config).map_err(|error| explain(&error))?;
+    let producer = match &fence {
+        Some(fence) => client.fenced_producer(&args.log, config, fence),
+        None => client.producer(&args.log, config),
+    };
+    let producer = producer.map_err(|error| explain(&error))?;
     let mut work = ProduceLoop {
         args,
         output: session.output,

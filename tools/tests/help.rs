@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 113] = [
+const COMMANDS: [&str; 117] = [
     "",
     "serve",
     "log",
@@ -48,6 +48,10 @@ const COMMANDS: [&str; 113] = [
     "txn",
     "txn list",
     "txn abort",
+    "lease",
+    "lease run",
+    "lease list",
+    "lease break",
     "migrate",
     "migrate kafka",
     "id",

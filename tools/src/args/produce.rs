@@ -100,6 +100,9 @@ pub(crate) struct ProduceArgs {
     /// Requires a synced log, and at most 8 MiB of input
     #[arg(long, value_name = "OFFSET", conflicts_with_all = ["rate", "durability", "token", "batch_bytes", "linger"])]
     pub(crate) if_end: Option<u64>,
+    /// Append only while the lease of the enclosing `pyralog lease run` is held; otherwise exit with code 76
+    #[arg(long, conflicts_with = "if_end")]
+    pub(crate) fenced: bool,
     /// Send at most this many records per second
     #[arg(
         long,

@@ -18,6 +18,7 @@ mod inputs;
 mod inspect;
 mod installation;
 mod kv;
+mod leases;
 mod levels;
 mod lifecycle;
 mod limits;

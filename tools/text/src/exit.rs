@@ -25,6 +25,11 @@ pub enum Status {
     NoSuchKey = 5,
     /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
     ConditionFailed = 6,
+    /// Another client holds the lease, so the command was not run. The code is `EX_TEMPFAIL` of `sysexits.h`, which is
+    /// unlikely to be an exit code of that command.
+    LeaseHeld = 75,
+    /// The lease was lost, or the fence of an append was stale.
+    LeaseLost = 76,
     /// The command was stopped by Ctrl-C or a termination signal. The code follows the shell convention (128 + SIGINT).
     Interrupted = 130,
 }
@@ -41,6 +46,8 @@ impl Status {
             Self::VerificationFailed => "verification_failed",
             Self::NoSuchKey => "no_such_key",
             Self::ConditionFailed => "condition_failed",
+            Self::LeaseHeld => "lease_held",
+            Self::LeaseLost => "lease_lost",
             Self::Interrupted => "interrupted",
         }
     }
