@@ -3,6 +3,7 @@
 
 mod cluster;
 mod conditional;
+mod leases;
 mod transactions;
 
 use std::time::Duration;
