@@ -96,7 +96,7 @@ def index_bytes(system: System) -> int:
     return sum(it.stat().st_size for it in system.query_servers[0].directory.glob("cache/**/search/*"))
 
 
-def judge(ours: System, _theirs: System, options: Namespace) -> int:
+def judge(ours: System, theirs: System, options: Namespace) -> int:
     everything = blended_embeddings(options.vectors + SINGLE_INSERTS + QUERIES, options.seed)
     vectors, added, queries = np.split(everything, [options.vectors, -QUERIES])
     ids = np.arange(len(vectors))
@@ -111,6 +111,8 @@ def judge(ours: System, _theirs: System, options: Namespace) -> int:
         while "SearchExec" not in str(connection.execute(explain).fetchall()):
             connection.execute("CREATE INDEX IF NOT EXISTS items_v_idx ON items USING hnsw (v vector_cosine_ops)")
         print(f"built in {perf_counter() - started:.0f} s")
+        # Without a threshold, psycopg ignores `prepare=True`. This is its default.
+        connection.prepare_threshold = 5
         recalls = []
         for divisor in 1, 10, 100, 1000:
             search = our_search(connection, None, f"WHERE id %% {divisor} = 0")
@@ -123,6 +125,10 @@ def judge(ours: System, _theirs: System, options: Namespace) -> int:
         searches = [tuned(name, it, queries, truth) for name, it in systems.items()]
         (bare, lance, own), size = rates(searches, queries), index_bytes(ours)
         print(f"{own:.0f}/s: {own / lance:.2f} of LanceDB's {lance:.0f}, {own / bare:.2f} of usearch's {bare:.0f}")
+        with theirs.connect() as postgres:
+            cursor, postgres.prepare_threshold = postgres.cursor(), 5
+            (floor,) = rates([lambda _: [row[0] for row in cursor.execute("SELECT 1", prepare=True)]], queries)
+        print(f"the same driver runs SELECT 1 on PostgreSQL at {floor:.0f}/s")
         for key, vector in enumerate(added, len(vectors)):
             connection.execute("INSERT INTO items VALUES (%s, %b)", (key, Vector(vector)), prepare=True)
         started = perf_counter()
