@@ -36,7 +36,7 @@ pub(super) fn signal_descendants(signal: Signal) -> usize {
         let fields = stat_fields(&pid.to_string())?;
         Some((pid, Pid::from_raw(fields.get(1)?.parse().ok()?)?, fields[0] != "Z"))
     });
-    let (mut others, mut parents, mut running) = (Vec::from_iter(processes), vec![getpid()], 0);
+    let (mut others, mut parents, mut running) = (processes.collect::<Vec<_>>(), vec![getpid()], 0);
     while let Some(parent) = parents.pop() {
         for (pid, _, is_running) in others.extract_if(.., |(_, of, _)| *of == parent) {
             running += usize::from(kill_process(pid, signal).is_ok() && is_running);

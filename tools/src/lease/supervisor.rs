@@ -104,7 +104,7 @@ impl Supervision {
                 Some(SupervisorEvent::ValidUntil(until))
                     if self.watch.elapsed() < self.valid_until =>
                 {
-                    self.valid_until = until
+                    self.valid_until = until;
                 }
                 Some(SupervisorEvent::Signal(signal))
                     if signal != Signal::CHILD && code.is_none() =>

@@ -343,7 +343,7 @@ impl ClaimTask {
         loop {
             match self.attempt(LeaseAction::Release { claim: self.id }).await {
                 Err(error) if is_transient(&error) && self.now() < deadline => {
-                    self.back_off().await
+                    self.back_off().await;
                 }
                 outcome => return outcome.map(drop),
             }

@@ -45,7 +45,7 @@ pub(super) fn each_values(body: &mut SetExpr, change: &mut impl FnMut(&mut SetEx
         match operand {
             SetExpr::Values(_) => change(operand),
             SetExpr::SetOperation { left, right, .. } => {
-                operands.extend([&mut **right, &mut **left])
+                operands.extend([&mut **right, &mut **left]);
             }
             _ => {}
         }

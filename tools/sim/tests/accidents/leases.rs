@@ -68,8 +68,8 @@ async fn compete(client: SimClient, seed: u64, history: Rc<History>) {
         };
         let until = now() + Duration::from_millis(pick(&[100, 500, 2000, 9000], &mut rng));
         let fence = lease.fence().clone();
-        let (writer, writes) = (client.clone(), Rc::clone(&history));
-        spawn(async move { write(&writer, &fence, until + TTL / 4, &writes).await }).detach();
+        let (writer, shared) = (client.clone(), Rc::clone(&history));
+        spawn(async move { write(&writer, &fence, until + TTL / 4, &shared).await }).detach();
         hold(&lease, TTL, until, &history).await;
         // A release ends the promise.
         let mut grants = history.grants.take();
@@ -177,9 +177,13 @@ fn inject_fault(cluster: &mut Cluster, clients: &[NodeId], rng: &mut Rng) {
             let hosts = [&cluster.machines, clients].concat();
             let links = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to)));
             let links: Vec<_> = links.filter(|(from, to)| side(from) != side(to)).collect();
-            links.iter().for_each(|(from, to)| cluster.sim.cut(*from, *to));
+            for (from, to) in &links {
+                cluster.sim.cut(*from, *to);
+            }
             cluster.sim.run_for(duration);
-            links.iter().for_each(|(from, to)| cluster.sim.heal(*from, *to));
+            for (from, to) in &links {
+                cluster.sim.heal(*from, *to);
+            }
         }
         4 => cluster.sim.pause(client, duration),
         5 => isolate(cluster, client, &cluster.machines, duration),

@@ -54,7 +54,7 @@ const DJANGO_INDEXES: &str = "SELECT i.relname, CAST(array_agg(a.attname ORDER B
     LEFT JOIN pg_catalog.pg_attribute a ON a.attrelid = k.indrelid AND a.attnum = k.number
     WHERE c.relname = ";
 
-/// Fragments of the queries of SQLAlchemy, Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
+/// Fragments of the queries of `SQLAlchemy`, Sequelize, psycopg, asyncpg and the JDBC driver, and their equivalents.
 const REPLACEMENTS: [(&str, &str); 13] = [
     (
         "pg_catalog.pg_class.reloptions, pg_catalog.pg_class.relam",
