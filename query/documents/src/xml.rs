@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::catch_unwind;
 
-use sxd_document::dom::{ChildOfElement, ChildOfRoot};
+use sxd_document::dom::{ChildOfElement, ChildOfRoot, Element};
 use sxd_document::{Package, QName, parser};
 use sxd_xpath::nodeset::Node;
 use sxd_xpath::{Context, Factory, Value, XPath};
@@ -89,10 +89,28 @@ fn parse(text: &str) -> Result<Package> {
     while !level.is_empty() {
         depth += 1;
         check_depth(depth)?;
-        let children = level.iter().flat_map(sxd_document::dom::Element::children);
+        level.iter().copied().for_each(merge_texts);
+        let children = level.iter().flat_map(Element::children);
         level = children.filter_map(ChildOfElement::element).collect();
     }
     Ok(package)
+}
+
+/// Joins the adjacent text nodes of an element. The parser makes a node of each reference, such as `&amp;`.
+fn merge_texts(element: Element<'_>) {
+    let (children, is_text) = (element.children(), |it: &ChildOfElement<'_>| it.text().is_some());
+    let runs: Vec<_> = children.chunk_by(|a, b| is_text(a) && is_text(b)).collect();
+    if runs.len() == children.len() {
+        return;
+    }
+    element.clear_children();
+    for run in runs {
+        if let Some(first) = run[0].text() {
+            first
+                .set_text(&run.iter().filter_map(|it| Some(it.text()?.text())).collect::<String>());
+        }
+        element.append_child(run[0]);
+    }
 }
 
 /// Serializes a node. `inherited` maps the prefixes that the output has declared to their namespaces.

@@ -96,6 +96,7 @@ fn xpath_returns_nodes_as_xml() {
         r#"[<n:b xmlns:n="urn:n" c="1">x &amp; y</n:b>, <d/>]"#
     );
     assert_eq!(call("xpath_string", &["//m:b", document, r#"{"m":"urn:n"}"#]).unwrap(), "x & y");
+    assert_eq!(call("xpath", &["/a/text()", "<a>x&amp;y<b/>z</a>"]).unwrap(), "[x&amp;y, z]");
     for path in ["//m:b", "/none/@m:*", "m:f()", "$m:v"] {
         let error = call("xpath_exists", &[path, document]).unwrap_err();
         assert!(error.contains("prefix `m` is not defined"), "{path}: {error}");
