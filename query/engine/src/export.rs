@@ -207,10 +207,10 @@ impl Export {
         };
         let query = Arc::unwrap_or_clone(copy.input);
         let (read, count) = if let Some(writer) = &self.format.zarr {
-            // The target is checked again when it is replaced.
+            // The target is checked again when the store is published.
             match &self.local {
                 Some(local) => run_blocking(|| local.check_store()).map_err(Failure::from)?,
-                None => drop(self.replaced_objects().await?),
+                None => self.check_vacant(None).await?,
             }
             let mut store = zarr::StoreSink::new(self, writer.clone(), Budget::of(session));
             (session.execute(query, false, &mut store).await?, store.finish()?)

@@ -1,17 +1,18 @@
 //! Writes a result as a Zarr store, one array at a time.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array as _, AsArray as _, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::Result;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::Value;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::ObjectStoreExt as _;
 use object_store::path::Path as ObjectPath;
-use pyralog_zarr::{NamedArray, StoreWriter, check_replaceable, is_metadata};
+use object_store::{ObjectStoreExt as _, PutMode, PutPayload};
+use pyralog_zarr::{ATTRIBUTES_2, NamedArray, StoreWriter, is_metadata};
 
 use super::staging::STAGING_PREFIX;
 use super::{Export, relative};
@@ -21,6 +22,9 @@ use crate::failure::{Failure, Status};
 use crate::limits::{EXPORT_BLOCK_BYTES, ZARR_REQUESTS_MAX};
 use crate::session::Sink;
 use crate::tensors::{self, Budget, TensorColumn};
+
+/// The object with which a `COPY` excludes others from its target.
+const CLAIM: &str = ".pyralog-writing";
 
 /// Writes the rows of a result to the staging directory.
 pub(super) struct StoreSink<'a> {
@@ -120,44 +124,51 @@ impl Uploads<'_> {
 }
 
 impl Export {
-    /// Returns the files of the target in an object store.
-    ///
-    /// # Errors
-    /// Fails unless they are a Zarr store.
-    pub(super) async fn replaced_objects(&self) -> Result<Vec<String>> {
-        let mut old = self.paths(&self.finished).await?;
-        old.retain(|it| !it.starts_with(STAGING_PREFIX));
-        check_replaceable(&old).map_err(|it| external(Failure::from(it)))?;
-        Ok(old)
+    /// Checks that the target in an object store has no objects, except for `own`. A store has many objects, so readers would see a
+    /// replacement in part, and take its missing chunks for fill values.
+    pub(super) async fn check_vacant(&self, own: Option<&str>) -> Result<()> {
+        let paths = self.paths(&self.finished).await?;
+        match paths.iter().find(|it| !it.starts_with(STAGING_PREFIX) && Some(&***it) != own) {
+            Some(path) => Err(occupied(path)),
+            None => Ok(()),
+        }
     }
 
-    /// Replaces a store in an object store, which has no atomic way to do so. An array without some of its chunks would be read with
-    /// fill values, so its metadata is deleted first and added last. The root is the very first and the very last.
+    /// Moves a store to its target in an object store. The metadata comes last, so that readers find only complete arrays.
     pub(super) async fn publish_objects(&self) -> Result<()> {
-        let (old, new) = (self.replaced_objects().await?, self.paths(&self.encoded).await?);
-        let stage =
-            |path: &str| if is_metadata(path) { usize::from(path.contains('/')) } else { 2 };
-        let deletions = (0..3).map(|it| (&old, it, false));
-        for (paths, current, is_new) in
-            deletions.chain((0..3).rev().map(|it| (&new, it, true))).collect::<Vec<_>>()
-        {
-            let paths: Vec<_> = paths.iter().filter(|it| stage(it) == current).cloned().collect();
-            let change = |path: String| {
+        let claim = join(&self.finished, CLAIM)?;
+        match self.store.put_opts(&claim, PutPayload::new(), PutMode::Create.into()).await {
+            Err(object_store::Error::AlreadyExists { .. }) => return Err(occupied(CLAIM)),
+            claimed => claimed?,
+        };
+        let moved = self.move_objects().await;
+        // The claim has no effect on readers.
+        self.store.delete(&claim).await.ok();
+        moved
+    }
+
+    async fn move_objects(&self) -> Result<()> {
+        self.check_vacant(Some(CLAIM)).await?;
+        let mut paths = self.paths(&self.encoded).await?;
+        // The chunks come first, then the nodes from the deepest up, and the attributes of each before it.
+        let stage = |path: &String| {
+            is_metadata(path)
+                .then(|| (Reverse(path.matches('/').count()), !path.ends_with(ATTRIBUTES_2)))
+        };
+        paths.sort_by_key(stage);
+        let stages: Vec<_> =
+            paths.chunk_by(|a, b| stage(a) == stage(b)).map(<[String]>::to_vec).collect();
+        for paths in stages {
+            let rename = |path: String| {
                 let (store, from, to) = (
                     Arc::clone(&self.store),
                     join(&self.encoded, &path),
                     join(&self.finished, &path),
                 );
-                async move {
-                    Result::<()>::Ok(if is_new {
-                        store.rename(&from?, &to?).await
-                    } else {
-                        store.delete(&to?).await
-                    }?)
-                }
+                async move { Result::<()>::Ok(store.rename(&from?, &to?).await?) }
             };
             stream::iter(paths)
-                .map(change)
+                .map(rename)
                 .buffer_unordered(ZARR_REQUESTS_MAX)
                 .try_collect::<()>()
                 .await?;
@@ -173,6 +184,13 @@ impl Export {
             .map(|it| relative(&it.location, directory).to_owned())
             .collect())
     }
+}
+
+fn occupied(path: &str) -> DataFusionError {
+    let text = format!(
+        "the target has the object `{path}`, and a Zarr store in an object store cannot be replaced atomically"
+    );
+    external(Failure::usage(text).hint("write to a new path, or delete the objects first"))
 }
 
 /// Returns a writer with the options of a `COPY` statement.

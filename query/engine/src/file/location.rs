@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -97,6 +97,21 @@ impl FileLocation {
             Self::Remote { store, path, .. } => match store.head(&path).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
                 found => Ok(Some(found?.size)),
+            },
+        }
+    }
+
+    /// Returns a text that changes when the file is written or replaced, or `None` if it does not exist.
+    pub(super) async fn version(&self) -> Result<Option<String>> {
+        match self.clone() {
+            Self::Local(path) => match blocking(move || path.metadata()).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                Err(error) => exec_err!("cannot read {self}: {error}"),
+                Ok(it) => Ok(Some(format!("{} {} {:?}", it.ino(), it.len(), it.modified()))),
+            },
+            Self::Remote { store, path, .. } => match store.head(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => Ok(Some(format!("{:?}", found?))),
             },
         }
     }

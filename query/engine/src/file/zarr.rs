@@ -6,6 +6,7 @@
 mod chunks;
 mod pushdown;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
@@ -21,6 +22,7 @@ use pyralog_zarr::limits::{METADATA_BYTES_MAX, NODES_MAX};
 use pyralog_zarr::{ARRAY_2, ATTRIBUTES_2, Array, GROUP_2, NODE_3, Node};
 
 use super::location::FileLocation;
+use crate::bridge::wait_for;
 use crate::failure::{Failure, Status};
 use crate::function::Function;
 use crate::limits::ZARR_REQUESTS_MAX;
@@ -40,6 +42,24 @@ struct StoredArray {
     name: String,
     directory: FileLocation,
     array: Box<Array>,
+    metadata: MetadataFile,
+}
+
+/// The file that describes an array or a group, and its version before it was read.
+struct MetadataFile {
+    location: FileLocation,
+    version: Option<String>,
+}
+
+impl MetadataFile {
+    /// Fails if the store has been replaced. Its chunks may then belong to either version, or be missing and read as fill values.
+    async fn check_unchanged(&self) -> Result<(), Failure> {
+        if self.location.version().await? == self.version {
+            return Ok(());
+        }
+        let text = format!("{} has changed while the query was reading the store", self.location);
+        Err(Failure::new(Status::Failure, text).hint("run the query again"))
+    }
 }
 
 /// Returns the table of the store at a path or URL, whose metadata it reads.
@@ -69,7 +89,7 @@ pub(crate) async fn table(
 /// Returns the arrays of a store, sorted by name. It lists only the directories of groups, and never those of chunks.
 async fn arrays(root: FileLocation, budget: &Budget) -> Result<Vec<StoredArray>, Failure> {
     let (mut all, mut level, mut visited) = (Vec::new(), vec![(String::new(), root)], 0);
-    let memory = budget.reservation();
+    let (memory, mut root_group) = (budget.reservation(), None);
     while !level.is_empty() {
         let read = |(name, directory): (String, FileLocation)| async move {
             let node = node(&directory).await.map_err(|it| it.within(&directory.to_string()))?;
@@ -79,11 +99,12 @@ async fn arrays(root: FileLocation, budget: &Budget) -> Result<Vec<StoredArray>,
             stream::iter(std::mem::take(&mut level)).map(read).buffered(ZARR_REQUESTS_MAX).boxed();
         while let Some((name, directory, node)) = nodes.try_next().await? {
             match node {
-                Some(Node::Array(array)) => {
+                Some((Node::Array(array), metadata)) => {
                     memory.try_grow(array.attributes.len())?;
-                    all.push(StoredArray { name, directory, array });
+                    all.push(StoredArray { name, directory, array, metadata });
                 }
-                Some(Node::Group) => {
+                Some((Node::Group, metadata)) => {
+                    root_group.get_or_insert(metadata);
                     for child in directory.directories().await? {
                         let path =
                             if name.is_empty() { child.clone() } else { format!("{name}/{child}") };
@@ -110,20 +131,24 @@ async fn arrays(root: FileLocation, budget: &Budget) -> Result<Vec<StoredArray>,
             }
         }
     }
+    if let Some(metadata) = root_group {
+        metadata.check_unchanged().await?;
+    }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }
 
-async fn node(directory: &FileLocation) -> Result<Option<Node>, Failure> {
+async fn node(directory: &FileLocation) -> Result<Option<(Node, MetadataFile)>, Failure> {
     for file in [NODE_3, ARRAY_2, GROUP_2] {
-        let Some(document) = directory.join(file)?.read_if_exists(METADATA_BYTES_MAX).await? else {
-            continue;
-        };
+        let location = directory.join(file)?;
+        let version @ Some(_) = location.version().await? else { continue };
+        let Some(document) = location.read_if_exists(METADATA_BYTES_MAX).await? else { continue };
         let mut attributes = None;
         if file == ARRAY_2 {
             attributes = directory.join(ATTRIBUTES_2)?.read_if_exists(METADATA_BYTES_MAX).await?;
         }
-        return Ok(Some(Node::parse(file, &document, attributes.as_deref())?));
+        let node = Node::parse(file, &document, attributes.as_deref())?;
+        return Ok(Some((node, MetadataFile { location, version })));
     }
     Ok(None)
 }
@@ -162,6 +187,7 @@ fn read(
     let mut columns = columns.collect::<Result<Vec<_>, Failure>>()?;
     let patterns = columns.remove(1);
     let columns: Vec<_> = columns.iter().filter_map(|it| TensorColumn::of(it)).collect();
+    let mut used = BTreeSet::new();
     let read_row = |row: usize| {
         let Some(values) =
             columns.iter().map(|it| it.get(row)).collect::<Result<Option<Vec<_>>, _>>()?
@@ -170,10 +196,13 @@ fn read(
         };
         let integers: Vec<i64> =
             values.iter().filter_map(|it| it.get(0).integer()?.try_into().ok()).collect();
-        let stored =
-            &all[usize::try_from(integers[0]).expect("a handle is a position in the list")];
+        let position = usize::try_from(integers[0]).expect("a handle is a position in the list");
+        let stored = &all[position];
+        used.insert(position);
         let tensor = reader.read(stored, patterns.as_string::<i32>().value(row), &integers[1..]);
         tensor.map(Some).map_err(|it| it.within(&stored.directory.to_string()))
     };
-    tensors::collect(TensorType::ANY, (0..call.number_rows).map(read_row))
+    let tensors = tensors::collect(TensorType::ANY, (0..call.number_rows).map(read_row));
+    used.into_iter().try_for_each(|it| wait_for(all[it].metadata.check_unchanged()))?;
+    tensors
 }

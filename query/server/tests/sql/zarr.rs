@@ -1,6 +1,8 @@
 //! Zarr stores together with the other features. `query/tables/judge` compares them with the Python package.
 
 use std::fs;
+use std::io::{self, Read as _};
+use std::process::Stdio;
 
 use crate::databases::Shop;
 use crate::tensors::check_errors;
@@ -38,19 +40,37 @@ fn a_store_is_replaced_whole_and_other_files_never_are() {
 }
 
 #[test]
-fn a_store_in_an_object_store_is_replaced_and_sliced() {
+fn a_store_in_an_object_store_is_written_once_and_sliced() {
     let (shop, url) = (Shop::new(""), "'memory:///data/a'");
+    let write = format!("COPY ({MATRIX}) TO {url} STORED AS zarr OPTIONS (version 2, chunks 1)");
     shop.check(
-        &format!(
-            "COPY (SELECT 'old', TENSOR '[1]') TO {url} STORED AS zarr; COPY ({MATRIX}) TO {url} STORED AS zarr OPTIONS (version 2, chunks 1);
-             SELECT name, tensor[::-2, 1] AS t FROM read_zarr({url})"
-        ),
+        &format!("{write}; SELECT name, tensor[::-2, 1] AS t FROM read_zarr({url})"),
         "name,t\ng/m,\"[6,2]\"\n",
     );
-    let sql = format!(
-        "COPY (SELECT 1) TO 'memory:///data/a/b.csv'; COPY ({MATRIX}) TO {url} STORED AS zarr"
+    let other = "COPY (SELECT 1) TO 'memory:///data/a/b.csv'";
+    for before in [&write, other] {
+        check_errors(&shop, &[(&format!("{before}; {write}"), "cannot be replaced atomically")]);
+    }
+}
+
+#[test]
+fn a_query_fails_if_its_array_is_replaced() {
+    let shop = Shop::new("");
+    let path = format!("'{}'", shop.cache.path().join("a.zarr").display());
+    let write = format!("COPY ({MATRIX}) TO {path}");
+    shop.check(&write, "count\n1\n");
+    let endless = format!(
+        "SELECT tensor[i % 2, 0], repeat('x', 2000) FROM {path}, generate_series(1, 1000000000000) AS s (i)"
     );
-    check_errors(&shop, &[(&sql, "`b.csv`, which is not part of a Zarr store")]);
+    let mut command = shop.command(&endless);
+    let mut reader = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut rows = reader.stdout.take().unwrap();
+    rows.read_exact(&mut [0]).unwrap();
+    shop.check(&write, "count\n1\n");
+    io::copy(&mut rows.by_ref().take(1 << 30), &mut io::sink()).unwrap();
+    drop(rows);
+    let error = String::from_utf8(reader.wait_with_output().unwrap().stderr).unwrap();
+    assert!(error.contains("has changed while the query was reading"), "{error}");
 }
 
 #[test]
