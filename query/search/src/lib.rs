@@ -15,7 +15,7 @@ mod vector;
 
 pub use error::{Result, SearchError};
 pub use method::{Hnsw, Method, Metric, integer};
-pub use vector::{Round, VectorIndex};
+pub use vector::{Effort, Round, VectorIndex};
 
 /// The version of the encodings and of the tokenizers, which also depend on that of Unicode. The name of a stored index must include it.
 pub const FORMAT: (u32, (u8, u8, u8)) = (2, char::UNICODE_VERSION);

@@ -42,6 +42,15 @@ pub struct Round {
     pub count: usize,
 }
 
+/// How thorough a search is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Effort {
+    /// The candidates that it keeps.
+    pub ef_search: usize,
+    /// Whether it also returns all rows that are as near as its last one, because the query has further sort keys.
+    pub keeps_ties: bool,
+}
+
 impl Round {
     /// Returns the first round of a search for `wanted` of these many rows.
     #[must_use]
@@ -177,7 +186,7 @@ impl VectorIndex {
         &self,
         query: &[f32],
         count: usize,
-        ef_search: usize,
+        Effort { ef_search, keeps_ties }: Effort,
         included: impl Fn(u32) -> bool,
     ) -> Vec<u32> {
         let Ok(point) = self.point(query) else { return Vec::new() };
@@ -185,7 +194,18 @@ impl VectorIndex {
         // The last of the candidates that a search keeps are the least reliable.
         let width = ef_search.max(2 * count);
         let found = self.graph.filtered_search(&point, width, |key| rows(key).next().is_some());
-        found.into_iter().flat_map(|it| it.keys).flat_map(rows).take(count).collect()
+        let Ok(found) = found else { return Vec::new() };
+        let nodes = found.keys.iter().zip(&found.distances);
+        let mut all = nodes.flat_map(|(key, distance)| rows(*key).map(move |row| (row, distance)));
+        let mut nearest: Vec<_> = all.by_ref().take(count).collect();
+        if let Some(&(_, last)) = nearest.last().filter(|_| keeps_ties) {
+            // Nodes that the search has not kept may be as near.
+            if found.distances.get(width - 1).is_some_and(|it| it <= last) {
+                return Vec::new();
+            }
+            nearest.extend(all.take_while(|it| it.1 <= last));
+        }
+        nearest.into_iter().map(|it| it.0).collect()
     }
 
     /// Appends the content to `out`. It has no checksum.

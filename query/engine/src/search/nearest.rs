@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
     BinaryExpr, Expr, LogicalPlan, Operator, Signature, Volatility, lit,
 };
 use datafusion::physical_expr::PhysicalExpr;
-use pyralog_search::Metric;
+use pyralog_search::{Effort, Metric};
 use pyralog_tensor::vector::floats;
 
 use super::request::RequestFilter;
@@ -49,8 +49,8 @@ pub struct Nearest {
     pub operand: Expr,
     /// The number of rows that the query needs.
     pub wanted: usize,
-    /// The candidates that a search keeps.
-    pub ef_search: usize,
+    /// How thorough the search must be.
+    pub effort: Effort,
     query: ScalarValue,
     /// All conditions between the scan and the sort.
     condition: Option<Expr>,
@@ -129,7 +129,7 @@ struct Demand {
     keys: Vec<Expr>,
     conditions: Vec<Expr>,
     wanted: usize,
-    ef_search: usize,
+    effort: Effort,
 }
 
 /// Adds a [`Nearest`] to each scan whose rows are sorted by a distance and then limited. The plan must be optimized.
@@ -139,7 +139,8 @@ pub(crate) fn rewrite(plan: LogicalPlan, session: &dyn Session) -> Result<Logica
         let LogicalPlan::Sort(sort) = &node else { return Ok(Transformed::no(node)) };
         let key = sort.expr.first().filter(|it| uses_indexes && it.asc && !it.nulls_first);
         let input = key.zip(sort.fetch).and_then(|(key, wanted)| {
-            Demand { keys: vec![key.expr.clone()], conditions: Vec::new(), wanted, ef_search }
+            let effort = Effort { ef_search, keeps_ties: sort.expr.len() > 1 };
+            Demand { keys: vec![key.expr.clone()], conditions: Vec::new(), wanted, effort }
                 .push(&sort.input)
         });
         match input {
@@ -200,7 +201,7 @@ impl Demand {
             metric,
             operand: operand.clone(),
             wanted: self.wanted,
-            ef_search: self.ef_search,
+            effort: self.effort,
             query: query.clone(),
             condition,
         })

@@ -12,6 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 use pyralog_engine::search::nearest::distance;
 use pyralog_engine::search::settings::SearchSettings;
 use pyralog_engine::tensors::TensorColumn;
+use pyralog_search::Effort;
 use pyralog_tensor::vector::floats;
 
 use super::view::RowCounter;
@@ -112,7 +113,7 @@ impl NearestSelect {
         Some(VectorSearch {
             query,
             wanted,
-            ef_search: settings.ef_search,
+            effort: Effort { ef_search: settings.ef_search, keeps_ties: false },
             candidates_max: POINT_ROWS_MAX,
         })
     }

@@ -69,7 +69,7 @@ impl TableScan {
         let search = VectorSearch {
             query,
             wanted: nearest.wanted,
-            ef_search: nearest.ef_search,
+            effort: nearest.effort,
             candidates_max: usize::MAX,
         };
         let count = |rows: &[Bytes]| condition.count(&columns.batch(&[], rows).ok()?);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyralog_search::text::{Statistics, TextQuery};
-use pyralog_search::{Round, VectorIndex};
+use pyralog_search::{Effort, Round, VectorIndex};
 
 use super::content::{Content, IndexedColumn};
 use crate::cell::Bytes;
@@ -26,7 +26,7 @@ pub(crate) struct IndexView {
 pub(crate) struct VectorSearch {
     pub(crate) query: Vec<f32>,
     pub(crate) wanted: usize,
-    pub(crate) ef_search: usize,
+    pub(crate) effort: Effort,
     /// The number of candidates above which the search is abandoned.
     pub(crate) candidates_max: usize,
 }
@@ -82,7 +82,7 @@ impl IndexView {
     }
 
     fn candidates(&self, index: &VectorIndex, search: &VectorSearch, round: Round) -> Vec<u32> {
-        index.search(&search.query, round.count, search.ef_search, |row| self.is_current(row))
+        index.search(&search.query, round.count, search.effort, |row| self.is_current(row))
     }
 
     /// Runs the first round of [`Self::nearest`].
@@ -122,7 +122,7 @@ impl IndexView {
                     [keys, self.keys(index.irregular_rows()), self.changed.clone()].concat(),
                 ));
             }
-            next = round.next(passed).filter(|_| keys.len() == round.count);
+            next = round.next(passed).filter(|_| keys.len() >= round.count);
         }
         Ok(None)
     }

@@ -10,7 +10,7 @@ use datafusion::execution::memory_pool::MemoryLimit;
 use datafusion::logical_expr::Expr;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use pyralog_search::text::{Statistics, TextQuery};
-use pyralog_search::{Method, Round, VectorIndex};
+use pyralog_search::{Effort, Method, Round, VectorIndex};
 
 use super::{IndexFiles, OpenIndex, OpenIndexes};
 use crate::bounds::ScanBounds;
@@ -53,7 +53,7 @@ enum Search {
 struct VectorSearch {
     query: Vec<f32>,
     wanted: usize,
-    ef_search: usize,
+    effort: Effort,
     condition: RowCondition,
     /// The columns that the condition reads.
     columns: Vec<TableColumn>,
@@ -107,7 +107,7 @@ impl ScanRequest<'_> {
         let search = VectorSearch {
             query: nearest.query()?,
             wanted: nearest.wanted,
-            ef_search: nearest.ef_search,
+            effort: nearest.effort,
             columns: condition.columns.iter().map(|index| self.columns[*index].clone()).collect(),
             condition,
             bounds: self.bounds.clone(),
@@ -203,9 +203,8 @@ impl ChosenIndex {
         let included = rows(span, range);
         let mut round = Round::first(search.wanted, included.len())?;
         loop {
-            let mut found = index.search(&search.query, round.count, search.ef_search, |row| {
-                included.contains(&row)
-            });
+            let mut found = index
+                .search(&search.query, round.count, search.effort, |row| included.contains(&row));
             found.sort_unstable();
             let task = Arc::new(self.task(span, &found));
             let mut batches =
