@@ -56,6 +56,15 @@ pub fn is_double(number: &str) -> bool {
         && (number.parse() != Ok(0.0_f64) || is_zero())
 }
 
+/// Returns the shortest text of a double, without an exponent. Of two that are equally near it, this is the even one, as in results
+/// and in most languages. Rust's `Display` takes the larger one.
+pub(crate) fn shortest_text(double: f64) -> String {
+    let text = double.to_string();
+    let places = text.split_once('.').filter(|_| text.len() > SHORT_DIGITS_MAX + 1);
+    let even = places.map(|it| format!("{double:.*}", it.1.len()));
+    even.filter(|it| it.parse() == Ok(double)).unwrap_or(text)
+}
+
 impl Digits {
     /// Returns the digits of a number.
     #[inline]
@@ -157,6 +166,14 @@ mod tests {
             [f64::from_bits(bits), f64::from(small) / 7.0].into_iter().all(|it| {
                 let texts = [format!("{it}"), format!("{it:e}"), format!("{it:.16e}"), format!("{it:.18e}"), format!("{it:.20}")];
                 texts.iter().all(|text| Digits::of(text.as_bytes()).length < Length::Close)
+            })
+        }
+
+        fn the_shortest_text_has_the_digits_of_results(bits: u64, shift: u8) -> bool {
+            // Small shifts give doubles that are halfway between two texts.
+            let near_integer = f64::from_bits((1075 - u64::from(shift % 8)) << 52 | bits >> 12);
+            [near_integer, f64::from_bits(bits)].into_iter().filter(|it| it.is_normal()).all(|it| {
+                significant_digits(&shortest_text(it)) == significant_digits(&serde_json::json!(it).to_string())
             })
         }
 

@@ -28,6 +28,7 @@ use super::literals::{element, with_element};
 use super::local_times::session_zone;
 use super::rewrite_expressions;
 use crate::function::conversion;
+use crate::json::shortest_text;
 use crate::mixed::{fraction_digits, parse_timestamp, without_exponent};
 use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
 
@@ -247,7 +248,7 @@ fn shortest_decimals(
     if are_long.true_count() == 0 {
         return Ok(short);
     }
-    let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(|it| it.to_string()));
+    let texts = doubles.iter().map(|it| it.filter(|it| is_long(*it)).map(shortest_text));
     let long = cast_with_options(&texts.collect::<StringViewArray>(), to, options)?;
     Ok(zip(&are_long, &long, &short)?)
 }

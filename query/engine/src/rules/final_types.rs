@@ -22,7 +22,7 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Query, Value, VisitorMut};
 
 use super::arithmetic::mark;
-use super::literals::{Size, Stage, element, with_element};
+use super::literals::{Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
 use crate::statement::visit;
 pub(crate) use relations::UnifyUnions;
@@ -91,9 +91,9 @@ impl FinalTypes {
             return Ok(());
         }
         let exact = |it: &Expr| {
-            let decimal = (*self.columns.get(it.try_as_col()?)?)?.decimal()?;
+            let size = (*self.columns.get(it.try_as_col()?)?)?;
             let is_double = it.get_type(schema).ok()? == DataType::Float64;
-            is_double.then(|| implicit(implicit(it.clone(), decimal), DataType::Float64))
+            is_double.then(|| exact_column(it.clone(), size))?
         };
         for result in results {
             let marked = std::mem::take(result)

@@ -4,6 +4,8 @@
 //! A double that comes only from literals, integers and decimals also has an [`Exact`] value. Sums, products and roundings are
 //! computed from that value and become a double at their end, and casts and [other numbers](super::operands) use it directly.
 
+mod scopes;
+
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType};
@@ -23,7 +25,7 @@ use super::arithmetic::has_quotient;
 use super::final_types::{CHOICES, IMPLICIT, implicit};
 use super::operands::is_long_literal;
 use super::rewrite_expressions;
-use crate::json::Digits;
+use crate::json::{Digits, shortest_text};
 
 /// The functions other than [`CHOICES`] that return one of their arguments or its magnitude.
 const SELECTIONS: [&str; 3] = ["abs", "array_max", "array_min"];
@@ -92,6 +94,11 @@ impl Exact {
     }
 }
 
+/// Marks a column of doubles as rounded from exact values of this size.
+pub(super) fn exact_column(column: Expr, size: Size) -> Option<Expr> {
+    Some(implicit(implicit(column, size.decimal()?), DataType::Float64))
+}
+
 /// Finds exact values among the expressions of one node.
 #[derive(Clone, Copy)]
 pub(super) struct ExactValues<'a> {
@@ -104,7 +111,7 @@ impl ExactValues<'_> {
     /// Returns the exact value of a double, or of a list of doubles, that has passed [`compute_exactly`].
     pub(super) fn of(self, double: &Expr) -> Option<Exact> {
         match double {
-            Expr::Literal(ScalarValue::Float64(Some(it)), _) => Exact::literal(it.to_string()),
+            Expr::Literal(ScalarValue::Float64(Some(it)), _) => Exact::literal(shortest_text(*it)),
             Expr::Alias(it) => self.of(&it.expr),
             Expr::Cast(Cast { expr, field })
                 if field.name() == IMPLICIT && *element(field.data_type()) == DataType::Float64 =>
@@ -203,12 +210,8 @@ impl ExactValues<'_> {
 
     /// Computes an operation in a decimal that cannot overflow.
     fn arithmetic(self, BinaryExpr { left, op, right }: &BinaryExpr) -> Option<Expr> {
-        let is_exact = match (op, right.as_literal()) {
-            (Operator::Plus | Operator::Minus | Operator::Multiply, _) => true,
-            // The remainder of doubles by zero is NaN, and that of decimals an error.
-            (Operator::Modulo, Some(it)) => ScalarValue::new_zero(&it.data_type()).ok()? != *it,
-            _ => false,
-        };
+        use Operator::{Minus, Modulo, Multiply, Plus};
+        let is_exact = matches!(op, Plus | Minus | Multiply | Modulo);
         let operands = is_exact.then(|| self.operands(&[left, right]))??;
         let [a, b] = <[Exact; 2]>::try_from(operands).ok()?;
         // A quotient has more digits than its type.
@@ -216,7 +219,7 @@ impl ExactValues<'_> {
             return None;
         }
         let digits = match op {
-            Operator::Multiply => a.size.digits().max(1) + b.size.digits().max(1),
+            Multiply => a.size.digits().max(1) + b.size.digits().max(1),
             _ => a.size.max(b.size).digits().max(1),
         };
         let width: fn(u8, i8) -> DataType =
@@ -286,6 +289,7 @@ impl Stage {
                 it.values.iter().map(|row| of_value(&row[index])).try_fold(Size::default(), largest)
             }
             LogicalPlan::Union(_)
+            | LogicalPlan::RecursiveQuery(_)
             | LogicalPlan::Subquery(_)
             | LogicalPlan::SubqueryAlias(_)
             | LogicalPlan::Limit(_)
@@ -318,7 +322,14 @@ impl Stage {
 pub(crate) fn compute_exactly(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     // `grouping` finds its keys by their expressions, which are about to change.
     let plan = ResolveGroupingFunction::new().analyze(plan, options)?;
+    compute_plan(scopes::mark_outer_columns(plan)?)
+}
+
+fn compute_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
+        if let LogicalPlan::RecursiveQuery(query) = node {
+            return scopes::compute_recursion(query).map(Transformed::yes);
+        }
         let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
         let inputs: Vec<&LogicalPlan> = inputs.iter().collect();
         let values = ExactValues { schema: &merge_schema(&inputs), inputs: &inputs };

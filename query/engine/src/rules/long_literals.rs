@@ -18,8 +18,8 @@ use super::arithmetic::mark;
 use super::final_types::implicit;
 use super::literals::{Exact, ExactValues, Size, with_element};
 use super::selects::each_values;
-use crate::json::{Digits, Length};
-use crate::mixed::without_exponent;
+use crate::json::shortest_text;
+use crate::mixed::{significant_digits, without_exponent};
 use crate::statement::{long_integer, visit};
 
 /// The operator that marks the text of a literal that a double would change. Its right operand is unused.
@@ -147,7 +147,8 @@ fn number(expr: &ast::Expr) -> Option<&str> {
 
 /// Returns whether a literal fits a decimal, and neither an integer nor a double.
 fn is_long(number: &str) -> bool {
-    Digits::of(number.as_bytes()).length > Length::Double
+    let is_changed = |it| significant_digits(&shortest_text(it)) != significant_digits(number);
+    number.parse().is_ok_and(is_changed)
         && (number.parse::<i64>().is_err() && number.parse::<u64>().is_err())
         && Size::of_text(number).decimal().is_some()
 }

@@ -304,9 +304,19 @@ fn values_of<'a>(input: &'a [&'a LogicalPlan]) -> ExactValues<'a> {
 
 fn operand(expr: &Expr, values: ExactValues<'_>) -> Operand {
     // A column may have been rounded, and then equals other numbers only as a double.
-    let is_column = matches!(expr, Expr::Column(_) | Expr::ScalarSubquery(_));
-    let is_kept = |it: &Size| !is_column || it.digits() <= DOUBLE_DIGITS_MAX;
+    let is_kept = |it: &Size| !is_column(expr, values.schema) || it.digits() <= DOUBLE_DIGITS_MAX;
     Operand::new(expr, values, || values.of(expr).map(|it| it.size).filter(is_kept))
+}
+
+/// Returns whether an expression is a column of doubles, with or without the mark of [`super::literals::exact_column`].
+fn is_column(expr: &Expr, schema: &DFSchema) -> bool {
+    match expr {
+        Expr::Cast(it) if it.field.name() == IMPLICIT => is_column(&it.expr, schema),
+        Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_) => {
+            expr.get_type(schema).is_ok_and(|it| element(&it).is_floating())
+        }
+        _ => false,
+    }
 }
 
 fn align(compared: Vec<(&mut Expr, ExactValues<'_>)>) {
