@@ -45,7 +45,7 @@ use crate::table::RecordSource;
 use crate::tensors::{SAFETENSORS, zarr_store};
 pub(crate) use cells::is_json_number;
 use location::{FileLocation, is_pattern};
-pub(crate) use options::Warnings;
+pub use options::Warnings;
 use options::{Needs, ReadOptions};
 pub use reference::{FileReference, ReferencedFiles, check_file_root};
 pub(crate) use statistics::RemoveFloatExtremes;

@@ -73,5 +73,6 @@ pub use interval::{canonical_interval, interval_length, interval_of_length};
 pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
+pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};
 pub use rules::{mark_unions, unify_results, unify_unions};

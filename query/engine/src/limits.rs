@@ -213,3 +213,6 @@ pub const COPY_CANDIDATES_MIN: usize = 64;
 
 // A state of level 1 is computed from exactly one copy.
 const _: () = assert!(SPAN_RECORDS * SPAN_PARTS == CHUNK_RECORDS);
+
+/// Maximum number of columns through which the operands of a division are traced for a warning.
+pub(crate) const TRACED_COLUMNS_MAX: usize = 256;

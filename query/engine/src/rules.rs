@@ -1,5 +1,6 @@
 //! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
 
+mod arguments;
 mod arithmetic;
 mod asof;
 mod calls;
@@ -30,6 +31,7 @@ mod qualifiers;
 mod quotients;
 mod rational;
 mod rounding;
+mod row_subqueries;
 mod rows;
 mod selects;
 mod sets;
@@ -82,10 +84,11 @@ pub use numbers::scale_interval;
 pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
-pub(crate) use parameters::mixed_operands;
+pub(crate) use parameters::{mixed_operands, parameter_fields};
 pub(crate) use physical::physical_rules;
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
-pub use rows::ExpandRowComparisons;
+pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};
+pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
@@ -125,6 +128,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),
+        Arc::new(Rule("guard_arguments", arguments::rewrite)),
         Arc::new(Rule("round_exactly", rounding::rewrite)),
         Arc::new(Rule("apply_time_zone", zones::rewrite)),
         Arc::new(local_times::ReadInSessionZone),

@@ -1,8 +1,8 @@
 //! Executes statements one at a time: resolves their tables, infers the schemas, then plans and runs them.
 
 mod embedding;
-mod list_order;
 mod missing;
+mod pitfalls;
 mod planning;
 mod prepared;
 mod resolve;
@@ -35,6 +35,7 @@ use crate::error::{StateUnavailable, cause, external};
 use crate::execution::execute;
 use crate::export::ExportFormat;
 use crate::failure::{Failure, explain};
+pub use crate::file::Warnings;
 use crate::follow::CollectedRows;
 use crate::found::{ResolvedTable, Tables, is_in_order};
 pub use crate::inference::ProgressListener;
@@ -112,7 +113,7 @@ pub struct Session {
     pub(crate) cache: QueryCache,
     views: Views,
     prepared: prepared::PreparedQueries,
-    warnings: crate::file::Warnings,
+    warnings: Warnings,
 }
 
 /// A callback that inspects a plan before it runs. It returns an error to reject the plan, or `false` to skip it.
@@ -303,8 +304,7 @@ impl Session {
         let mut tables = self.find_tables(&statement).await?;
         let mut described = None;
         let mut inspect = |plan: &LogicalPlan| {
-            let arguments = plan.get_parameter_fields().map_err(|error| explain(&error))?;
-            let mut arguments: BTreeMap<_, _> = arguments.into_iter().collect();
+            let mut arguments = rules::parameter_fields(plan).map_err(|error| explain(&error))?;
             for name in limits(plan) {
                 arguments.insert(name, Some(Arc::new(Field::new("", DataType::Int64, true))));
             }

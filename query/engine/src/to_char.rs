@@ -87,9 +87,16 @@ impl ScalarUDFImpl for ToChar {
         let arrays = ColumnarValue::values_to_arrays(&call.args)?;
         let templates = arrays[1].as_string::<i32>();
         let is_template = |format: &str| !format.contains('%');
-        if matches!(arrays[0].data_type(), DataType::Duration(_))
-            || !templates.iter().flatten().any(is_template)
-        {
+        let formats = || templates.iter().flatten();
+        if matches!(arrays[0].data_type(), DataType::Duration(_)) {
+            // The built-in function has two formats for a duration, and ignores any other.
+            if formats().any(|it| !["pretty", "iso8601"].contains(&&*it.to_lowercase())) {
+                return not_impl_err!(
+                    "to_char for a difference of times\nuse extract(epoch FROM a - b)"
+                );
+            }
+            return self.0.invoke_with_args(call);
+        } else if !formats().any(is_template) {
             return self.0.invoke_with_args(call);
         }
         let texts = times(&arrays[0])?.into_iter().zip(templates).map(|row| match row {

@@ -1,7 +1,6 @@
 //! Plans `INSERT`, `UPDATE` and `DELETE`. Each takes its rows from values, an index lookup or a query.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
@@ -11,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     TableFactor, TableObject, TableWithJoins, UpdateTableFromKind,
 };
 
+use pyralog_engine::distinct_names;
 use pyralog_engine::statement::{
     CONFLICT_EXPRESSION, CONFLICT_PREDICATE, INSERT_ALIAS, INSERT_OVERRIDING,
 };
@@ -448,26 +448,6 @@ fn value_rows<'q>(
     }
 }
 
-/// Names the unnamed expressions of a select list, because the engine rejects two columns with the same name.
-pub(crate) fn distinct_names(query: &Query) -> Query {
-    let mut query = query.clone();
-    if let SetExpr::Select(select) = &mut *query.body {
-        let mut seen = BTreeSet::new();
-        for (number, item) in select.projection.iter_mut().enumerate() {
-            if let SelectItem::UnnamedExpr(expr) = item
-                && (!matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-                    || !seen.insert(expr.clone()))
-            {
-                *item = SelectItem::ExprWithAlias {
-                    expr: expr.clone(),
-                    alias: quoted(&format!("$value{number}")),
-                };
-            }
-        }
-    }
-    query
-}
-
 impl Upsert {
     fn plan(scope: Scope<'_>, clause: &OnConflict) -> Result<Self> {
         let (alias, table) = scope.tables[0];
@@ -571,10 +551,11 @@ pub(crate) fn assigned_parameters(sql: &Sql, table: &Table) -> Result<Vec<(usize
     let own = pairs.iter().map(|it| it.1).filter(|_| is_own).chain(condition);
     let compared: Vec<_> = own.flat_map(|it| compared_parameters(it, table, &alias)).collect();
     let operands = pairs.into_iter().flat_map(|(slot, expr)| match expr {
-        // As in `SET n = n + $1`.
+        // Neither operand has a type of its own that the other could take.
         Expr::BinaryOp { left, right, .. }
-            if table.columns[slot].column_type.is_number()
-                || table.columns[slot].column_type.is_vector() =>
+            if table.columns[slot].column_type.is_vector()
+                || table.columns[slot].column_type.is_number()
+                    && parameter(left).and(parameter(right)).is_some() =>
         {
             vec![(slot, &**left), (slot, &**right)]
         }

@@ -1,8 +1,11 @@
-//! Finds the parameters of a change that take their type from a column that they are compared with.
+//! Finds the parameters of a change that take their type from a column that they are compared or combined with.
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, visit_expressions};
+use datafusion::sql::sqlparser::ast::BinaryOperator::{
+    Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Modulo, Multiply, NotEq, Plus,
+};
+use datafusion::sql::sqlparser::ast::{Expr, visit_expressions};
 use pyralog_engine::statement::arguments;
 
 use crate::catalog::Table;
@@ -10,17 +13,7 @@ use crate::dialect::{has_subquery, last_name, name, parameter};
 
 /// Returns the number of each such parameter in an expression, and the slot of its column. `alias` names the table.
 pub(crate) fn compared_parameters(expr: &Expr, table: &Table, alias: &str) -> Vec<(usize, usize)> {
-    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-    let slot = |expr: &Expr| match expr {
-        Expr::Identifier(column) => table.find_slot(&name(column)),
-        Expr::CompoundIdentifier(names)
-            if let [of, column] = &names[..]
-                && [alias, "excluded"].contains(&&*name(of)) =>
-        {
-            table.find_slot(&name(column))
-        }
-        _ => None,
-    };
+    let slot = |expr: &Expr| column_slot(expr, table, alias);
     let mut found = Vec::new();
     if has_subquery(expr) {
         return found; // The names may be those of other tables.
@@ -28,6 +21,13 @@ pub(crate) fn compared_parameters(expr: &Expr, table: &Table, alias: &str) -> Ve
     let _flow: ControlFlow<()> = visit_expressions(expr, |expr| {
         let operands: Vec<&Expr> = match expr {
             Expr::BinaryOp { left, op: Eq | NotEq | Lt | LtEq | Gt | GtEq, right } => {
+                vec![left, right]
+            }
+            Expr::BinaryOp { left, op: Plus | Minus | Multiply | Divide | Modulo, right }
+                if slot(left)
+                    .or(slot(right))
+                    .is_some_and(|it| table.columns[it].column_type.is_number()) =>
+            {
                 vec![left, right]
             }
             Expr::InList { expr, list, .. } => list.iter().chain([&**expr]).collect(),
@@ -44,4 +44,27 @@ pub(crate) fn compared_parameters(expr: &Expr, table: &Table, alias: &str) -> Ve
         ControlFlow::Continue(())
     });
     found
+}
+
+/// Returns the slot of the column whose type a value has: the only one in arithmetic with parameters, or the first of a `coalesce`.
+fn column_slot(expr: &Expr, table: &Table, alias: &str) -> Option<usize> {
+    match expr {
+        Expr::Identifier(column) => table.find_slot(&name(column)),
+        Expr::CompoundIdentifier(names)
+            if let [of, column] = &names[..]
+                && [alias, "excluded"].contains(&&*name(of)) =>
+        {
+            table.find_slot(&name(column))
+        }
+        Expr::BinaryOp { left, op: Plus | Minus | Multiply | Divide | Modulo, right } => {
+            let operand = parameter(left).map(|_| right).or(parameter(right).map(|_| left))?;
+            column_slot(operand, table, alias)
+                .filter(|it| table.columns[*it].column_type.is_number())
+        }
+        Expr::Nested(inner) => column_slot(inner, table, alias),
+        Expr::Function(call) if last_name(&call.name) == "coalesce" => {
+            arguments(call)?.into_iter().find_map(|it| column_slot(it, table, alias))
+        }
+        _ => None,
+    }
 }

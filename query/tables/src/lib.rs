@@ -43,7 +43,7 @@ mod point;
 mod provider;
 mod rdf;
 mod rewrite;
-mod row_subquery;
+mod row_assignment;
 mod rows;
 mod rules;
 mod scalar;

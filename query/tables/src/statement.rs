@@ -132,7 +132,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
         let mut statement = parse_statement(parser)?;
         pyralog_engine::statement::visit(
             &mut statement,
-            &mut crate::row_subquery::ExpandRowAssignments,
+            &mut crate::row_assignment::ExpandRowAssignments,
         );
         Ok(Statement::Sql(statement))
     })

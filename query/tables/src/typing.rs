@@ -32,17 +32,16 @@ use datafusion::sql::sqlparser::ast::{
     Interval, NamedWindowExpr, Query, Select, TableAliasColumnDef, TableFactor, UnaryOperator,
     Value, VisitorMut, WindowFrameBound, WindowSpec, WindowType,
 };
-use pyralog_engine::ExpandRowComparisons;
 use pyralog_engine::error::external;
 use pyralog_engine::session::{Rewrites, Session, StatementRewrite};
 use pyralog_engine::statement::{arguments, call, visit};
 use pyralog_engine::tensors::Budget;
+use pyralog_engine::{ExpandRowComparisons, ExpandRowTests};
 use serde::{Deserialize, Serialize};
 
 use crate::column_type::ColumnType;
 use crate::dialect::{binary, last_name, literal, number, parameter, take};
 use crate::error::{Result, fail, unsupported};
-use crate::row_subquery::ExpandRowTests;
 use crate::scalar::decimal;
 use coercion::Typer;
 pub use series::has_no_tables;

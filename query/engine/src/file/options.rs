@@ -13,7 +13,7 @@ use crate::bridge::SharedCell;
 use crate::statement::visit;
 
 /// The warnings that a session has not reported yet.
-pub(crate) type Warnings = SharedCell<BTreeSet<String>>;
+pub type Warnings = SharedCell<BTreeSet<String>>;
 
 /// The functions with which statements parse the text of a cell themselves.
 const TEXT_FUNCTIONS: [&str; 8] = [

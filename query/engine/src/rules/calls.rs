@@ -202,6 +202,22 @@ fn bare(expr: &Expr) -> Expr {
             Expr::Cast { expr: inner, .. } | Expr::Nested(inner) => {
                 *expr = std::mem::replace(inner, Expr::value(Value::Null));
             }
+            // The planner names a subquery like its column.
+            Expr::Subquery(query) => match query.body.as_select().map(|it| &it.projection[..]) {
+                Some([SelectItem::UnnamedExpr(item)]) => *expr = item.clone(),
+                Some([SelectItem::ExprWithAlias { alias, .. }]) => {
+                    *expr = Expr::Identifier(quoted(&alias.value))
+                }
+                _ => {}
+            },
+            // The planner names `0.10` and `0.1` alike.
+            Expr::Value(it) => {
+                if let Value::Number(text, _) = &mut it.value
+                    && let Some(double) = text.parse::<f64>().ok().filter(|_| text.contains('.'))
+                {
+                    *text = format!("{double:?}");
+                }
+            }
             Expr::Identifier(name) => name.quote_style = Some('"'),
             Expr::CompoundIdentifier(names) => {
                 for name in names {

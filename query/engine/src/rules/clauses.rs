@@ -4,9 +4,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
 use datafusion::sql::sqlparser::ast::{
-    DuplicateTreatment, Expr, Fetch, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-    Ident, LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query,
-    Select, SelectItem, SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
+    Distinct, DuplicateTreatment, Expr, Fetch, FunctionArg, FunctionArgExpr, FunctionArguments,
+    GroupByExpr, Ident, LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind,
+    Query, Select, SelectItem, SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
 };
 
 type Flow = ControlFlow<DataFusionError>;
@@ -28,6 +28,12 @@ impl VisitorMut for CheckClauses {
             (query.for_clause.is_some(), "FOR JSON, XML or BROWSE"),
         ])?;
         fetch_as_limit(query)?;
+        if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
+            // The planner would take a position in parentheses for a constant.
+            for key in keys {
+                key.expr = position(&key.expr).map_or_else(|| key.expr.clone(), number);
+            }
+        }
         order_by_position(query);
         // `ORDER BY` can name the windows of the query's `SELECT`.
         self.windows.push(match &*query.body {
@@ -50,6 +56,25 @@ impl VisitorMut for CheckClauses {
             (!select.connect_by.is_empty(), "CONNECT BY"),
             (!modifiers.is_empty(), "GROUP BY … WITH\nwrite GROUP BY ROLLUP (…) or CUBE (…)"),
         ])?;
+        if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
+            let columns = |key| match key {
+                Expr::Tuple(columns) if !columns.is_empty() => columns,
+                other => vec![other],
+            };
+            *keys = std::mem::take(keys).into_iter().flat_map(columns).collect();
+        }
+        // The planner would take a position for a constant, and return one row.
+        if let Some(Distinct::On(keys)) = &mut select.distinct {
+            for key in keys {
+                let Some(at) = position(key) else { continue };
+                let Some(item) = item_at(&select.projection, at) else {
+                    return Break(plan_datafusion_err!(
+                        "DISTINCT ON cannot find position {at} in the select list\nwrite the name of the column"
+                    ));
+                };
+                *key = item;
+            }
+        }
         for at in 0..select.named_window.len() {
             let (earlier, rest) = select.named_window.split_at_mut(at);
             if let NamedWindowExpr::WindowSpec(window) = &mut rest[0].1 {
@@ -125,7 +150,7 @@ fn fetch_as_limit(query: &mut Query) -> Flow {
     else {
         return Break(plan_datafusion_err!("a query cannot have both LIMIT and FETCH"));
     };
-    *limit = quantity.or_else(|| Some(Expr::value(Value::Number("1".to_owned(), false))));
+    *limit = quantity.or_else(|| Some(number(1)));
     Continue(())
 }
 
@@ -145,9 +170,40 @@ fn order_by_position(query: &mut Query) {
             _ => None,
         });
         if let Some(at) = selected.position(|it| *it == key.expr) {
-            key.expr = Expr::value(Value::Number((at + 1).to_string(), false));
+            key.expr = number(at + 1);
         }
     }
+    // `DISTINCT ON` sorts its input, in which the planner finds aliases but no positions.
+    if let Some(Distinct::On(_)) = select.distinct {
+        for key in keys {
+            if let Some(item) = position(&key.expr).and_then(|it| item_at(&select.projection, it)) {
+                key.expr = item;
+            }
+        }
+    }
+}
+
+fn number(value: usize) -> Expr {
+    Expr::value(Value::Number(value.to_string(), false))
+}
+
+fn position(key: &Expr) -> Option<usize> {
+    match key {
+        Expr::Nested(inner) => position(inner),
+        Expr::Value(it) => it.to_string().parse().ok(),
+        _ => None,
+    }
+}
+
+/// Returns the alias or the expression at a position in a select list, unless that is in or after a `*`.
+fn item_at(items: &[SelectItem], position: usize) -> Option<Expr> {
+    let mut selected = items.iter().map_while(|item| match item {
+        SelectItem::UnnamedExpr(it @ Expr::Value(_)) => Some(Expr::Nested(Box::new(it.clone()))),
+        SelectItem::UnnamedExpr(expr) => Some(expr.clone()),
+        SelectItem::ExprWithAlias { alias, .. } => Some(Expr::Identifier(alias.clone())),
+        _ => None,
+    });
+    position.checked_sub(1).and_then(|it| selected.nth(it))
 }
 
 /// Copies the partitioning and the order into a window that extends a named one, as in `OVER (w ORDER BY id)`.

@@ -9,13 +9,16 @@ use datafusion::logical_expr::expr::Case;
 use datafusion::logical_expr::{Expr, Operator, lit};
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, UnaryOperator, VisitorMut};
 
-/// Rewrites `ANY` and `ALL` of a list to forms that the planner handles correctly.
+use crate::statement::{arguments, call};
+
+/// Rewrites `ANY`, `ALL` and removals of a list's nulls to forms that the planner handles correctly.
 pub(crate) struct RewriteListComparisons;
 
 impl VisitorMut for RewriteListComparisons {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        rewrite_null_removal(expr);
         rewrite_as_in_list(expr);
         rewrite_any_as_all(expr);
         ControlFlow::Continue(())
@@ -32,9 +35,20 @@ impl VisitorMut for ArraysAsCalls {
         if let ast::Expr::Array(array) = expr
             && array.elem.iter().any(|it| !matches!(it, ast::Expr::Value(_)))
         {
-            *expr = crate::statement::call("make_array", std::mem::take(&mut array.elem));
+            *expr = call("make_array", std::mem::take(&mut array.elem));
         }
         ControlFlow::Continue(())
+    }
+}
+
+/// Rewrites `array_remove(list, NULL)`, which the planner would make null, as `array_compact(list)`.
+fn rewrite_null_removal(expr: &mut ast::Expr) {
+    if let ast::Expr::Function(function) = expr
+        && let "array_remove" | "array_remove_all" = &*function.name.to_string().to_lowercase()
+        && let Some([list, ast::Expr::Value(removed)]) = arguments(function).as_deref()
+        && removed.value == ast::Value::Null
+    {
+        *expr = call("array_compact", vec![(*list).clone()]);
     }
 }
 

@@ -3,26 +3,31 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
+use datafusion::arrow::compute;
+use datafusion::arrow::compute::kernels::cast_utils::IntervalUnit as Unit;
 use datafusion::arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Float64Type, IntervalMonthDayNanoType, IntervalUnit,
-    TimeUnit,
+    DECIMAL128_MAX_PRECISION, DataType, Float64Type, Int64Type, IntervalMonthDayNano,
+    IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
 };
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
+    Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
 };
 
 use super::rounding::{round_double, with_fixed_type};
 use super::{ResultConversion, call_parts, constant, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
 
+const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        let replacements = [duration_part, interval_epoch, with_fixed_type, round_double];
+        let replacements =
+            [duration_part, duration_days, interval_epoch, with_fixed_type, round_double];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result| {
@@ -60,7 +65,6 @@ fn check_default(expr: &Expr, schema: &DFSchema) -> Result<()> {
 
 /// Replaces `extract(epoch …)` from an interval, which would count a year as 360 days instead of 365.25.
 fn interval_epoch(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
-    const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
     let Expr::ScalarFunction(call) = expr else { return None };
     let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
     if value.get_type(schema).ok()? != INTERVAL
@@ -94,27 +98,63 @@ fn average(call: &mut Expr, result: &DataType, schema: &DFSchema) -> Option<Resu
     Some(Box::new(move |average| cast(average, result)))
 }
 
+/// Replaces a cast from a difference of timestamps to an interval, which would have its days as hours.
+fn duration_days(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    const DAY_NS: i64 = 86_400_000_000_000;
+    let Expr::Cast(Cast { expr: value, field }) = expr else { return None };
+    if *field.data_type() != INTERVAL {
+        return None;
+    }
+    let from @ DataType::Duration(unit) = value.get_type(schema).ok()? else { return None };
+    let tick_ns = 1_000_000_000 / ticks_per_second(unit);
+    let split = conversion("duration_as_interval", [from, INTERVAL], move |durations| {
+        let ticks = compute::cast(durations, &DataType::Int64)?;
+        Ok(Arc::new(
+            ticks.as_primitive::<Int64Type>().try_unary::<_, IntervalMonthDayNanoType, _>(
+                |it| {
+                    let days = i32::try_from(it / (DAY_NS / tick_ns))
+                        .map_err(|_| exec_datafusion_err!("the interval is out of range"));
+                    days.map(|days| {
+                        IntervalMonthDayNano::new(0, days, it % (DAY_NS / tick_ns) * tick_ns)
+                    })
+                },
+            )?,
+        ))
+    });
+    Some(split.call(vec![(**value).clone()]))
+}
+
+fn ticks_per_second(unit: TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::Second => 1,
+        TimeUnit::Millisecond => 1000,
+        TimeUnit::Microsecond => 1_000_000,
+        TimeUnit::Nanosecond => 1_000_000_000,
+    }
+}
+
 /// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down.
 fn duration_part(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
-    let second: i64 = match value.get_type(schema).ok()? {
-        DataType::Duration(TimeUnit::Second) => 1,
-        DataType::Duration(TimeUnit::Millisecond) => 1000,
-        DataType::Duration(TimeUnit::Microsecond) => 1_000_000,
-        DataType::Duration(TimeUnit::Nanosecond) => 1_000_000_000,
+    let DataType::Duration(unit) = value.get_type(schema).ok()? else { return None };
+    let second = ticks_per_second(unit);
+    let (ticks, double) = (cast(value.clone(), DataType::Int64), |it| cast(it, DataType::Float64));
+    let part = part.as_literal()?.try_as_str()??.to_lowercase();
+    if part == "epoch" {
+        return Some(double(ticks) / double(lit(second)));
+    }
+    let within = |period: i64| ticks % lit(period * second);
+    let field = match part.parse().ok()? {
+        Unit::Hour => within(86_400) / lit(3600 * second),
+        Unit::Minute => within(3600) / lit(60 * second),
+        Unit::Second => within(60) / lit(second),
+        Unit::Millisecond => within(60) * lit(1000_i64) / lit(second),
+        Unit::Microsecond => within(60) * lit(1_000_000_i64) / lit(second),
+        Unit::Nanosecond => within(60) * lit(1_000_000_000 / second),
         _ => return None,
     };
-    let (ticks, double) = (cast(value.clone(), DataType::Int64), |it| cast(it, DataType::Float64));
-    let (seconds, period) =
-        match part.as_literal()?.try_as_str()??.to_lowercase().trim_end_matches('s') {
-            "epoch" => return Some(double(ticks) / double(lit(second))),
-            "hour" => (3600, 24_i64),
-            "minute" => (60, 60),
-            "second" => (1, 60),
-            _ => return None,
-        };
-    Some(cast(ticks / lit(seconds * second) % lit(period), expr.get_type(schema).ok()?))
+    Some(cast(field, expr.get_type(schema).ok()?))
 }
 
 /// Replaces `percentile_cont`, which truncates the position between two values to six digits.

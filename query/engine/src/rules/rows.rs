@@ -86,7 +86,8 @@ impl ExpandRowComparisons {
 }
 
 /// Returns the elements of `(a, b)` or `ROW(a, b)`.
-fn elements(row: &Expr) -> Option<Vec<Expr>> {
+#[must_use]
+pub fn elements(row: &Expr) -> Option<Vec<Expr>> {
     let operand = |element: &Expr| match element {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_) => element.clone(),
         _ => Expr::Nested(Box::new(element.clone())),
@@ -112,10 +113,10 @@ fn combine(conditions: &[Expr], op: &BinaryOperator) -> Option<Expr> {
     Some(binary(combine(first, op)?, op.clone(), combine(second, op)?))
 }
 
-fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
+pub(super) fn binary(left: Expr, op: BinaryOperator, right: Expr) -> Expr {
     Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) }))
 }
 
-fn not(expr: Expr) -> Expr {
+pub(super) fn not(expr: Expr) -> Expr {
     Expr::Nested(Box::new(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) }))
 }

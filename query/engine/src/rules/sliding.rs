@@ -18,7 +18,7 @@ use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFuncti
 use super::rewrite_expressions;
 
 /// The functions that are replaced if their result is a double or a boolean. Their states have a fixed size.
-const FUNCTIONS: [&str; 11] = [
+const FUNCTIONS: [&str; 19] = [
     "sum",
     "avg",
     "var",
@@ -28,6 +28,14 @@ const FUNCTIONS: [&str; 11] = [
     "covar_samp",
     "covar_pop",
     "corr",
+    "regr_avgx",
+    "regr_avgy",
+    "regr_intercept",
+    "regr_r2",
+    "regr_slope",
+    "regr_sxx",
+    "regr_sxy",
+    "regr_syy",
     "bool_and",
     "bool_or",
 ];
@@ -36,10 +44,12 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Window(window) = &node else { return Ok(node) };
     let schema = Arc::clone(window.input.schema());
     rewrite_expressions(node, |mut expr| {
-        if matches!(expr.get_type(&schema), Ok(DataType::Float64 | DataType::Boolean))
-            && let Expr::WindowFunction(call) = &mut expr
+        let is_inexact =
+            matches!(expr.get_type(&schema), Ok(DataType::Float64 | DataType::Boolean));
+        if let Expr::WindowFunction(call) = &mut expr
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-            && FUNCTIONS.contains(&function.name())
+            // `bit_xor` would be zero after the last value has left the frame.
+            && (is_inexact && FUNCTIONS.contains(&function.name()) || function.name() == "bit_xor")
             && !function.inner().is::<Sliding>()
             && !call.params.window_frame.is_ever_expanding()
             && !call.params.distinct

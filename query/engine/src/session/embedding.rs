@@ -11,7 +11,7 @@ use datafusion::prelude::SessionContext;
 use datafusion::sql::parser::Statement;
 use pyralog_client::{Permission, Space};
 
-use super::{CATALOG, Description, Session, Sink};
+use super::{CATALOG, Description, Session, Sink, Warnings};
 use crate::failure::{Failure, Status, refused};
 
 /// The changes that give statements the semantics of a data model. They do not apply to the queries of materialized views.
@@ -94,6 +94,11 @@ impl Session {
     /// Adds a warning for [`Session::take_warnings`].
     pub fn warn(&self, warning: String) {
         self.warnings.change(|all| all.extend([warning]));
+    }
+
+    /// Adds all further warnings to this set.
+    pub fn report_warnings_to(&mut self, warnings: Warnings) {
+        self.warnings = warnings;
     }
 
     /// Returns whether the session has a table with this name.

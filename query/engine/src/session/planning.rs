@@ -11,8 +11,9 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 
+use super::pitfalls::Pitfalls;
 use super::time_zone::{self, IMPLIED_ZONE};
-use super::{Session, StatementRewrite, list_order};
+use super::{Session, StatementRewrite};
 use crate::file::zarr::push_down_slices;
 use crate::limits::NAMES_MAX;
 use crate::rules;
@@ -25,11 +26,9 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
-        let may_order_lists = list_order::has_operator(&mut statement);
+        let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
         let plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
-        if may_order_lists && list_order::is_in(&plan)? {
-            self.warn(list_order::WARNING.to_owned());
-        }
+        pitfalls.check(&plan, |it| self.warn(it))?;
         push_down_slices(plan)
     }
 
@@ -101,6 +100,7 @@ impl Session {
         if let Some(rewrites) = rewrites {
             (rewrites.statement)(self, &mut statement);
         } else {
+            visit(&mut statement, &mut rules::ExpandRowTests);
             visit(&mut statement, &mut rules::MarkExactCasts);
             state.register_expr_planner(Arc::new(rules::ExactArithmetic))?;
             if let Some(planner) = rules::LongLiterals::mark(&mut statement) {

@@ -216,21 +216,42 @@ fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
 }
 
 #[test]
-fn sorting_lists_by_the_cosine_operator_gives_a_warning() {
+fn a_second_sort_key_orders_all_rows_with_the_same_distance() {
+    let shop = Shop::new(
+        "CREATE TABLE equal (id INT PRIMARY KEY, v VECTOR(2));
+         INSERT INTO equal SELECT i, CASE WHEN i <= 200 THEN '[1,0]'::vector ELSE ARRAY[-i, 1000]::vector END FROM generate_series(1, 1000) s(i);
+         CREATE INDEX ON equal USING hnsw (v vector_l2_ops)",
+    );
+    let page = |offset: u8| {
+        format!("SELECT id FROM equal ORDER BY v <-> '[1,0]', id LIMIT 2 OFFSET {offset}")
+    };
+    let plan = shop.command(&format!("EXPLAIN {}", page(10))).output().unwrap();
+    assert!(str::from_utf8(&plan.stdout).unwrap().contains("SearchExec"));
+    shop.check(&page(10), "id\n11\n12\n");
+    shop.check(&page(199), "id\n200\n201\n");
+}
+
+#[test]
+fn sorting_lists_by_the_cosine_operator_is_an_error() {
     let shop = Shop::new("");
     shop.served.fill("points", 1, [r#"{"id": 1, "v": [0.5, 2]}"#, r#"{"id": 2, "v": [1, 0]}"#]);
     for sql in [
         "SELECT id FROM points ORDER BY v <=> [1, 0] LIMIT 1",
         "SELECT v <=> [1.5, 0] AS d, TENSOR '[1]' FROM points ORDER BY d",
         "SELECT id FROM (SELECT id, v <=> [1, 0] AS d FROM points) p ORDER BY d",
+        "SELECT rank() OVER (ORDER BY a.v <=> b.v) FROM points a, points b",
+        "SELECT id FROM points ORDER BY value -> 'v' <=> '[1,0]'",
+        "SELECT id FROM points ORDER BY (value::text::jsonb -> 'v') <=> '[1,0]'",
+        "SELECT id FROM points ORDER BY (v <=> [1, 0])::float",
+        "SELECT array_agg(id ORDER BY v <=> [1, 0]) FROM points",
+        "SELECT d FROM (SELECT id, v <=> [1, 0] AS d FROM points) p JOIN points USING (id) ORDER BY d",
     ] {
-        let output = shop.command(sql).output().unwrap();
-        assert!(
-            output.status.success()
-                && str::from_utf8(&output.stderr).unwrap().contains("embedding::vector"),
-            "{sql}"
-        );
+        check_errors(&shop, &[(sql, "which is no distance to sort by")]);
     }
+    let equal_first =
+        shop.command("SELECT id FROM points ORDER BY v <=> [1, 0] DESC").output().unwrap();
+    assert_eq!(equal_first.stdout, b"id\n2\n1\n");
+    assert!(str::from_utf8(&equal_first.stderr).unwrap().contains("embedding::vector"));
     shop.check("SELECT id FROM points WHERE v <=> [1, 0] ORDER BY id <=> 2", "id\n2\n");
     shop.check("SELECT id FROM points ORDER BY v IS NOT DISTINCT FROM [1, 0] DESC", "id\n2\n1\n");
 }

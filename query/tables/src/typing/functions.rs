@@ -6,9 +6,11 @@ use datafusion::arrow::array::{AsArray as _, Int32Array, Int64Array, StringArray
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
 use datafusion::common::ScalarValue;
-use datafusion::functions::regex::expr_fn::{regexp_match, regexp_replace};
+use datafusion::functions::regex::expr_fn::regexp_match;
 use datafusion::functions_nested::expr_fn::array_element;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, binary_expr, lit, when};
+use datafusion::functions_nested::remove::array_remove_all_udf;
+use datafusion::functions_nested::replace::array_replace_all_udf;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, lit, when};
 
 use super::coercion::{Operand, Typer, text};
 use super::operators::checked_double;
@@ -32,6 +34,12 @@ impl Typer<'_> {
     /// Types a call of a scalar function.
     pub(super) fn function(&self, mut expr: Expr) -> Result<Expr> {
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
+        // The engine's functions of these names change only the first match.
+        match call.name() {
+            "array_remove" => call.func = array_remove_all_udf(),
+            "array_replace" => call.func = array_replace_all_udf(),
+            _ => {}
+        }
         let function = Arc::clone(&call.func);
         let first = call.args.first().and_then(|it| self.type_of(it));
         self.convert_arguments(function.name(), &mut call.args, first)?;
@@ -189,7 +197,8 @@ impl Typer<'_> {
             [value, pattern] if is_text(pattern) => {
                 let (value, pattern) =
                     (self.coerce(value.clone(), Text)?, self.coerce(pattern.clone(), Text)?);
-                first_group(&value, &pattern).map(Some)
+                let groups = regexp_match(value, pattern, Some(lit("s")));
+                Ok(Some(array_element(groups, lit(1_i64))))
             }
             [_, pattern, escape] if text(pattern).and(text(escape)).is_some() => {
                 Err(unsupported("SUBSTRING with an SQL regular expression"))
@@ -227,7 +236,9 @@ impl Typer<'_> {
             _ => Rounding::Ceiling,
         };
         let from = match (self.type_of(value), places) {
-            (Some(Real | Double), None) if rounding == Rounding::Nearest => {
+            (Some(from), None)
+                if rounding == Rounding::Nearest && from.is_number() && !from.is_decimal() =>
+            {
                 let operands = vec![self.coerce(value.clone(), Double)?];
                 return Ok(Some(self.call((name, Double), operands, |values| {
                     map::<Float64Type, Float64Type>(&values[0], |it| Ok(it.round_ties_even()))
@@ -386,23 +397,6 @@ impl Typer<'_> {
             to.of_micros(&(Arc::new(times.collect::<Result<Int64Array>>()?) as _), &session)
         }))
     }
-}
-
-/// Returns the text that the first group of a pattern matches, or the whole pattern if it has no group.
-fn first_group(value: &Expr, pattern: &Expr) -> Result<Expr> {
-    let enclosed = |before: &str, after: &str| {
-        let parts = [pattern.clone(), lit(after)];
-        parts.into_iter().fold(lit(before), |a, b| binary_expr(a, Operator::StringConcat, b))
-    };
-    let groups = |pattern| regexp_match(value.clone(), pattern, Some(lit("s")));
-    let found = array_element(groups(pattern.clone()), lit(1_i64));
-    if text(pattern).is_some_and(|it| it.matches('(').count() < 2) {
-        return Ok(found);
-    }
-    // The engine omits the groups that do not take part in the match, so `found` may be a later one.
-    let first = regexp_replace(value.clone(), enclosed("(?s)^.*?(?:", ").*$"), lit("${1}"), None);
-    let has_no_group = array_element(groups(enclosed("(", ")")), lit(2_i64)).is_null();
-    Ok(when(has_no_group.or(found.clone().eq(first)), found).end()?)
 }
 
 /// Translates the replacement of `regexp_replace` into the syntax of the `regex` crate.

@@ -1,0 +1,239 @@
+//! Warns of the expressions that have another meaning here than in `PostgreSQL` and `DuckDB`, because earlier releases gave them that one.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::{Column, Result, ScalarValue, plan_err};
+use datafusion::logical_expr::expr::Alias;
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{
+    BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, SortExpr,
+};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut, visit_expressions};
+
+use crate::limits::TRACED_COLUMNS_MAX;
+use crate::padded;
+use crate::statement::visit;
+
+const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
+const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
+const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
+const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
+const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
+
+/// The functions that return one of their arguments, or its magnitude.
+const SELECTIONS: &str =
+    "abs coalesce first_value greatest lag last_value lead least max min nullif nvl";
+
+/// What a statement has that its plan no longer shows.
+#[derive(Default)]
+pub(super) struct Pitfalls<'a> {
+    parameters: &'a [ScalarValue],
+    has_caret: bool,
+    has_spaceship: bool,
+    /// Whether an operand of `<=>` has the text of a vector.
+    has_vector_text: bool,
+}
+
+impl VisitorMut for Pitfalls<'_> {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        match expr {
+            ast::Expr::BinaryOp { op: BinaryOperator::BitwiseXor, .. } => self.has_caret = true,
+            ast::Expr::BinaryOp { op: BinaryOperator::Spaceship, .. } => {
+                let find = |it: &ast::Expr| {
+                    let vector =
+                        self.text(it).and_then(|it| serde_json::from_str::<Vec<f64>>(it).ok());
+                    vector.map_or(ControlFlow::Continue(()), ControlFlow::Break)
+                };
+                self.has_vector_text |= visit_expressions(&*expr, find).is_break();
+                self.has_spaceship = true;
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl<'a> Pitfalls<'a> {
+    pub(super) fn of(statement: &mut Statement, parameters: &'a [ScalarValue]) -> Self {
+        let mut found = Self { parameters, ..Self::default() };
+        visit(statement, &mut found);
+        found
+    }
+
+    /// Returns the text of a literal or a parameter.
+    fn text<'b>(&'b self, expr: &'b ast::Expr) -> Option<&'b str> {
+        let ast::Expr::Value(literal) = expr else { return None };
+        match &literal.value {
+            Value::SingleQuotedString(text) => Some(text),
+            Value::Placeholder(name) => {
+                let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
+                self.parameters.get(index)?.try_as_str()?
+            }
+            _ => None,
+        }
+    }
+
+    /// Passes the warnings about the statement's plan to `warn`.
+    ///
+    /// # Errors
+    /// Fails if rows are sorted by the equality of embeddings in ascending order. Only a search for the nearest rows has that form.
+    pub(super) fn check(&self, plan: &LogicalPlan, warn: impl Fn(String)) -> Result<()> {
+        let check = |expr: &Expr, node: &LogicalPlan| {
+            if let Some(warning) = self.warning(expr, node) {
+                warn(warning.to_owned());
+            } else if self.has_spaceship
+                && matches!(node, LogicalPlan::Projection(_))
+                && self.compares_embeddings(expr, node)
+            {
+                warn(format!("{SPACESHIP}: {SPACESHIP_HINT}"));
+            }
+            let keys = match expr {
+                Expr::WindowFunction(it) => &it.params.order_by,
+                Expr::AggregateFunction(it) => &it.params.order_by,
+                _ => &[][..],
+            };
+            self.check_keys(keys, node, &warn)
+        };
+        let checked = plan.apply_with_subqueries(|node| {
+            let keys = match node {
+                LogicalPlan::Sort(it) => &it.expr[..],
+                LogicalPlan::Distinct(Distinct::On(it)) => it.sort_expr.as_deref().unwrap_or(&[]),
+                _ => &[],
+            };
+            self.check_keys(keys, node, &warn)?;
+            node.apply_expressions(|it| it.apply(|it| check(it, node)))
+        });
+        checked.map(drop)
+    }
+
+    fn warning(&self, expr: &Expr, node: &LogicalPlan) -> Option<&'static str> {
+        match expr {
+            Expr::BinaryExpr(it) if it.op == Operator::BitwiseXor => {
+                self.has_caret.then_some(CARET)
+            }
+            Expr::BinaryExpr(it) if it.op == Operator::Divide => {
+                let steps = Cell::new(TRACED_COLUMNS_MAX);
+                let is_integer =
+                    || expr.get_type(&merge_schema(&node.inputs())).is_ok_and(|it| it.is_integer());
+                ([&it.left, &it.right].iter().any(|it| has_numeric_call(it, node, &steps))
+                    && is_integer())
+                .then_some(DIVISION)
+            }
+            Expr::ScalarFunction(it) => {
+                matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
+            }
+            _ => None,
+        }
+    }
+
+    fn check_keys(
+        &self,
+        keys: &[SortExpr],
+        node: &LogicalPlan,
+        warn: impl Fn(String),
+    ) -> Result<TreeNodeRecursion> {
+        let test = |it: &Expr, node: &LogicalPlan| self.compares_embeddings(it, node);
+        for key in keys.iter().filter(|it| self.has_spaceship && comes_from(&it.expr, node, &test))
+        {
+            if key.asc {
+                return plan_err!("{SPACESHIP}, which is no distance to sort by\n{SPACESHIP_HINT}");
+            }
+            warn(format!("{SPACESHIP}: {SPACESHIP_HINT}"));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn compares_embeddings(&self, expr: &Expr, node: &LogicalPlan) -> bool {
+        use DataType::{FixedSizeList, LargeList, List};
+        let is_numbers = |it: &Expr| match it.get_type(&merge_schema(&node.inputs())) {
+            Ok(List(item) | LargeList(item) | FixedSizeList(item, _)) => {
+                item.data_type().is_numeric()
+                    || *item.data_type() == padded::padded_type(padded::NUMBER)
+            }
+            _ => false,
+        };
+        match expr {
+            Expr::Cast(it) => self.compares_embeddings(&it.expr, node),
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::IsNotDistinctFrom, right }) => {
+                self.has_vector_text || is_numbers(left) || is_numbers(right)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether a value comes from a call that gives a `numeric` or a double in `PostgreSQL`, even for integers. Each column
+/// that is traced takes one of the `steps`.
+fn has_numeric_call(expr: &Expr, node: &LogicalPlan, steps: &Cell<usize>) -> bool {
+    let trace = |column: &Column, plan: &LogicalPlan| {
+        steps.replace(steps.get().saturating_sub(1)) > 0
+            && source(column, plan).is_some_and(|it| has_numeric_call(&it, plan, steps))
+    };
+    let mut operands = vec![expr];
+    while let Some(operand) = operands.pop() {
+        let (name, arguments) = match operand {
+            Expr::AggregateFunction(it) => (it.func.name(), &it.params.args[..]),
+            Expr::WindowFunction(it) => (it.fun.name(), &it.params.args[..]),
+            Expr::ScalarFunction(it) => (it.name(), &it.args[..]),
+            _ => ("", &[][..]),
+        };
+        match operand {
+            _ if matches!(name, "date_part" | "factorial" | "round" | "sum") => return true,
+            _ if SELECTIONS.split(' ').any(|it| it == name) => operands.extend(arguments),
+            // An inner quotient is examined on its own.
+            Expr::BinaryExpr(it) if it.op != Operator::Divide => {
+                operands.extend([&*it.left, &it.right])
+            }
+            Expr::Alias(Alias { expr, .. }) | Expr::Negative(expr) => operands.push(expr),
+            Expr::Case(it) => operands
+                .extend(it.when_then_expr.iter().map(|it| &*it.1).chain(it.else_expr.as_deref())),
+            Expr::Column(it) if node.inputs().into_iter().any(|input| trace(it, input)) => {
+                return true;
+            }
+            Expr::ScalarSubquery(it)
+                if it
+                    .subquery
+                    .schema()
+                    .columns()
+                    .iter()
+                    .any(|column| trace(column, &it.subquery)) =>
+            {
+                return true;
+            }
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns whether an expression of a node passes a test, or is a column that holds one that does.
+fn comes_from(expr: &Expr, node: &LogicalPlan, test: &dyn Fn(&Expr, &LogicalPlan) -> bool) -> bool {
+    match expr {
+        Expr::Alias(it) => comes_from(&it.expr, node, test),
+        Expr::Column(column) => node
+            .inputs()
+            .into_iter()
+            .any(|input| source(column, input).is_some_and(|it| comes_from(&it, input, test))),
+        _ => test(expr, node),
+    }
+}
+
+/// Returns the expression over the inputs of a node that one of its columns has the values of.
+fn source(column: &Column, node: &LogicalPlan) -> Option<Expr> {
+    let at = node.schema().maybe_index_of_column(column)?;
+    let from_end = node.schema().fields().len() - 1 - at;
+    let call = |calls: &[Expr]| calls.iter().nth_back(from_end).cloned();
+    Some(match node {
+        LogicalPlan::Projection(it) => it.expr[at].clone(),
+        LogicalPlan::Aggregate(it) if let Some(call) = call(&it.aggr_expr) => call,
+        LogicalPlan::Window(it) if let Some(call) = call(&it.window_expr) => call,
+        LogicalPlan::SubqueryAlias(it) => it.input.schema().qualified_field(at).into(),
+        _ => column.clone().into(),
+    })
+}
