@@ -8,7 +8,7 @@ const TEXT_MAX = 64 << 20;
 
 /**
  * @typedef {{ name: string, type: string }} Column
- * @typedef {{ columns: Column[], rows: any[][], isTruncated: boolean }} Result
+ * @typedef {{ columns: Column[], rows: any[][], isTruncated: boolean, warning: string | null }} Result
  * @typedef {{ line: number, column: number, length: number }} SourcePosition
  */
 
@@ -69,7 +69,7 @@ export async function query(sql, signal, args = [], database = undefined) {
   const response = await post({ sql, args, database, format: "json" }, signal);
   const reader = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
   /** @type {Result} */
-  const result = { columns: [], rows: [], isTruncated: false };
+  const result = { columns: [], rows: [], isTruncated: false, warning: response.headers.get("Pyralog-Warning") };
   let [rest, received, isFirst] = ["", 0, true];
   for (let part = await reader.read(); !part.done; part = await reader.read()) {
     received += part.value.length;

@@ -64,6 +64,7 @@ export function showSql(page, signal) {
       const rows = result.rows.length === 1 ? "1 row" : `${count(result.rows.length)} rows`;
       status.textContent = `${result.isTruncated ? "The first " : ""}${rows} in ${duration(performance.now() - started)}`;
       output.replaceChildren(...showResult(result));
+      if (result.warning) output.prepend(element("p", { class: "notice", role: "status" }, result.warning));
     } catch (error) {
       status.textContent = running.signal.aborted ? "Cancelled" : "";
       if (!running.signal.aborted) output.replaceChildren(showError(error, sql));

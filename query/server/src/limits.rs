@@ -120,3 +120,6 @@ pub const REFRESH_PAUSE: Duration = Duration::from_secs(20);
 
 /// The time for which the system catalog caches the columns of a table. Tools send several catalog queries in a row.
 pub const COLUMNS_KEPT: Duration = Duration::from_secs(10);
+
+/// Maximum number of times that a statement is planned to infer the types of parameters that depend on those of others.
+pub(crate) const INFERENCE_ROUNDS_MAX: usize = 4;

@@ -311,6 +311,60 @@ def check_asyncpg(server: Server) -> None:
     asyncio.run(run())
 
 
+def check_parameters_take_the_types_of_other_operands(server: Server) -> None:
+    cases: list[tuple[Any, ...]] = [
+        ("status IN (0.5, $1)", Decimal("200.4"), 0),
+        ("coalesce(status, $1) = 200", 5, 1),
+        ("greatest(status, $1) = 1000", 1000, 3),
+        ("nullif(ms, $1) IS NULL", 2.5, 1),
+        ("CASE WHEN ok THEN status ELSE $1 END > 300", 1000, 2),
+        ("CASE status WHEN $1 THEN true END", 302, 1),
+        ("CASE WHEN $1 THEN ok END OR NOT $2", True, True, 1),
+        ("$1 BETWEEN status AND 900", 302, 2),
+        ("(status, ms) > ($1, $2)", 302, 5.5, 2),
+        ("CASE WHEN ok THEN $1 ELSE status + $2 END > 400", 1000, 1, 2),
+        ("status IN (SELECT 302::bigint UNION SELECT $1)", 200, 2),
+        ("status IN (SELECT n FROM (VALUES (302), ($1)) v(n))", 200, 2),
+        ("ms = $1 OR status = $1", 2.5, 1),
+        ("extract(month FROM DATE '2026-03-01') * $1 > 1", Decimal("0.5"), 3),
+        ("floor($1) = round($2)", 2.5, 2.1, 3),
+        ("left(path, $1) = substr('/l', $2, $3)", 2, 1, 2, 1),
+        ("round(status::numeric, $1) = power(10, $2) * 3", -2, 2.0, 1),
+    ]
+
+    async def run() -> None:
+        connection = await asyncpg.connect(server.url("postgresql"))
+        await connection.execute("CREATE TABLE typed AS SELECT status, path, ms, ok FROM access")
+        for table in ("access", "typed"):
+            for condition, *values, expected in cases:
+                count = await connection.fetchval(f"SELECT count(*) FROM {table} WHERE {condition}", *values)
+                assert count == expected, (table, condition, count)
+        # An operand has the type of the other operand, and not that of the assigned column.
+        for change, value, expected in [
+            ("UPDATE typed SET status = ms * $1 WHERE ms = 41 RETURNING status", 1.1, 45),
+            ("UPDATE typed SET ms = status / $1 WHERE status = 45 RETURNING ms", 2, 22),
+            ("INSERT INTO typed (status) VALUES (100.0 * $1) RETURNING status", Decimal("1.5"), 150),
+            ("UPDATE typed SET ms = (status + $1) / $1 WHERE status = 45 RETURNING ms", 2, 23),
+            ("INSERT INTO typed (ms) VALUES (7 / $1) RETURNING ms", 2, 3),
+        ]:
+            assert await connection.fetchval(change, value) == expected, change
+        sql = "SELECT array_remove(ARRAY[1, 2, 1], 1) = ARRAY[2], round(status) / 2 FROM typed WHERE status = 45"
+        assert tuple(await connection.fetchrow(sql) or ()) == (True, 22.5)
+        await connection.execute("DROP TABLE typed")
+        await connection.close()
+
+    asyncio.run(run())
+
+
+def check_a_caret_is_a_power_or_gives_a_warning(server: Server) -> None:
+    with server.connect() as connection:
+        codes: list[str | None] = []
+        connection.add_notice_handler(lambda notice: codes.append(notice.sqlstate))
+        result = one(connection, "SELECT min(status) ^ 2 FROM access")
+        assert one(connection, "SELECT 1") == 1
+        assert (result, codes) == ((40000, []) if server.is_postgres else (202, ["01000"])), (result, codes)
+
+
 def check_pg8000_continues_after_an_error(server: Server) -> None:
     connection = pg8000.native.Connection("ann", "127.0.0.1", "postgres", server.port, PASSWORD, timeout=30)
     for sql, code in [

@@ -4,6 +4,7 @@ import json
 import math
 import os
 import ssl
+import warnings
 from base64 import b64encode
 from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
@@ -80,6 +81,8 @@ class QueryClient:
             body.response = response = connection.getresponse()
             if response.status != 200:
                 raise _server_error(response.status, response.read())
+            for warning in response.headers.get_all("Pyralog-Warning", []):
+                warnings.warn(warning, stacklevel=2)
         except BaseException as error:
             body.close()  # This cancels the query, even if a traceback keeps `body` alive.
             if not isinstance(error, OSError | HTTPException):

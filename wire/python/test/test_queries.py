@@ -65,6 +65,11 @@ def test_a_result_reaches_pyarrow_pandas_and_polars(
     assert queries.query(sql, 99, "").column_names == ["path", "ms"]
 
 
+def test_a_warning_of_the_server_is_a_python_warning(queries: pyralog.QueryClient) -> None:
+    with pytest.warns(UserWarning, match="exclusive or"):
+        assert queries.query("SELECT 2 ^ 3 AS a").to_pylist() == [{"a": 1}]
+
+
 def test_parameters_keep_their_values(queries: pyralog.QueryClient) -> None:
     rng = random.Random(1)
     values: list[str | float | None] = [None, True, -(2**63), 10**38 - 1, "'$1\\\u0000ü😀", 5e-324, 1e308]

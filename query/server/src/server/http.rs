@@ -4,7 +4,7 @@ use std::io;
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use futures_util::stream;
 use pyralog_http::{ApiError, answer};
@@ -135,6 +135,7 @@ pub(super) async fn run_query(user: User, request: Request) -> Result<Response, 
     if let Some(name) = database {
         query.session.tables(&user.shared).select(&name).await;
     }
+    let session = query.session.clone();
     let mut running = query.start(&user, Output::Result(format)).await?;
     let first = match running.next().await {
         Some(Err(failure)) => return Err(failure.into()),
@@ -156,5 +157,10 @@ pub(super) async fn run_query(user: User, request: Request) -> Result<Response, 
         });
         Some((part, (None, running)))
     });
-    Ok(answer(StatusCode::OK, kind, Body::from_stream(parts)))
+    let mut response = answer(StatusCode::OK, kind, Body::from_stream(parts));
+    // The query has been planned, and has its warnings.
+    for warning in session.take_warnings().into_iter().flat_map(HeaderValue::try_from) {
+        response.headers_mut().append("pyralog-warning", warning);
+    }
+    Ok(response)
 }

@@ -4,6 +4,7 @@ mod blanks;
 mod control;
 mod database;
 mod fields;
+mod hints;
 mod parameters;
 mod portal;
 mod startup;
@@ -163,8 +164,9 @@ impl Connection {
         Ok(Ok(Fields(body.into())))
     }
 
-    /// Ends the implicit transaction, reports the variables that have changed, and sends `ReadyForQuery`.
+    /// Ends the implicit transaction, reports warnings and the variables that have changed, and sends `ReadyForQuery`.
     async fn ready(&mut self) -> io::Result<()> {
+        let warnings = self.session.take_warnings();
         let status = match self.tables().status().await {
             TransactionStatus::Failed => b'E',
             TransactionStatus::Open(_) => b'T',
@@ -178,6 +180,11 @@ impl Connection {
         let previous = self.reported.replace(current.clone());
         let has_changed = previous.as_ref() != Some(&current);
         send(&mut self.stream, |out| {
+            for warning in &warnings {
+                let fields =
+                    [(b'S', "WARNING"), (b'V', "WARNING"), (b'C', "01000"), (b'M', warning)];
+                report(out, b'N', fields);
+            }
             for (name, _) in REPORTED.into_iter().filter(|_| has_changed) {
                 let value = current.get(name);
                 if value != previous.as_ref().and_then(|previous| previous.get(name)) {
@@ -392,8 +399,13 @@ fn error_response(out: &mut Vec<u8>, severity: &str, failure: &Failure) {
     // JDBC and asyncpg prepare a statement again only if the error names this routine of `PostgreSQL`.
     let routine =
         (failure.message() == RESULT_TYPE_CHANGED).then_some((b'R', "RevalidateCachedQuery"));
-    message(out, b'E', |out| {
-        for (kind, value) in fields.into_iter().chain(hint).chain(routine).chain(failure.fields()) {
+    report(out, b'E', fields.into_iter().chain(hint).chain(routine).chain(failure.fields()));
+}
+
+/// Appends an `ErrorResponse` or a `NoticeResponse` with these fields.
+fn report<'a>(out: &mut Vec<u8>, kind: u8, fields: impl IntoIterator<Item = (u8, &'a str)>) {
+    message(out, kind, |out| {
+        for (kind, value) in fields {
             out.push(kind);
             string(out, value);
         }

@@ -111,7 +111,8 @@ impl Query {
             check_view(statement)?;
             parameters = prepare_json(statement, arguments)?;
         }
-        let session = session.cloned().unwrap_or_default();
+        // The queries of a WebSocket connection run concurrently.
+        let session = session.map(ConnectionSession::with_own_warnings).unwrap_or_default();
         Ok(Self { sql, statement, command, parameters, system: None, session, cancel_key: None })
     }
 
@@ -253,6 +254,7 @@ impl Query {
             }
             _ => user.session()?,
         };
+        session.report_warnings_to(self.session.warnings.clone());
         if let Some(statement) = &self.statement {
             self.session.apply_to(&mut session, statement).await?;
         }

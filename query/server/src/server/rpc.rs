@@ -5,7 +5,7 @@
 
 mod records;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::Arc;
 
@@ -108,9 +108,20 @@ impl StreamSender {
 
     /// Sends `stream.end`, with the error if the stream has failed.
     async fn end(&self, fault: Option<Fault>) -> Result<(), Fault> {
+        self.end_with(fault, BTreeSet::new()).await
+    }
+
+    async fn end_with(
+        &self,
+        fault: Option<Fault>,
+        warnings: BTreeSet<String>,
+    ) -> Result<(), Fault> {
         let mut params = json!({ "streamId": self.number });
         if let Some(fault) = fault {
             params["error"] = fault.json();
+        }
+        if !warnings.is_empty() {
+            params["warnings"] = json!(warnings);
         }
         let end = json!({ "jsonrpc": "2.0", "method": "stream.end", "params": params });
         send(&self.outgoing, end.to_string()).await;
@@ -465,6 +476,7 @@ struct QueryParams {
 /// Runs a query and returns its result as one document.
 async fn whole_result(connection: &Connection, sql: String, args: &[Box<RawValue>]) -> Outcome {
     let query = Query::with_json(sql, args, Some(&connection.session)).await?;
+    let session = query.session.clone();
     let mut running = query.start(&connection.user, Output::Result(Format::Document)).await?;
     let mut text = Vec::new();
     while let Some(part) = running.next().await {
@@ -475,7 +487,12 @@ async fn whole_result(connection: &Connection, sql: String, args: &[Box<RawValue
             return Err(Fault::new(-32012, text));
         }
     }
-    Ok(String::from_utf8(text).expect("a document is UTF-8"))
+    let mut document = String::from_utf8(text).expect("a document is UTF-8");
+    let warnings = session.take_warnings();
+    if let Some(end) = document.rfind('}').filter(|_| !warnings.is_empty()) {
+        document.insert_str(end, &format!(",\"warnings\":{}", json!(warnings)));
+    }
+    Ok(document)
 }
 
 /// Runs a query and sends its rows as objects in `stream.data` notifications.
@@ -486,6 +503,7 @@ async fn stream_rows(
 ) -> Result<(), Fault> {
     let QueryParams { sql, args, credit } = parameters(params)?;
     let query = Query::with_json(sql, &args, Some(&connection.session)).await?;
+    let session = query.session.clone();
     let mut running = query.start(&connection.user, Output::Result(Format::Json)).await?;
     stream.begin(credit, json!({ "streamId": stream.number })).await;
     let (mut rest, mut fault) = (Vec::new(), None);
@@ -503,5 +521,5 @@ async fn stream_rows(
         }
     }
     drop(running);
-    stream.end(fault).await
+    stream.end_with(fault, session.take_warnings()).await
 }

@@ -25,7 +25,7 @@ use crate::output::{Format, Printer};
 use pyralog_engine::bridge::SharedCell;
 use pyralog_engine::failure::Failure;
 use pyralog_engine::search::settings::SearchSettings;
-use pyralog_engine::session::{Session, Views};
+use pyralog_engine::session::{Session, Views, Warnings};
 
 const TIME_ZONE: &str = "TimeZone";
 const STATEMENT_TIMEOUT: &str = "statement_timeout";
@@ -179,6 +179,8 @@ pub(super) struct ConnectionSession {
     pub(super) variables: SharedCell<Variables>,
     views: Arc<Mutex<Views>>,
     tables: Arc<OnceLock<Connection>>,
+    /// The warnings that the client has not received yet.
+    pub(super) warnings: Warnings,
     pub(super) is_postgres: bool,
 }
 
@@ -194,6 +196,17 @@ impl ConnectionSession {
                 Connection::new(Arc::clone(&shared.databases), Interface::Server, None);
             if self.is_postgres { connection.with_postgres_names() } else { connection }
         })
+    }
+
+    pub(super) fn take_warnings(&self) -> BTreeSet<String> {
+        let mut taken = BTreeSet::new();
+        self.warnings.change(|all| taken = std::mem::take(all));
+        taken
+    }
+
+    /// Returns a session that shares all state with this one, except the warnings.
+    pub(super) fn with_own_warnings(&self) -> Self {
+        Self { warnings: Warnings::default(), ..self.clone() }
     }
 
     pub(super) async fn has_views(&self) -> bool {

@@ -196,7 +196,7 @@ fn nullif_and_parameters_of_a_union_have_the_types_of_postgresql() {
         assert_eq!(first_row(client, sql).await, ["t", "t", "10", "2"]);
         for union in ["SELECT i FROM t UNION ALL SELECT $1", "SELECT $1 UNION SELECT i FROM t"] {
             let sql = format!("SELECT max(x)::text FROM ({union}) q(x)");
-            let rows = client.query_typed(&sql, &[(&"8", Type::UNKNOWN)]).await.unwrap();
+            let rows = client.query(&sql, &[&8_i32]).await.unwrap();
             assert_eq!(rows[0].get::<_, &str>(0), "10", "{union}");
         }
     });

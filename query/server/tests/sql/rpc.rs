@@ -311,3 +311,37 @@ fn views_and_the_time_zone_last_for_a_connection() {
         (json!(-32000), json!([[12]]))
     );
 }
+
+#[test]
+fn a_warning_belongs_to_its_query() {
+    let served = Served::start();
+    let program = Program::start(&served, &[]);
+    let mut rpc = Rpc::connect(&program);
+    let result = rpc.ask("query.execute", &json!({ "sql": "SELECT 2 ^ 3" }))["result"].take();
+    assert_eq!(result["rows"], json!([[1]]));
+    assert!(result["warnings"][0].as_str().unwrap().contains("power(a, b)"), "{result}");
+    let plain = rpc.ask("query.execute", &json!({ "sql": "SELECT 2 XOR 3" }))["result"].take();
+    assert_eq!((&plain["rows"], plain.get("warnings")), (&result["rows"], None));
+    for (item, is_warned) in [
+        ("sum(n) / count(*)", true),
+        ("100 * n / nullif(sum(n) OVER (), 0)", true),
+        ("extract(month FROM now()) / n", true),
+        ("array_remove([1, 1], n)", true),
+        ("sum(n)::BIGINT / count(*)", false),
+        ("sum(n) / 2.0", false),
+        ("(SELECT -abs(sum(m)) FROM (VALUES (1)) u(m)) / n", true),
+        ("[n] <=> [1]", true),
+        ("n / 2", false),
+    ] {
+        let sql = format!("SELECT {item} FROM (VALUES (1), (2)) t(n)");
+        let result = rpc.ask("query.execute", &json!({ "sql": sql }))["result"].take();
+        assert_eq!(
+            (result["rows"].is_array(), result["warnings"].is_array()),
+            (true, is_warned),
+            "{item}"
+        );
+    }
+    rpc.ask("query.stream", &json!({ "sql": "SELECT 2 ^ 3" }));
+    assert_eq!(rpc.next()["method"], "stream.data");
+    assert_eq!(rpc.next()["params"]["warnings"], result["warnings"]);
+}

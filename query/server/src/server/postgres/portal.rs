@@ -1,6 +1,5 @@
 //! Describes prepared statements, and runs them in portals.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -10,12 +9,13 @@ use tokio::io::AsyncBufReadExt as _;
 
 use super::blanks::TextParameters;
 use super::fields::Fields;
+use super::hints::TypeHints;
 use super::parameters::{Decoder, as_number, vector_as_text};
-use super::statement::{Command, Prepared, TypeHints, column_types, stated_columns, translate};
+use super::statement::{Command, Prepared, column_types, stated_columns, translate};
 use super::{Connection, Stop, missing_portal, unless_disconnected};
 use crate::arguments::prepare_typed;
-use crate::limits::{PORTAL_BYTES_MAX, PORTALS_MAX};
-use crate::output::postgres::oid::{self, array_of};
+use crate::limits::{INFERENCE_ROUNDS_MAX, PORTAL_BYTES_MAX, PORTALS_MAX};
+use crate::output::postgres::oid;
 use crate::output::postgres::{Forms, StatedColumn, count, message, row_description, string};
 use crate::server::query::{Output, Query, RunningQuery, check_read_only, check_view, parse_one};
 use crate::server::session::{Variables, view_command};
@@ -290,46 +290,36 @@ impl Connection {
     }
 
     async fn infer_types(&mut self, prepared: &Prepared) -> Result<Vec<u32>, Stop> {
-        let mut types = prepared.declared_types.clone();
-        if let Some(types) = self.point_types(prepared, &types).await? {
+        if let Some(types) = self.point_types(prepared, &prepared.declared_types).await? {
             return Ok(types);
         }
-        let (user, system, mut statement) = self.parse(prepared).await?;
-        let mut hints = TypeHints { types: &mut types, arrays: BTreeSet::new() };
-        visit(&mut statement, &mut hints);
-        let arrays = hints.arrays;
-        if !types.contains(&oid::UNSPECIFIED) {
-            return Ok(types);
-        }
-        let nulls = self.nulls(&types)?;
-        let query = self.query(prepared, (system, statement), &types, nulls);
-        let mut inferred =
-            match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
-                Ok((part, _)) => Fields(part),
-                // Some statements can be planned only with their values, but no value corrects an unknown or ambiguous name. Any other
-                // error occurs again when the statement runs.
-                Err(Stop::Failed(failure))
-                    if matches!(failure.status(), Status::Usage | Status::Failure)
-                        && !matches!(failure.sqlstate(), Some("42P01" | "42702" | "42703")) =>
-                {
-                    Fields(vec![0; 4 * types.len()].into())
-                }
-                Err(stop) => return Err(stop),
-            };
-        let mut mixed_operands = Vec::new();
-        for (index, known) in types.iter_mut().enumerate() {
-            let mut oid = inferred.long()?;
-            if oid == oid::UNKNOWN {
-                oid = oid::TEXT;
-                if *known == oid::UNSPECIFIED {
-                    mixed_operands.push(index);
-                }
+        let (user, system, written) = self.parse(prepared).await?;
+        let (mut types, mut mixed_operands) = (prepared.declared_types.clone(), Vec::new());
+        let mut adds_comparisons = true;
+        for _ in 0..INFERENCE_ROUNDS_MAX {
+            let mut statement = written.clone();
+            let mut hints = TypeHints::find(&mut statement, types, adds_comparisons);
+            types = hints.types.clone();
+            if !types.contains(&oid::UNSPECIFIED) {
+                break;
             }
-            if arrays.contains(&index) {
-                oid = array_of(oid).or(array_of(oid::TEXT)).unwrap_or(oid);
-            }
-            if *known == oid::UNSPECIFIED {
-                *known = oid;
+            let query =
+                self.query(prepared, (system.clone(), statement), &types, self.nulls(&types)?);
+            let mut inferred =
+                match self.first_part(&user, query, Output::ParameterTypes(types.len())).await {
+                    Ok((part, _)) => Fields(part),
+                    Err(Stop::Failed(failure)) if may_need_values(&failure) => {
+                        if std::mem::take(&mut adds_comparisons) {
+                            continue;
+                        }
+                        Fields(Bytes::new())
+                    }
+                    Err(stop) => return Err(stop),
+                };
+            let oids = std::iter::repeat_with(|| inferred.long().unwrap_or(oid::UNSPECIFIED));
+            mixed_operands.extend(hints.complete(oids));
+            if std::mem::replace(&mut types, hints.types) == types || !hints.has_dependents {
+                break;
             }
         }
         prepared.mixed_operands.get_or_init(|| mixed_operands);
@@ -496,6 +486,13 @@ impl Connection {
                 part.ok_or_else(|| Failure::new(Status::Failure, "the result is incomplete"))??;
         }
     }
+}
+
+/// Returns whether a statement that has this failure without its values may be valid with them. No value corrects an unknown or
+/// ambiguous name. Any other error occurs again when the statement runs.
+fn may_need_values(failure: &Failure) -> bool {
+    matches!(failure.status(), Status::Usage | Status::Failure)
+        && !matches!(failure.sqlstate(), Some("42P01" | "42702" | "42703"))
 }
 
 /// Returns the length and the number of the `DataRow` messages at the start of `messages`, up to `rows_max` of them.

@@ -1,6 +1,5 @@
 //! Prepared statements: their classification, the types of their parameters, and their translation for the engine.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::OnceLock;
 
@@ -178,66 +177,8 @@ pub(super) fn split(sql: &str) -> Vec<&str> {
     statements
 }
 
-/// The parameter types that follow from the syntax of a statement.
-pub(super) struct TypeHints<'a> {
-    pub(super) types: &'a mut [u32],
-    /// The parameters of `ANY` and `ALL`. The statement is rewritten to a plain comparison, so that the planner infers the type of
-    /// their elements.
-    pub(super) arrays: BTreeSet<usize>,
-}
-
-impl TypeHints<'_> {
-    fn hint(&mut self, expr: &Expr, oid: Option<u32>) {
-        let known = placeholder_index(expr).and_then(|index| self.types.get_mut(index));
-        if let Some(known @ &mut oid::UNSPECIFIED) = known {
-            *known = oid.unwrap_or(oid::UNSPECIFIED);
-        }
-    }
-}
-
-impl VisitorMut for TypeHints<'_> {
-    type Break = ();
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, args: Some(call), .. } = table
-            && name.to_string().eq_ignore_ascii_case("generate_series")
-        {
-            for argument in &call.args {
-                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
-                    self.hint(expr, Some(oid::INT8));
-                }
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        cast_uuid_operands(expr);
-        match expr {
-            Expr::Cast { expr, data_type, .. } => {
-                self.hint(expr, type_named(&data_type.to_string()));
-            }
-            Expr::AnyOp { left, compare_op, right, .. }
-            | Expr::AllOp { left, compare_op, right } => {
-                if let Some(index) = placeholder_index(right)
-                    && self.types.get(index) == Some(&oid::UNSPECIFIED)
-                {
-                    self.arrays.insert(index);
-                    *expr = Expr::BinaryOp {
-                        left: left.clone(),
-                        op: compare_op.clone(),
-                        right: right.clone(),
-                    };
-                }
-            }
-            _ => {}
-        }
-        ControlFlow::Continue(())
-    }
-}
-
 /// Casts the literals and parameters that an expression compares with a UUID, because they need not be in the canonical form.
-fn cast_uuid_operands(expr: &mut Expr) {
+pub(super) fn cast_uuid_operands(expr: &mut Expr) {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     let uuids = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Uuid), None));
     let (operands, data_type): (Vec<&mut Expr>, _) = match expr {
