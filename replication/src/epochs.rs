@@ -47,6 +47,14 @@ pub struct Leadership {
     pub low: Offset,
 }
 
+impl Leadership {
+    /// Returns whether a node leads the epoch or belongs to one of its quorum sets.
+    #[must_use]
+    pub fn involves(&self, node: NodeId) -> bool {
+        self.leader == node || self.quorums.iter().any(|set| set.replicas.contains(&node))
+    }
+}
+
 /// A command that changes [`Epochs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {

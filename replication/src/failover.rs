@@ -345,7 +345,8 @@ impl Failover {
             plan.incarnation_of(*node).is_some() || plan.view.removed.contains(node)
         };
         let mut replicas = current.quorums.iter().flat_map(|set| &set.replicas);
-        if !plan.may_change(&current.quorums) || !replicas.all(is_there) {
+        if !plan.may_change(&current.quorums, &partition.desired.quorum) || !replicas.all(is_there)
+        {
             return None;
         }
         let (leader, order) = (current.leader, &partition.desired.order);
@@ -360,8 +361,11 @@ impl Failover {
             case.moving = None;
         }
         let is_moving = matches!(case.moving, Some(MoveTarget::Node(node)) if plan.incarnation_of(node).is_some());
+        // A leader without a replica cannot delete its files, so even a node of last resort takes over from it.
+        let is_outside = !current.quorums.iter().any(|set| set.replicas.contains(&leader));
         let is_misplaced = avoids(leader) || !order.contains(&leader);
         if is_moving
+            || is_outside
             || is_misplaced && order.iter().any(can_lead)
             || Some(plan.next_quorum(partition)) != current.quorums.last()
         {

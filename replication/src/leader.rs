@@ -116,6 +116,8 @@ pub struct Leadership {
     pub node: NodeId,
     /// The quorum sets that can commit records, with the newest last; see [`CommitPoint`].
     pub quorums: Vec<Quorum>,
+    /// Whether a node deletes its replica once the epoch is established; see [`CommitPoint::require_all_copies`].
+    pub drops_replica: bool,
     /// The records below this offset have been removed from the log, although this replica may still have them.
     pub low: Offset,
     /// A follower is considered unresponsive once calls to it have failed for this long. The leader resigns if too few
@@ -198,7 +200,8 @@ impl LeaderHandle {
     pub fn progress(&self) -> Vec<(NodeId, Position)> {
         let level = self.leader.log.get().level;
         let position = |peer: &Peer| (peer.node, peer.position(level));
-        self.leader.peers.iter().map(position).collect()
+        let point = self.leader.commit_point.borrow();
+        self.leader.peers.iter().filter(|peer| point.includes(peer.node)).map(position).collect()
     }
 
     /// Returns whether the followers confirmed, after this call started, that this replica still leads the epoch. If
@@ -367,6 +370,9 @@ impl Leader {
         let began = self.partition.history().epochs.last().map(|began| began.start);
         let began = began.expect("the leader's history contains its own epoch");
         self.commit_point.replace(CommitPoint::new(quorums.clone(), began));
+        if self.leadership.drops_replica {
+            self.commit_point.borrow_mut().require_all_copies();
+        }
         self.low.set(self.leadership.low.min(began));
         let attend =
             |at| spawn_into(Class::Replication, Rc::clone(&self).replicate_to_follower(at));

@@ -58,6 +58,19 @@ pub struct CommitPoint {
     quorums: Vec<Quorum>,
     began: Offset,
     committed: Offset,
+    copying: Copying,
+}
+
+/// The progress of copying the log to all replicas of the newest quorum set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Copying {
+    /// Some replica has not been sent the whole log yet.
+    Sending,
+    /// Every replica must reach this offset, which was the commit point when all had been sent the whole log. The
+    /// offset is fixed, because a distant replica may never reach the current commit point under load.
+    Until(Offset),
+    /// Every replica has the log, or a write quorum is sufficient.
+    Done,
 }
 
 impl CommitPoint {
@@ -68,7 +81,13 @@ impl CommitPoint {
     #[must_use]
     pub fn new(quorums: Vec<Quorum>, began: Offset) -> Self {
         assert!(!quorums.is_empty(), "an epoch must have at least one quorum set");
-        Self { quorums, began, committed: Offset::ZERO }
+        Self { quorums, began, committed: Offset::ZERO, copying: Copying::Done }
+    }
+
+    /// Keeps the earlier quorum sets in effect until every replica of the newest set has caught up, instead of only a
+    /// write quorum. The replicas of the earlier sets can then be deleted without reducing the number of copies.
+    pub const fn require_all_copies(&mut self) {
+        self.copying = Copying::Sending;
     }
 
     /// Advances the commit point according to the progress of the replicas, and returns it. Nothing is committed until
@@ -82,14 +101,24 @@ impl CommitPoint {
         let (newest, before) =
             self.quorums.split_last().expect("an epoch must have at least one quorum set");
         let by_newest = reached(newest);
+        let all = || newest.replicas.iter().map(|node| progress_of(*node));
+        if self.copying != Copying::Done && all().all(|it| it.is_caught_up) {
+            let goal = match self.copying {
+                Copying::Until(goal) => goal,
+                _ => self.committed.max(self.began),
+            };
+            let is_reached = all().all(|it| it.reached >= goal);
+            self.copying = if is_reached { Copying::Done } else { Copying::Until(goal) };
+        }
+        let is_copied = self.copying == Copying::Done;
         // Once the new replicas have almost caught up, only they can advance the commit point. If the old replicas kept
         // advancing it under load, the new replicas would never reach it.
-        let waits = newest.is_met(|node| progress_of(node).is_caught_up);
+        let waits = is_copied && newest.is_met(|node| progress_of(node).is_caught_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
         if by_any >= self.began {
             self.committed = self.committed.max(by_any);
         }
-        if by_newest >= self.committed.max(self.began) {
+        if is_copied && by_newest >= self.committed.max(self.began) {
             self.quorums.drain(..self.quorums.len() - 1);
         }
         self.committed
@@ -118,6 +147,12 @@ impl CommitPoint {
     #[must_use]
     pub fn is_established(&self) -> bool {
         self.quorums.len() == 1 && self.covers_start()
+    }
+
+    /// Returns whether a node belongs to a quorum set that is still in effect.
+    #[must_use]
+    pub fn includes(&self, node: NodeId) -> bool {
+        self.quorums.iter().any(|quorum| quorum.replicas.contains(&node))
     }
 
     /// Returns whether the replicas that satisfy `is_heard` are enough to commit records.
@@ -184,5 +219,18 @@ mod tests {
         assert_eq!(advance(&mut point, [40, 25, 25, 0], 0), 25);
         assert!(point.is_established());
         assert_eq!(advance(&mut point, [50, 26, 26, 0], 4), 26, "the old replicas do not count");
+    }
+
+    #[test]
+    fn a_moved_replica_counts_until_every_new_replica_has_caught_up() {
+        let quorums = vec![quorum(&[2, 3, 4], 2), quorum(&[1, 2, 3], 2)];
+        let mut point = CommitPoint::new(quorums, Offset::new(10));
+        point.require_all_copies();
+        assert_eq!(advance(&mut point, [0, 20, 20, 20], 1), 20);
+        assert_eq!(advance(&mut point, [5, 30, 20, 30], 1), 30, "node 4 stands in for node 3");
+        assert_eq!(advance(&mut point, [25, 40, 40, 40], 0), 40, "node 1 delays no append");
+        assert!(!point.is_established() && point.includes(NodeId::new(4)));
+        assert_eq!(advance(&mut point, [30, 50, 50, 50], 0), 50);
+        assert!(point.is_established() && !point.includes(NodeId::new(4)));
     }
 }

@@ -72,6 +72,17 @@ impl Partition {
         self.reached(Durability::Memory) >= self.shell.complete_from.get()
     }
 
+    /// Returns whether this replica takes part in an epoch after `epoch`, or may be elected to lead one.
+    #[must_use]
+    pub fn is_beyond(&self, epoch: Epoch) -> bool {
+        let Some(files) = &self.shell.files else { return false };
+        let is_beyond = |it: &ReplicaState| {
+            it.sealed >= epoch || it.epochs.last().is_some_and(|newest| newest.epoch > epoch)
+        };
+        files.role_change.try_take().is_none()
+            || files.manifest.get().replica.as_ref().is_some_and(is_beyond)
+    }
+
     /// Returns whether the partition rejects all records until it is reopened, because its file has failed or it is
     /// closed.
     #[must_use]

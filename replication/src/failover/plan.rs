@@ -71,11 +71,12 @@ impl<'a> Plan<'a> {
 
     /// Returns whether the next epoch may have different replicas, given the current epoch's quorum sets. This is
     /// allowed if the previous reassignment has finished, or if it can never finish because one of its new replicas was
-    /// removed.
-    pub(super) fn may_change(&self, quorums: &[Quorum]) -> bool {
+    /// removed. A return to an earlier set is always allowed, because it only reorders the sets.
+    pub(super) fn may_change(&self, quorums: &[Quorum], wanted: &Quorum) -> bool {
+        let is_reverted = quorums.iter().rev().skip(1).any(|set| set == wanted);
         let newest = quorums.last().into_iter().flat_map(|set| &set.replicas);
         let is_stuck = newest.into_iter().any(|node| self.view.removed.contains(node));
-        quorums.len() == 1 || is_stuck && quorums.len() < QUORUM_SETS_MAX
+        quorums.len() == 1 || is_reverted || is_stuck && quorums.len() < QUORUM_SETS_MAX
     }
 
     /// Returns the quorum set of the next epoch. It differs from the current set only if a change is allowed and the
@@ -86,7 +87,8 @@ impl<'a> Plan<'a> {
         let Some(newest) = current.quorums.last() else { return wanted };
         let is_there =
             |node: &NodeId| newest.replicas.contains(node) || self.incarnation_of(*node).is_some();
-        let changes = self.may_change(&current.quorums) && wanted.replicas.iter().all(is_there);
+        let changes =
+            self.may_change(&current.quorums, wanted) && wanted.replicas.iter().all(is_there);
         if changes { wanted } else { newest }
     }
 

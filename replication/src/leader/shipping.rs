@@ -16,7 +16,7 @@ use pyralog_log::partition::{PartitionReadResult, ReadError};
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::time::{self, Monotonic};
 
-use super::{FollowError, Leader, Peer, Position};
+use super::{EpochState, FollowError, Leader, Peer, Position};
 
 /// Maximum bytes of batches in a message, unless a single append is larger. It equals the size of a partition's largest
 /// write group.
@@ -99,6 +99,9 @@ impl Leader {
                 FollowError::OffsetMismatch { expected } => peer.end.set(*expected),
                 FollowError::Unreachable => {}
             }
+            if !self.commit_point.borrow().includes(peer.node) {
+                return; // The replica has moved to another node.
+            }
             if !self.has_usable_quorum() {
                 let is_damaged = self.peers.iter().any(|peer| peer.needs_corrupt_records.get());
                 let damaged = "too many replicas need records that are corrupt on the leader";
@@ -174,7 +177,12 @@ impl<'a> ReplicationStream<'a> {
     /// Starts the next read, message or timer, if one is due.
     fn start_next_step(&mut self) {
         let (log, peer) = (self.leader.log.get(), self.peer);
-        peer.is_caught_up.set(self.next >= log.sendable_end);
+        let is_caught_up = self.next >= log.sendable_end;
+        let is_moving = self.leader.leadership.drops_replica
+            && self.leader.state.get() != EpochState::Established;
+        if peer.is_caught_up.replace(is_caught_up) != is_caught_up && is_moving {
+            self.leader.advance(); // An idle partition has no later event that would end the move.
+        }
         let has_caught_up = peer.position(log.level).reached >= log.committed;
         if peer.is_caught_up.get() && has_caught_up && peer.failures.get() == 0 {
             peer.is_in_sync.set(true);

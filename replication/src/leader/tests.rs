@@ -220,6 +220,7 @@ fn start_leader(replicas: &[Rc<Replica>], leader: usize, epoch: Epoch) -> Leader
         node: NodeId::new(leader as u64),
         quorums: vec![Quorum { replicas: nodes.clone().collect(), writes: 2 }],
         low: Offset::ZERO,
+        drops_replica: false,
         failure_timeout: SILENCE,
     };
     let follower = |(node, replica): (NodeId, &Rc<Replica>)| {
@@ -443,6 +444,7 @@ fn a_truncation_is_over_when_another_replica_has_made_it_and_a_later_leader_repe
             node: NodeId::new(1),
             quorums: vec![Quorum { replicas: vec![NodeId::new(1)], writes: 1 }],
             low,
+            drops_replica: false,
             failure_timeout: SILENCE,
         };
         let leading = lead(next.clone(), leadership, Vec::new());

@@ -30,6 +30,7 @@ use pyralog_log::partition_file::{Partition, RecordCount};
 use pyralog_log::proof::NodeKey;
 use pyralog_log::recovery::RecoveryReport;
 use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
+use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{PartitionInfo, PartitionUsage};
@@ -478,7 +479,8 @@ impl Shard {
 
     /// Returns whether this node stores a partition, as a replica or as the only copy.
     fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
-        self.directory.as_ref().is_none_or(|directory| directory.keeps(log, partition))
+        let key = PartitionKey { log, partition };
+        self.directory.as_ref().is_none_or(|it| it.keeps(log, partition) || it.is_in_epoch(key))
     }
 
     fn storage(&self, entry: &LogEntry, partition: PartitionId) -> Storage {

@@ -143,6 +143,10 @@ impl CheckpointReplicator {
                     // An unreachable node is logged elsewhere.
                     Err(LinkError::Unreachable(_) | LinkError::Lost(_)) => None,
                 };
+                let leadership = shard.directory().leadership(PartitionKey { log, partition });
+                if leadership.is_some_and(|it| !it.involves(node)) {
+                    return (node, None); // The replica has moved to another node.
+                }
                 if let Some(problem) = problem.filter(|_| pause >= CHECKPOINT_BACKOFF_LOGGED) {
                     tracing::warn!(%log, %partition, %node, problem, "a replica did not store a signed checkpoint; will retry");
                 }

@@ -102,6 +102,11 @@ impl Directory {
         self.members.borrow().has_replica(self.local_node, PartitionKey { log, partition })
     }
 
+    /// Returns whether the current epoch of a partition needs a replica on this node.
+    pub(crate) fn is_in_epoch(&self, key: PartitionKey) -> bool {
+        self.leaders.borrow().get(&key).is_some_and(|it| it.involves(self.local_node))
+    }
+
     /// Returns whether the log is replicated.
     pub(crate) fn is_replicated(&self, log: LogId) -> bool {
         self.members.borrow().placement_of(log).is_some()

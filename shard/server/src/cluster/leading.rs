@@ -72,6 +72,8 @@ impl Shard {
                 self.update_leadership(&owned);
                 owned.waiting.notify_leader_change();
                 self.remove_moved_replicas([owned]);
+            } else {
+                self.open_unassigned_replica(key);
             }
         }
         // Wake the requests that are waiting for a leader.

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{Class, file, spawn_into};
 
 use super::{OwnedPartition, log_directory};
 use crate::catalog::LogEntry;
 use crate::config::DataConfig;
+use crate::ownership;
 use crate::shard::{Phase, Shard};
 
 impl Shard {
@@ -52,11 +52,27 @@ impl Shard {
     fn has_moved_away(&self, owned: &OwnedPartition) -> bool {
         let Some(directory) = &self.directory else { return false };
         let key = PartitionKey { log: owned.log, partition: owned.partition };
-        let is_counted = |leadership: Leadership| {
-            leadership.quorums.iter().any(|set| set.replicas.contains(&directory.local_node))
-        };
         !directory.keeps(key.log, key.partition)
-            && directory.leadership(key).is_some_and(|leadership| !is_counted(leadership))
+            && directory.leadership(key).is_some_and(|it| !it.involves(directory.local_node))
+    }
+
+    /// Opens a replica that an epoch needs although it is not assigned to this node. That happens if a move is
+    /// cancelled before this node has learned of the move's epoch.
+    pub(crate) fn open_unassigned_replica(self: &Rc<Self>, key: PartitionKey) {
+        let directory = self.directory();
+        if ownership::owner(key.log, key.partition, self.shards) != self.index
+            || directory.keeps(key.log, key.partition)
+            || !directory.is_in_epoch(key)
+            || self.phase() != Phase::Serving
+        {
+            return;
+        }
+        let shard = Rc::clone(self);
+        let opening = async move {
+            let entry = shard.catalog.borrow().get(key.log).cloned();
+            shard.open_logs(entry.as_slice()).await;
+        };
+        spawn_into(Class::Background, opening).detach(); // Ends when the replica is open.
     }
 
     fn remove_moved_replica(self: &Rc<Self>, owned: Rc<OwnedPartition>) {
@@ -68,7 +84,11 @@ impl Shard {
                 shard.partitions.get(log, number).is_some_and(|it| Rc::ptr_eq(&it, &owned));
             // An error means that the partition could not be opened. The next start retries.
             let Ok(partition) = owned.partition() else { return };
-            if !is_there || !shard.has_moved_away(&owned) {
+            // This node's view of the epochs may be older than the replica, for example after a restart. The next
+            // epoch triggers another check.
+            let leadership = shard.directory().leadership(PartitionKey { log, partition: number });
+            let is_stale = leadership.is_none_or(|it| partition.is_beyond(it.epoch));
+            if !is_there || is_stale || !shard.has_moved_away(&owned) {
                 return;
             }
             if let Err(error) = partition.delete().await {

@@ -306,11 +306,17 @@ pub(crate) fn lead(
             Rc::new(RemoteFollower { links: links.clone(), node, key });
         (node, follower)
     };
+    let is_dropped = |node: &NodeId| {
+        let is_kept = leadership.quorums.last().is_some_and(|it| it.replicas.contains(node));
+        !is_kept && !shard.directory().members().removed().contains(node)
+    };
+    let drops_replica = replicas.iter().any(is_dropped);
     let followers = replicas.into_iter().filter(|node| *node != me).map(follower).collect();
     let leadership = leader::Leadership {
         epoch: leadership.epoch,
         node: me,
         quorums: leadership.quorums.clone(),
+        drops_replica,
         // Use at least the start offset of the committed object list, because the objects below that offset may already
         // be deleted.
         low: leadership.low.max(shard.directory().objects(key).map_or(Offset::ZERO, |it| it.low)),

@@ -170,8 +170,14 @@ impl Cluster {
             };
             let others = members(&quorums).into_iter().filter(|member| *member != node);
             let followers = others.map(follower).collect();
-            let leadership =
-                leader::Leadership { epoch, node, quorums, low, failure_timeout: FOLLOWER_TIMEOUT };
+            let leadership = leader::Leadership {
+                epoch,
+                node,
+                quorums,
+                drops_replica: false,
+                low,
+                failure_timeout: FOLLOWER_TIMEOUT,
+            };
             let leading = lead(process.partition(), leadership, followers);
             process.leading.replace(Some((epoch, leading)));
             async {}
