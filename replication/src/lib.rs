@@ -15,3 +15,4 @@ pub mod members;
 pub mod placement;
 pub mod quorum;
 pub mod raft;
+pub mod rebalance;

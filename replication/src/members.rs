@@ -6,9 +6,9 @@
 //! belongs to no copyset.
 
 mod recovery;
+mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use pyralog_log::ids::{LogId, PartitionId};
 
@@ -20,10 +20,12 @@ use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
+pub use removal::RemoveNodeError;
+
 /// The newest feature level of the replicated state that this release supports. A release raises this level when it
 /// adds a command or a field to a Raft group's state. The new command or field must not be used until
 /// [`Members::level`] has reached the new level. Members on an older release could not apply it and would have to stop.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// The description that a node gave of itself at its most recent start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -156,40 +158,6 @@ pub enum Command {
         until: BTreeMap<NodeId, u64>,
     },
 }
-
-/// The reason why a node cannot be removed from the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RemoveNodeError {
-    /// The node has the only replica of one of a log's partitions.
-    OnlyReplica {
-        /// The id of the log.
-        log: LogId,
-    },
-    /// No other node is available to take over the node's replicas of a log.
-    TooFewNodes {
-        /// The id of the log.
-        log: LogId,
-    },
-}
-
-impl fmt::Display for RemoveNodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OnlyReplica { log } => write!(
-                formatter,
-                "only this node has the records of log {log}: start the node again, or delete the \
-                 log"
-            ),
-            Self::TooFewNodes { log } => write!(
-                formatter,
-                "no other node can take over this node's replicas of log {log}: add a node first"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for RemoveNodeError {}
 
 /// The membership and placement state. It is identical on all nodes that have applied the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -393,6 +361,12 @@ impl Members {
         self.nodes.get(&node)
     }
 
+    /// Returns whether a node is a member and is not drained.
+    #[must_use]
+    pub fn is_active(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|member| member.state == MemberState::Active)
+    }
+
     /// Returns the members, sorted by slot.
     #[must_use]
     pub fn by_slot(&self) -> Vec<(NodeId, &Member)> {
@@ -517,33 +491,17 @@ impl Members {
         placement::find(self, log, partitions, (replicas, writes), unavailable)
     }
 
-    /// Returns the commands that remove a permanently lost node and reassign its replicas. The commands must be
-    /// committed atomically. The caller must make sure that the node does not hold any log without a placement, because
-    /// such a log would be lost.
-    ///
-    /// # Errors
-    /// Returns `RemoveNodeError` if the node's replicas cannot be reassigned.
-    pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, RemoveNodeError> {
-        let mut commands = Vec::new();
-        for (log, place) in &self.placements {
-            let on_it: Vec<_> =
-                place.partitions.iter().filter(|it| it.order.contains(&node)).collect();
-            if on_it.iter().any(|partition| partition.order.len() == 1) {
-                return Err(RemoveNodeError::OnlyReplica { log: *log });
-            }
-            if !on_it.is_empty() {
-                let place = placement::replace(self, place, node);
-                let place = place.ok_or(RemoveNodeError::TooFewNodes { log: *log })?;
-                commands.push(Command::SetPlacement { log: *log, place });
-            }
-        }
-        commands.push(Command::Remove { node });
-        Ok(commands)
-    }
-
     /// Returns the placements of all logs.
     pub(crate) fn placements(&self) -> impl Iterator<Item = &LogPlacement> {
         self.placements.values()
+    }
+
+    /// Returns the placement of every partition that has one, ordered by log and partition.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionKey, &PartitionPlacement)> {
+        self.placements.iter().flat_map(|(log, place)| {
+            let key = |number| PartitionKey { log: *log, partition: PartitionId::new(number) };
+            (0..).map(key).zip(&place.partitions)
+        })
     }
 
     /// Encodes the whole state for a snapshot.

@@ -13,7 +13,7 @@ use pyralog_log::ids::LogId;
 
 use crate::ids::{GroupId, NodeId};
 use crate::limits::COPYSET_NODES_MAX;
-use crate::members::{LogPlacement, Member, MemberState, Members, PartitionPlacement};
+use crate::members::{LogPlacement, Member, Members, PartitionPlacement};
 
 /// Initial number of nodes in an additional copyset. It equals the usual number of replicas.
 const COPYSET_NODES_MIN: usize = 3;
@@ -106,10 +106,7 @@ struct Ring {
 
 impl Ring {
     fn new(members: &Members, unavailable: &BTreeSet<NodeId>) -> Self {
-        let is_preferred = |node: &NodeId| {
-            let is_active = members.get(*node).is_some_and(|it| it.state == MemberState::Active);
-            is_active && !unavailable.contains(node)
-        };
+        let is_preferred = |node: &NodeId| members.is_active(*node) && !unavailable.contains(node);
         let nodes = members.by_slot().into_iter().map(|(node, _)| node);
         let (preferred, mut spare): (Vec<_>, Vec<_>) = nodes.partition(is_preferred);
         spare.sort_by_key(|node| unavailable.contains(node));

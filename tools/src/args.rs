@@ -37,8 +37,9 @@ pub(crate) use account::{
 };
 pub(crate) use backup::{BackupArgs, BackupCommand, InspectArgs, RestoreArgs};
 pub(crate) use cluster::{
-    ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
-    ClusterTokenArgs, PartitionCommand, PartitionListArgs, PartitionTransferArgs,
+    ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterRebalanceArgs,
+    ClusterRemoveArgs, ClusterStatusArgs, ClusterTokenArgs, MoveLimitArgs, PartitionCommand,
+    PartitionListArgs, PartitionMoveArgs, PartitionTransferArgs,
 };
 pub(crate) use consume::{ConsumeArgs, OutputFormat, ReadConsistencyArgs};
 pub(crate) use group::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
@@ -269,8 +270,10 @@ impl Command {
                 command,
                 UserCommand::Add(_) | UserCommand::Password(_) | UserCommand::Recover(_)
             ),
+            Self::Partition(PartitionCommand::Move(it)) => it.no_wait,
+            Self::Partition(PartitionCommand::Transfer(it)) => it.to.is_none(),
             Self::Status(_)
-            | Self::Cluster(ClusterCommand::Status(_))
+            | Self::Cluster(ClusterCommand::Status(_) | ClusterCommand::Moves(_))
             | Self::Obelisk(_)
             | Self::Partition(_)
             | Self::Group(_)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
+    MoveSelection,
 };
 use pyralog_shard::data_dir::ExpectedOwner;
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
@@ -15,10 +16,11 @@ use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{
-    ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
-    ClusterTokenArgs,
+    ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterRemoveArgs,
+    ClusterStatusArgs, ClusterTokenArgs,
 };
 use crate::connect::{connect, explain};
+use crate::moves::Mover;
 use crate::output::{Output, TextStyle};
 use crate::session::Session;
 use crate::stopwatch::pause;
@@ -41,7 +43,9 @@ pub(crate) fn run(session: &Session, command: &ClusterCommand) -> Result<(), Fai
         ClusterCommand::Status(args) => status(session, args),
         ClusterCommand::Drain(args) => change(session, args, MemberChange::Drain),
         ClusterCommand::Undrain(args) => change(session, args, MemberChange::Undrain),
-        ClusterCommand::Remove(args) => change(session, args, MemberChange::Remove),
+        ClusterCommand::Remove(args) => remove(session, args),
+        ClusterCommand::Rebalance(args) => Mover::connect(session, &args.client)?.rebalance(args),
+        ClusterCommand::Moves(args) => Mover::connect(session, &args.client)?.show_moves(),
         ClusterCommand::Recover(args) => {
             let mode = if args.force { RecoveryMode::Force } else { RecoveryMode::DryRun };
             cluster_recover::run(session.output, &data_dir(session, args.data_dir.as_ref())?, mode)
@@ -181,6 +185,17 @@ fn change(session: &Session, args: &ClusterNodeArgs, change: MemberChange) -> Re
     let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
     let changed = client.change_member(find(&cluster, &args.node)?, change);
     print(session.output, &client, &changed.map_err(|error| explain(&error))?)
+}
+
+fn remove(session: &Session, args: &ClusterRemoveArgs) -> Result<(), Failure> {
+    let mover = Mover::connect(session, &args.client)?;
+    let node = find(&mover.cluster, &args.node)?;
+    let is_running = |it: &ClusterMember| it.node.node == node && it.health == MemberHealth::Alive;
+    if mover.cluster.members.iter().any(is_running) {
+        mover.execute(&mover.list(MoveSelection::Retire { node })?, &args.limit)?;
+    }
+    let changed = mover.client.change_member(node, MemberChange::Remove);
+    print(session.output, &mover.client, &changed.map_err(|error| explain(&error))?)
 }
 
 /// Returns the id of the node whose name or id is `called`.

@@ -28,6 +28,7 @@ mod limits;
 mod log_command;
 mod migrate;
 mod model;
+mod moves;
 mod notary;
 mod obelisk_command;
 mod output;

@@ -1,4 +1,4 @@
-//! `pyralog partition`: shows the leaders and replica lag of a log's partitions, and transfers leadership.
+//! `pyralog partition`: shows the leaders and replica lag of a log's partitions, transfers leadership and moves replicas.
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::args::{PartitionCommand, PartitionListArgs, PartitionTransferArgs};
 use crate::cluster_command::{find, name_of};
 use crate::connect::{connect, explain};
+use crate::moves::Mover;
 use crate::output::{Output, TextStyle};
 use crate::session::Session;
 
@@ -29,6 +30,7 @@ pub(crate) fn run(session: &Session, command: &PartitionCommand) -> Result<(), F
             describe(session.output, &client, &args.log, args.partition, &partition)
         }
         PartitionCommand::Transfer(args) => transfer(session, args),
+        PartitionCommand::Move(args) => Mover::connect(session, &args.client)?.move_partition(args),
     }
 }
 
@@ -39,11 +41,13 @@ fn list(session: &Session, args: &PartitionListArgs) -> Result<(), Failure> {
 }
 
 fn transfer(session: &Session, args: &PartitionTransferArgs) -> Result<(), Failure> {
-    let client = connect(session, &args.client)?.client;
-    let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
-    let to = args.to.as_deref().map(|node| find(&cluster, node)).transpose()?;
-    let moved = client.move_leader(&args.log, args.partition, to);
-    print(session.output, &client, &moved.map_err(|error| explain(&error))?)
+    let mover = Mover::connect(session, &args.client)?;
+    let to = args.to.as_deref().map(|node| find(&mover.cluster, node)).transpose()?;
+    if let Some(node) = to {
+        mover.ensure_replica(&args.log, args.partition, node)?;
+    }
+    let replicas = mover.client.move_leader(&args.log, args.partition, to);
+    print(session.output, &mover.client, &replicas.map_err(|error| explain(&error))?)
 }
 
 fn print(output: Output, client: &Client, replicas: &LogReplicas) -> Result<(), Failure> {

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-const COMMANDS: [&str; 117] = [
+const COMMANDS: [&str; 120] = [
     "",
     "serve",
     "log",
@@ -68,6 +68,7 @@ const COMMANDS: [&str; 117] = [
     "partition list",
     "partition describe",
     "partition transfer",
+    "partition move",
     "cluster",
     "cluster init",
     "cluster join",
@@ -75,6 +76,8 @@ const COMMANDS: [&str; 117] = [
     "cluster drain",
     "cluster undrain",
     "cluster remove",
+    "cluster rebalance",
+    "cluster moves",
     "cluster recover",
     "cluster token",
     "user",

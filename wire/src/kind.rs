@@ -167,6 +167,8 @@ kinds! {
     CopyTree = 105,
     /// Between nodes: reads the committed data of a replica, regardless of which node is the leader.
     ReadReplica = 106,
+    /// Between nodes: returns the number of replicas that the receiver stores.
+    CountReplicas = 107,
     /// Between nodes: returns the addresses at which Kafka and Redis clients reach the receiver.
     DescribeEndpoints = 110,
     /// Between nodes: makes the receiver forward all further requests on this connection.
@@ -187,6 +189,10 @@ kinds! {
     RenewToken = 118,
     /// Returns the state of a partition and of each of its replicas.
     DescribePartition = 119,
+    /// Starts moving the replicas of a partition to other nodes.
+    MovePartition = 120,
+    /// Returns a page of the moves that are in progress, or of a plan.
+    ListMoves = 121,
     /// Returns the health of each member, as the responding node sees it.
     DescribeHealth = 124,
 }

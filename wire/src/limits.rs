@@ -175,6 +175,8 @@ declare_limits! {
     pub const LEASE_WAIT_MS_MAX: u32 = 5000, "milliseconds";
     /// Maximum number of leases in one listing page. With the longest names and owners, a page needs half a frame body.
     pub const LIST_PAGE_LEASES_MAX: usize = 1024, "leases";
+    /// Maximum number of partition moves in one listing page. With the longest names, a page needs half a frame body.
+    pub const LIST_PAGE_MOVES_MAX: usize = 1024, "moves";
     /// Default number of in-flight requests that a server grants to a connection. It is four times what 8 partitions
     /// need with 8 batches in flight each.
     pub const CREDIT_REQUESTS: u32 = 256, "requests";
@@ -202,6 +204,7 @@ const _: () = assert!(
     (ACCOUNT_ROLES_MAX + 1) * ACCOUNT_GRANTS_MAX * (NAME_BYTES_MAX + 16) < BODY_BYTES_MAX as usize
 );
 const _: () = assert!(COUNTER_NAME_BYTES_MAX <= NAME_BYTES_MAX);
+const _: () = assert!(LIST_PAGE_MOVES_MAX * (NAME_BYTES_MAX + 256) <= BODY_BYTES_MAX as usize);
 const _: () = assert!(
     LIST_PAGE_LEASES_MAX * (LEASE_NAME_BYTES_MAX + CLIENT_TEXT_BYTES_MAX + 64)
         <= BODY_BYTES_MAX as usize

@@ -19,6 +19,7 @@ mod joining;
 pub mod keys;
 pub mod leases;
 pub mod logs;
+pub mod moves;
 pub mod node;
 pub mod proofs;
 pub mod properties;
@@ -67,6 +68,10 @@ pub use logs::{
     AddPartitions, AlterLog, CompactionInfo, CreateLog, CreateLogWith, DeleteLog, Deleted,
     DescribeLog, FileFound, FindFile, FindReplicas, ListLogs, LogDescription, LogPage, LogRoute,
     Metadata, PartitionInfo, ReplicasFound, Routes, StoreInfo, TreeInfo, TruncateLog, Truncated,
+};
+pub use moves::{
+    CountReplicas, ListMoves, MovePage, MovePartition, MoveSelection, MoveStarted, PartitionMove,
+    ReplicasCounted,
 };
 pub use node::{
     DescribeEndpoints, Gauge, Health, NodeEndpoints, NodeHealth, NodeStats, Ping, Pong, ShardStats,
@@ -251,6 +256,7 @@ messages! {
     KeepCheckpoint => KeepCheckpoint, CheckpointKept;
     CopyTree => CopyTree, TreeCopied;
     ReadReplica => ReadReplica, ReplicaRead;
+    CountReplicas => CountReplicas, ReplicasCounted;
     DescribeEndpoints => DescribeEndpoints, NodeEndpoints;
     Relay => Relay, Relaying;
     DescribeCluster => DescribeCluster, ClusterDescription;
@@ -261,6 +267,8 @@ messages! {
     ChangeMember => ChangeMember, ClusterDescription;
     RenewToken => RenewToken, TokenRenewed;
     DescribePartition => DescribePartition, PartitionDescription;
+    MovePartition => MovePartition, MoveStarted;
+    ListMoves => ListMoves, MovePage;
     DescribeHealth => DescribeHealth, ClusterHealth;
 }
 

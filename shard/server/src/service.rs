@@ -151,6 +151,8 @@ pub(crate) fn forwarding_error(error: LinkError) -> ErrorReply {
     match error {
         LinkError::Unreachable(problem) => busy(&problem),
         LinkError::Lost(problem) => ErrorReply::new(ErrorCode::DeadlineExceeded, problem),
+        // This node was removed, or the other node does not know it yet. The client can use another node.
+        LinkError::Refused(error) if error.is(ErrorCode::NodesOnly) => ErrorCode::NotOwner.into(),
         LinkError::Refused(error) => error,
     }
 }
@@ -430,6 +432,11 @@ impl Shard {
         let is_member = self.links.is_some();
         let permitted =
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
+        // Check this before routing, so that an older node never receives these requests.
+        let permitted = permitted.and_then(|()| match kind {
+            Kind::MovePartition | Kind::ListMoves => self.directory().require_moves(),
+            _ => Ok(()),
+        });
         if let Err(error) = permitted {
             return RequestRoute::Rejected(error);
         }

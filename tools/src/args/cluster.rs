@@ -21,8 +21,12 @@ pub(crate) enum ClusterCommand {
     Drain(ClusterNodeArgs),
     /// Allow a drained node to be a leader again
     Undrain(ClusterNodeArgs),
-    /// Permanently remove a node that will not return
-    Remove(ClusterNodeArgs),
+    /// Permanently remove a lost node, or a drained node after moving its replicas
+    Remove(ClusterRemoveArgs),
+    /// Spread replicas and leaders evenly over the nodes
+    Rebalance(ClusterRebalanceArgs),
+    /// Show the partitions that are moving between nodes
+    Moves(ClusterMovesArgs),
     /// Recover the cluster from one node after a majority is permanently lost
     Recover(ClusterRecoverArgs),
 }
@@ -95,7 +99,7 @@ pub(crate) struct ClusterStatusArgs {
     pub(crate) client: ClientArgs,
 }
 
-/// Arguments of `cluster drain`, `undrain` and `remove`.
+/// Arguments of `cluster drain` and `undrain`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -104,6 +108,66 @@ Examples:
 pub(crate) struct ClusterNodeArgs {
     /// Name or id of the node
     pub(crate) node: String,
+    /// Options for connecting to a server.
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+/// Arguments of `cluster remove`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+A running node must be drained first. Its replicas then move to other nodes, and it shuts down when
+it is removed. The replicas of a stopped node are rebuilt from the remaining copies.
+
+Examples:
+  pyralog cluster remove node-2
+  pyralog cluster remove node-2 --max-moves 8")]
+pub(crate) struct ClusterRemoveArgs {
+    /// Name or id of the node
+    pub(crate) node: String,
+    /// The limit on the moves.
+    #[command(flatten)]
+    pub(crate) limit: MoveLimitArgs,
+    /// Options for connecting to a server.
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+/// Arguments of `cluster rebalance`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+If the command is interrupted, the moves in progress finish. Run it again to continue.
+
+Examples:
+  pyralog cluster rebalance --dry-run
+  pyralog cluster rebalance --max-moves 8")]
+pub(crate) struct ClusterRebalanceArgs {
+    /// Show the plan and move nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// The limit on the moves.
+    #[command(flatten)]
+    pub(crate) limit: MoveLimitArgs,
+    /// Options for connecting to a server.
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+/// The rate limit of the commands that move many partitions.
+#[derive(Args, Debug)]
+pub(crate) struct MoveLimitArgs {
+    /// Start a move only while fewer than N partitions of the cluster are moving
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(crate) max_moves: u16,
+}
+
+/// Arguments of `cluster moves`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  pyralog cluster moves
+  pyralog cluster moves --json")]
+pub(crate) struct ClusterMovesArgs {
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
@@ -137,6 +201,8 @@ pub(crate) enum PartitionCommand {
     Describe(PartitionDescribeArgs),
     /// Transfer the leadership of a partition to another node
     Transfer(PartitionTransferArgs),
+    /// Move the replicas of a partition to other nodes
+    Move(PartitionMoveArgs),
 }
 
 /// Arguments of `partition list`.
@@ -175,7 +241,8 @@ pub(crate) struct PartitionDescribeArgs {
 /// Arguments of `partition transfer`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Clients notice only a pause of a few milliseconds.
+Clients notice only a pause of a few milliseconds. If the new leader has no replica of the partition,
+the current leader's replica is moved to it first.
 
 Examples:
   pyralog partition transfer access 3
@@ -188,6 +255,39 @@ pub(crate) struct PartitionTransferArgs {
     /// Name or id of the new leader [default: a node other than the current leader]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<String>,
+    /// Options for connecting to a server.
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+/// Arguments of `partition move`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The partition stays available. An old replica is deleted once all new replicas have caught up. The
+move continues if the command is interrupted.
+
+Examples:
+  pyralog partition move access 3 --to node-1,node-2,node-4
+  pyralog partition move access 3 --cancel")]
+pub(crate) struct PartitionMoveArgs {
+    /// Name of the log
+    pub(crate) log: String,
+    /// Partition number
+    pub(crate) partition: u32,
+    /// Names or ids of all nodes that should have a replica, with the preferred leader first
+    #[arg(
+        long,
+        value_name = "NODE,...",
+        value_delimiter = ',',
+        required_unless_present = "cancel"
+    )]
+    pub(crate) to: Vec<String>,
+    /// Return a moving partition to its previous nodes
+    #[arg(long, conflicts_with = "to")]
+    pub(crate) cancel: bool,
+    /// Exit as soon as the move has started
+    #[arg(long)]
+    pub(crate) no_wait: bool,
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,

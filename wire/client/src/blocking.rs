@@ -171,6 +171,8 @@ waits! { Client(&self) {
     describe_partition(log: &str, partition: impl Into<PartitionId>) -> PartitionDescription;
     set_replicas(log: &str, replicas: u32, quorum: u32) -> LogReplicas;
     move_leader(log: &str, partition: impl Into<PartitionId>, to: Option<u64>) -> LogReplicas;
+    move_partition(log: &str, partition: impl Into<PartitionId>, to: &[u64]) -> ();
+    list_moves(selection: crate::MoveSelection) -> Vec<crate::PartitionMove>;
     join_cluster(token: &str, node: ClusterNode) -> ClusterJoined;
     change_member(node: u64, change: MemberChange) -> ClusterDescription;
     renew_token() -> ();

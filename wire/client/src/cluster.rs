@@ -3,10 +3,12 @@
 //! [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::PartitionId;
+use pyralog_wire::limits::LIST_PAGE_MOVES_MAX;
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
-    DescribeHealth, DescribePartition, JoinCluster, ListReplicas, LogReplicas, MemberChange,
-    MoveLeader, PartitionDescription, RenewToken, SetReplicas,
+    DescribeHealth, DescribePartition, JoinCluster, ListMoves, ListReplicas, LogPartition,
+    LogReplicas, MemberChange, MoveLeader, MovePartition, MoveSelection, PartitionDescription,
+    PartitionMove, RenewToken, SetReplicas,
 };
 
 use crate::client::{Client, checked_log_name};
@@ -92,6 +94,49 @@ impl Client {
         answer!(MoveLeader, moved, "the replicas of a log")
     }
 
+    /// Starts moving the replicas of a partition to the nodes `to`, the first of which is the preferred leader. The
+    /// partition stays available, and [`Client::list_moves`] lists it until the move has finished. To cancel a move,
+    /// move the partition back to its previous nodes.
+    ///
+    /// # Errors
+    /// Fails with [`ClientError::UnknownLog`] if the log does not exist. Fails with a server error if `to` would change
+    /// the number of replicas, or names a node that cannot take the replica. Connection errors, timeouts and other
+    /// server errors are also possible.
+    pub async fn move_partition(
+        &self,
+        log: &str,
+        partition: impl Into<PartitionId>,
+        to: &[u64],
+    ) -> Result<(), ClientError> {
+        let (name, partition) = (checked_log_name(log)?, partition.into());
+        let request = MovePartition { name, partition, to: to.to_vec() };
+        let started = name_unknown_log(log, self.call(request, RetrySafety::Idempotent).await)?;
+        answer!(MovePartition, started, "a confirmation that the move has started").map(drop)
+    }
+
+    /// Returns the moves that are in progress, or the moves of a plan, ordered by log id and partition. To execute a
+    /// plan, pass each move to [`Client::move_partition`].
+    ///
+    /// # Errors
+    /// Fails with a server error if no plan is possible, or with a connection error or timeout.
+    pub async fn list_moves(
+        &self,
+        selection: MoveSelection,
+    ) -> Result<Vec<PartitionMove>, ClientError> {
+        let mut moves: Vec<PartitionMove> = Vec::new();
+        loop {
+            let after =
+                moves.last().map(|it| LogPartition { log: it.log, partition: it.partition });
+            let page = self.call(ListMoves { selection, after }, RetrySafety::Idempotent).await?;
+            let page = answer!(ListMoves, page, "a page of moves")?.moves;
+            let is_last = page.len() < LIST_PAGE_MOVES_MAX;
+            moves.extend(page);
+            if is_last {
+                return Ok(moves);
+            }
+        }
+    }
+
     /// Adds a node to the cluster. `token` is the cluster's join token. The token is never sent: each side proves that
     /// it knows the token.
     ///
@@ -124,7 +169,8 @@ impl Client {
         answer!(RenewToken, renewed, "a confirmation that the token was renewed").map(drop)
     }
 
-    /// Drains or removes a member.
+    /// Drains or removes a member. A running member can be removed once it is drained and the moves of
+    /// [`MoveSelection::Retire`] have finished.
     ///
     /// # Errors
     /// Fails with a server error if the change is rejected, or with a connection error or timeout.

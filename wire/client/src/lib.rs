@@ -129,10 +129,10 @@ pub use pyralog_wire::message::{
     ClusterJoined, ClusterMember, ClusterNode, CompactionInfo, CounterConfig, CounterInfo,
     CounterMode, CreateSpace, DamagedRange, EpochBegan, Eviction, Fence, Gauge, LeaseInfo,
     LogDescription, LogProperty, LogReplicas, LogRoute, MemberChange, MemberCondition,
-    MemberHealth, MemberState, NodeHealth, NodeStats, OffsetFound, PartitionDescription,
-    PartitionInfo, PartitionReplicas, PartitionUsage, Quota, ReplicaDescription, ReplicaStatus,
-    Scrubbed, ShardAddress, ShardStats, SpaceConfig, SpaceInfo, SpaceStats, StoreInfo, TreeInfo,
-    WrappedKey,
+    MemberHealth, MemberState, MoveSelection, NodeHealth, NodeStats, OffsetFound,
+    PartitionDescription, PartitionInfo, PartitionMove, PartitionReplicas, PartitionUsage, Quota,
+    ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats, SpaceConfig, SpaceInfo,
+    SpaceStats, StoreInfo, TreeInfo, WrappedKey,
 };
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
 pub use pyralog_wire::resp::Reply;

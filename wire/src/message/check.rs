@@ -97,6 +97,7 @@ impl Request {
             | Self::DescribeCluster(_)
             | Self::DescribeHealth(_)
             | Self::RenewToken(_)
+            | Self::ListMoves(_)
             | Self::ChangeMember(_) => Ok(()),
             Self::ReadTree(ReadTree { count, .. }) | Self::CopyTree(CopyTree { count, .. }) => {
                 in_range("count", (*count).into(), 1, MERKLE_NODES_READ_MAX as u64)
@@ -176,6 +177,13 @@ impl Request {
             Self::DescribePartition(describe) => Ok(name::check_existing(&describe.name)?),
             Self::SetReplicas(set) => set.check(),
             Self::MoveLeader(lead) => Ok(name::check_existing(&lead.name)?),
+            Self::MovePartition(it) => {
+                name::check_existing(&it.name)?;
+                in_range("replicas", it.to.len() as u64, 1, REPLICAS_MAX.into())
+            }
+            Self::CountReplicas(it) => {
+                in_range("logs", it.except.len() as u64, 0, NAMES_PER_REQUEST_MAX as u64)
+            }
             Self::JoinCluster(join) => join.node.check(),
         }
     }

@@ -113,6 +113,7 @@ impl AuditedChange {
             }
             Request::SetReplicas(set) => format!("{} to {}", set.name, set.replicas),
             Request::MoveLeader(lead) => format!("{}/{}", lead.name, lead.partition),
+            Request::MovePartition(it) => format!("{}/{} to {:?}", it.name, it.partition, it.to),
             Request::JoinCluster(join) => format!("{} at {}", join.node.name, join.node.address),
             Request::ChangeMember(change) => format!("{:?} {}", change.change, change.node),
             Request::RenewToken(_) => String::new(),

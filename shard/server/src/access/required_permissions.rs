@@ -236,8 +236,11 @@ impl PermissionChecker<'_> {
             Request::Stats(_)
             | Request::Health(_)
             | Request::DescribeCluster(_)
+            | Request::ListMoves(_)
             | Request::DescribeHealth(_) => on_server(Read),
-            Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
+            Request::MoveLeader(_) | Request::MovePartition(_) | Request::ChangeMember(_) => {
+                on_server(Manage)
+            }
             Request::ChangeAccount(change) => self.check_account_change(change),
             Request::ExportCatalog(export) => match export.section {
                 CatalogSection::Logs => on_log(Read)("*"),
@@ -263,6 +266,7 @@ impl PermissionChecker<'_> {
             | Request::DescribeEndpoints(_)
             | Request::KeepCheckpoint(_)
             | Request::CopyTree(_)
+            | Request::CountReplicas(_)
             | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),
         }
     }

@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Returns the other members.
-    fn peers(&self) -> Vec<NodeId> {
+    pub(super) fn peers(&self) -> Vec<NodeId> {
         let members = self.shard.directory().members();
         members.by_slot().iter().map(|it| it.0).filter(|node| *node != self.host.node).collect()
     }
@@ -312,7 +312,7 @@ impl Cluster {
     }
 
     /// Returns the name of a node, or its id if other nodes have the same name.
-    fn name(&self, node: NodeId) -> String {
+    pub(super) fn name(&self, node: NodeId) -> String {
         let members = self.shard.directory().members();
         let is_unique = |name: &&String| {
             members.by_slot().iter().filter(|it| it.1.info.name == **name).count() == 1

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use futures_util::future::select_all;
+use pyralog_log::ids::LogId;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Command, LogPlacement, RemoveNodeError};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
@@ -81,6 +82,13 @@ impl Cluster {
         }
         commands.extend(members.replace(node)?);
         Ok(commands)
+    }
+
+    /// Returns the internal logs that lose a replica when a node is removed, and therefore need no replacement for it.
+    pub(super) fn shrinking_logs(&self, node: NodeId) -> Vec<LogId> {
+        let members = self.shard.directory().members();
+        let logs = self.internal_logs().into_iter().map(|entry| entry.id);
+        logs.filter(|log| shrink_internal(&members, *log, node).is_some()).collect()
     }
 
     /// Returns an internal log that was given more replicas, if `node` still has its only complete copy.

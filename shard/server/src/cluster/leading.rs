@@ -210,6 +210,7 @@ impl Shard {
                 ServingNode::NoLeader | ServingNode::Unknown => found.without_leader += 1,
                 ServingNode::Local => {
                     found.led += 1;
+                    found.moving += u64::from(directory.moving_from(key_of(&owned)).is_some());
                     let end = owned.partition().map_or(Offset::ZERO, |it| it.watermarks().end);
                     let missing = |(_, at): (_, Position)| end.get().saturating_sub(at.end.get());
                     let reign = owned.led_epoch();

@@ -69,6 +69,9 @@ pub(crate) async fn answer(
         Request::MoveLeader(moving) => {
             cluster.move_leader(moving, is_from_node).await.map(Response::MoveLeader)
         }
+        Request::MovePartition(it) => cluster.move_partition(it).await.map(Response::MovePartition),
+        Request::ListMoves(it) => cluster.list_moves(it).await.map(Response::ListMoves),
+        Request::CountReplicas(it) => cluster.count_replicas(it).await.map(Response::CountReplicas),
         Request::JoinCluster(join) => {
             cluster.handle_join_request(join, is_from_node).await.map(Response::JoinCluster)
         }
@@ -145,6 +148,18 @@ impl Cluster {
     fn log(&self, name: &str) -> Result<LogEntry, ErrorReply> {
         let entry = self.shard.catalog.borrow().by_name(name).cloned();
         entry.ok_or_else(|| unknown_log(name))
+    }
+
+    pub(super) fn partition_key(
+        &self,
+        name: &str,
+        partition: PartitionId,
+    ) -> Result<PartitionKey, ErrorReply> {
+        let entry = self.log(name)?;
+        if partition.get() >= entry.config.partitions {
+            return Err(unknown_partition(&entry, partition));
+        }
+        Ok(PartitionKey { log: entry.id, partition })
     }
 
     /// Returns the replicas of a log and their progress. The progress of a partition's replicas is known only to its
@@ -224,11 +239,7 @@ impl Cluster {
         describe: DescribePartition,
         is_from_node: bool,
     ) -> Result<PartitionDescription, ErrorReply> {
-        let entry = self.log(&describe.name)?;
-        if describe.partition.get() >= entry.config.partitions {
-            return Err(unknown_partition(&entry, describe.partition));
-        }
-        let key = PartitionKey { log: entry.id, partition: describe.partition };
+        let key = self.partition_key(&describe.name, describe.partition)?;
         let mine = self.shard.call_all_shards(ShardRequest::Replica(key), |answer| match answer {
             ShardResponse::Replica(replica) => Some(replica),
             _ => None,
@@ -253,7 +264,7 @@ impl Cluster {
             found.sort_by_key(|replica| replica.node);
         }
         Ok(PartitionDescription {
-            log: entry.id,
+            log: key.log,
             group,
             epoch,
             leader,
@@ -296,16 +307,13 @@ impl Cluster {
         moving: MoveLeader,
         is_from_node: bool,
     ) -> Result<LogReplicas, ErrorReply> {
-        let entry = self.log(&moving.name)?;
-        if moving.partition.get() >= entry.config.partitions {
-            return Err(unknown_partition(&entry, moving.partition));
-        }
-        let key = PartitionKey { log: entry.id, partition: moving.partition };
+        let key = self.partition_key(&moving.name, moving.partition)?;
         let to = moving.to.map(NodeId::new);
         let group = {
             let members = self.shard.directory().members();
             let place = members.partition(key).ok_or_else(|| {
-                let text = format!("partition {} of {} has no replicas", key.partition, entry.name);
+                let text =
+                    format!("partition {} of {} has no replicas", key.partition, moving.name);
                 ErrorReply::new(ErrorCode::InvalidConfig, text)
             })?;
             if to.is_some_and(|to| !place.order.contains(&to)) {
@@ -407,7 +415,7 @@ impl Cluster {
     }
 
     /// Returns the name of an unreplicated log whose files exist only on `node`.
-    fn only_log_of(&self, node: NodeId) -> Option<String> {
+    pub(super) fn only_log_of(&self, node: NodeId) -> Option<String> {
         let (members, catalog) = (self.shard.directory().members(), self.shard.catalog.borrow());
         let is_here = |entry: &&LogEntry| {
             entry.config.storage == LogStorage::Durable && members.placement_of(entry.id).is_none()
@@ -434,15 +442,16 @@ impl Cluster {
             MemberChange::Drain => vec![Command::Drain { node, is_drained: true }],
             MemberChange::Undrain => vec![Command::Drain { node, is_drained: false }],
             MemberChange::Remove if matches!(self.health(node), Health::Alive { .. }) => {
-                return Err(refused(format!("node {node} is running: stop it permanently first")));
+                self.require_retired(node).await?;
+                self.removal(node).map_err(|error| refused(error.to_string()))?
             }
             MemberChange::Remove if self.health(node) == Health::Unknown => {
                 return Err(busy("it is not known yet whether the node is running"));
             }
             MemberChange::Remove => {
-                if let Some(log) =
-                    self.only_log_of(node).or_else(|| self.uncopied_internal_log(node))
-                {
+                let moving = self.log_moving_off_only_copy(node).await?;
+                let only = self.only_log_of(node).or_else(|| self.uncopied_internal_log(node));
+                if let Some(log) = only.or(moving) {
                     let text = format!(
                         "only node {node} has the records of log {log}: start it again, or delete the log"
                     );

@@ -12,6 +12,8 @@ pub struct ClusterSnapshot {
     /// The number of records that followers are missing, summed over all followers of the partitions that this core
     /// leads.
     pub missing_records: u64,
+    /// The partitions that this core leads and whose replicas are changing.
+    pub moving: u64,
     /// The members that this node can reach, including itself.
     pub nodes_reached: u64,
     /// The members that this node cannot reach.

@@ -359,6 +359,8 @@ fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> E
     for (role, partitions) in roles {
         metric.encode_family(&[("role", role)])?.encode_gauge::<u64>(&partitions)?;
     }
+    let help = "Partitions that this node leads and whose replicas are moving to other nodes";
+    gauge(encoder, "partitions_moving", help, shards().map(|it| it.moving).sum())?;
     let missing = shards().map(|it| it.missing_records).sum();
     let help = "Records that followers are missing in the partitions that this node leads";
     gauge(encoder, "replicas_missing_records", help, missing)

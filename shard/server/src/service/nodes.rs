@@ -1,6 +1,7 @@
 //! Decides which node of a cluster executes a request.
 
 use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_wire::message::MoveSelection;
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
 use super::{RequestRoute, RequestTarget, busy, is_about_counters};
@@ -55,7 +56,7 @@ impl Shard {
         let needs_leader = is_change(request)
             || is_about_counters(request)
             || self.needs_current_catalog(request)
-            || matches!(request, Request::MoveLeader(_));
+            || matches!(request, Request::MoveLeader(_) | Request::ListMoves(_));
         // Without a proxy, these requests return this node's local view.
         let is_report = matches!(
             request,
@@ -83,6 +84,7 @@ impl Shard {
             // instead of forwarding it.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::ExportCatalog(_) => self.cluster()?.has_live_quorum(),
+            Request::ListMoves(list) => list.selection != MoveSelection::Local,
             _ => is_change(request) || self.needs_current_catalog(request),
         };
         if is_agreed {
@@ -116,7 +118,10 @@ impl Shard {
 /// Returns whether a request must be committed by the global Raft group.
 fn is_change(request: &Request) -> bool {
     match request {
-        Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,
+        Request::SetReplicas(_)
+        | Request::MovePartition(_)
+        | Request::ChangeMember(_)
+        | Request::RenewToken(_) => true,
         Request::ExportCatalog(_) => false,
         _ => matches!(RequestTarget::of(request), RequestTarget::Catalog),
     }

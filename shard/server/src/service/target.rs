@@ -89,6 +89,9 @@ impl<'r> RequestTarget<'r> {
             | Request::DescribePartition(_)
             | Request::SetReplicas(_)
             | Request::MoveLeader(_)
+            | Request::MovePartition(_)
+            | Request::ListMoves(_)
+            | Request::CountReplicas(_)
             | Request::JoinCluster(_)
             | Request::ChangeMember(_)
             | Request::RenewToken(_) => Self::Cluster,

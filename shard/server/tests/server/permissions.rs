@@ -173,6 +173,12 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         ChangeMember { node: 1, change: MemberChange::Drain }.into(),
         RenewToken {}.into(),
         DescribePartition { name: name(), partition }.into(),
+        pyralog_wire::message::MovePartition { name: name(), partition, to: vec![1] }.into(),
+        pyralog_wire::message::ListMoves {
+            selection: pyralog_wire::message::MoveSelection::Rebalance,
+            after: None,
+        }
+        .into(),
         pyralog_wire::message::DescribeHealth {}.into(),
     ]
 }

@@ -90,6 +90,17 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("move-leader", MoveLeader { name: name(), partition, to: Some(NODE) }.into(), 0),
         ("join-cluster", JoinCluster::with_token("secret", node()).into(), 0),
         ("change-member", ChangeMember { node: NODE, change: MemberChange::Remove }.into(), 0),
+        ("move-partition", MovePartition { name: name(), partition, to: vec![NODE, 2] }.into(), 0),
+        (
+            "list-moves",
+            ListMoves {
+                selection: MoveSelection::Retire { node: NODE },
+                after: Some(LogPartition { log, partition }),
+            }
+            .into(),
+            0,
+        ),
+        ("count-replicas", CountReplicas { except: vec![log] }.into(), 0),
         ("renew-token", RenewToken {}.into(), 0),
         ("describe-partition", DescribePartition { name: name(), partition }.into(), 0),
     ]
@@ -109,6 +120,14 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         proof: [0; 32],
     };
     let joined = joined.with_token("secret");
+    let moving = PartitionMove {
+        log: LogId::new(7),
+        name: "access".into(),
+        partition: PartitionId::new(3),
+        from: vec![1, 2],
+        to: vec![NODE, 2],
+        records_left: Some(100),
+    };
     let endpoints = NodeEndpoints { kafka: node().shards, redis: Vec::new() };
     vec![
         ("consensus-answered", Response::Consensus(ConsensusAnswered {}), 32),
@@ -135,6 +154,9 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("leader-moved", Response::MoveLeader(replicas()), 0),
         ("cluster-joined", Response::JoinCluster(joined), 0),
         ("member-changed", Response::ChangeMember(description()), 0),
+        ("move-started", Response::MovePartition(MoveStarted {}), 0),
+        ("move-page", Response::ListMoves(MovePage { moves: vec![moving] }), 0),
+        ("replicas-counted", Response::CountReplicas(ReplicasCounted { replicas: 3 }), 0),
         ("token-renewed", Response::RenewToken(TokenRenewed {}), 0),
         ("partition-described", Response::DescribePartition(partition()), 0),
     ]

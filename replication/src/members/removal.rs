@@ -1,0 +1,69 @@
+//! Removes a node from the cluster and reassigns its replicas.
+
+use std::fmt;
+
+use pyralog_log::ids::LogId;
+
+use super::{Command, Members};
+use crate::ids::NodeId;
+use crate::placement;
+
+/// The reason why a node cannot be removed from the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RemoveNodeError {
+    /// The node has the only replica of one of a log's partitions.
+    OnlyReplica {
+        /// The id of the log.
+        log: LogId,
+    },
+    /// No other node is available to take over the node's replicas of a log.
+    TooFewNodes {
+        /// The id of the log.
+        log: LogId,
+    },
+}
+
+impl fmt::Display for RemoveNodeError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OnlyReplica { log } => write!(
+                formatter,
+                "only this node has the records of log {log}: start the node again, or delete the \
+                 log"
+            ),
+            Self::TooFewNodes { log } => write!(
+                formatter,
+                "no other node can take over this node's replicas of log {log}: add a node first"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for RemoveNodeError {}
+
+impl Members {
+    /// Returns the commands that remove a permanently lost node and reassign its replicas. The commands must be
+    /// committed atomically. The caller must make sure that the node does not hold any log without a placement, because
+    /// such a log would be lost.
+    ///
+    /// # Errors
+    /// Returns `RemoveNodeError` if the node's replicas cannot be reassigned.
+    pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, RemoveNodeError> {
+        let mut commands = Vec::new();
+        for (log, place) in &self.placements {
+            let on_it: Vec<_> =
+                place.partitions.iter().filter(|it| it.order.contains(&node)).collect();
+            if on_it.iter().any(|partition| partition.order.len() == 1) {
+                return Err(RemoveNodeError::OnlyReplica { log: *log });
+            }
+            if !on_it.is_empty() {
+                let place = placement::replace(self, place, node);
+                let place = place.ok_or(RemoveNodeError::TooFewNodes { log: *log })?;
+                commands.push(Command::SetPlacement { log: *log, place });
+            }
+        }
+        commands.push(Command::Remove { node });
+        Ok(commands)
+    }
+}
