@@ -48,6 +48,9 @@ const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 const LAGGING_BACKOFF: [Duration; 2] = [STABLE_AFTER, Duration::from_mins(10)];
 /// Maximum number of attempts to move leadership to the node that an operator chose.
 const MOVE_ATTEMPTS: u32 = 5;
+/// Time for which balancing leaves a partition with the leader that an operator chose. It is long enough to restart the
+/// previous leader, and equals the interval at which Kafka checks the balance of its leaders.
+const TRANSFER_HOLD: Duration = Duration::from_mins(5);
 
 /// The health of a node, as observed by another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,6 +97,8 @@ pub struct CoordinatorView<'a> {
     pub removed: &'a BTreeSet<NodeId>,
     /// Returns whether a log was deleted. A log that this node does not know yet does not count as deleted.
     pub is_deleted: &'a dyn Fn(LogId) -> bool,
+    /// Whether leaderships return to their preferred nodes automatically.
+    pub balances_leaders: bool,
 }
 
 /// A replica's response after it has sealed an epoch.
@@ -149,6 +154,8 @@ struct PartitionFailover {
     established: (Epoch, Monotonic),
     /// The leader move that an operator has requested, if any.
     moving: Option<MoveTarget>,
+    /// The leader that an operator chose, and the time until which balancing must not replace it.
+    held: (NodeId, Monotonic),
 }
 
 /// The target of a leader move that an operator has requested.
@@ -357,7 +364,9 @@ impl Failover {
         if case.moving == Some(MoveTarget::Other) {
             case.moving = order.iter().copied().find(can_lead).map(MoveTarget::Node);
         }
-        if case.moving == Some(MoveTarget::Node(leader)) || case.planned.attempts >= MOVE_ATTEMPTS {
+        if case.moving == Some(MoveTarget::Node(leader)) {
+            (case.moving, case.held) = (None, (leader, now + TRANSFER_HOLD));
+        } else if case.planned.attempts >= MOVE_ATTEMPTS {
             case.moving = None;
         }
         let is_moving = matches!(case.moving, Some(MoveTarget::Node(node)) if plan.incarnation_of(node).is_some());
@@ -371,8 +380,23 @@ impl Failover {
         {
             return Some(ElectionCause::Planned);
         }
-        let favourite = order[0];
-        if !can_lead(&favourite) || plan.leads(leader) <= plan.leads(favourite) + 1 {
+        if case.held.0 == leader && now < case.held.1 {
+            plan.wake_at(case.held.1);
+            return None;
+        }
+        can_lead(&order[0]).then(|| self.balance(plan, leader, order[0]))?
+    }
+
+    /// Decides whether a leadership returns to its preferred node now. It does so only if the difference between the two
+    /// nodes shrinks, so leaderships never move back and forth.
+    fn balance(
+        &mut self,
+        plan: &mut Plan<'_>,
+        leader: NodeId,
+        favourite: NodeId,
+    ) -> Option<ElectionCause> {
+        let now = plan.now;
+        if !plan.view.balances_leaders || plan.leads(leader) <= plan.leads(favourite) + 1 {
             return None;
         }
         let lagging = self.lagging.get(&favourite).map_or(Monotonic::ZERO, |pace| pace.next);
@@ -398,6 +422,7 @@ impl PartitionFailover {
             |pace: &ElectionBackoff| pace.attempts > 0 && now < pace.next + STABLE_AFTER;
         self.round.is_some()
             || self.moving.is_some()
+            || now < self.held.1
             || reports > Epoch::ZERO
             || is_recent(&self.urgent)
             || is_recent(&self.planned)

@@ -233,6 +233,7 @@ fn server(layers: &Layers) -> ServerConfig {
                 .filter(|host| !host.is_empty()),
             seeds: layers.list("cluster.seeds").to_vec(),
             rack: layers.text("cluster.rack").to_owned(),
+            balances_leaders: layers.flag("cluster.balance_leaders"),
             beat: layers.duration("cluster.beat"),
             silence: layers.duration("cluster.silence"),
             ..ClusterConfig::default()

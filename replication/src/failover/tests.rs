@@ -16,6 +16,7 @@ struct Group {
     health: BTreeMap<NodeId, Health>,
     draining: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
+    balances_leaders: bool,
     now: Monotonic,
     /// The log end offset of each node. The default is zero.
     ends: BTreeMap<NodeId, u64>,
@@ -51,6 +52,7 @@ impl Group {
             health: [1, 2, 3].map(|id| (node(id), ALIVE)).into(),
             draining: BTreeSet::new(),
             removed: BTreeSet::new(),
+            balances_leaders: true,
             now: Monotonic::from_nanos(1),
             ends: BTreeMap::new(),
         };
@@ -72,6 +74,7 @@ impl Group {
             has_handed_over: &|_, _| false,
             removed: &self.removed,
             is_deleted,
+            balances_leaders: self.balances_leaders,
         };
         let mut commands = Vec::new();
         self.failover.plan(self.now, &view, &mut commands);
@@ -285,4 +288,34 @@ fn a_new_replica_that_never_catches_up_can_be_replaced() {
     assert_eq!(newest_with([1, 2], &[]), Some(quorum(&[1, 2], 2)));
     assert_eq!(newest_with([1, 3], &[]), Some(quorum(&[1, 2], 2)), "it may still catch up");
     assert_eq!(newest_with([1, 3], &[2]), Some(quorum(&[1, 3], 2)));
+}
+
+#[test]
+fn an_undrained_node_leads_its_share_again_unless_balancing_is_off() {
+    let mut group = Group::new(6);
+    group.draining.insert(node(2));
+    group.settle();
+    group.draining.clear();
+    group.balances_leaders = false;
+    group.wait(TRANSFER_HOLD);
+    assert_eq!((group.settle(), group.leads()[1]), (0, 0));
+    group.balances_leaders = true;
+    group.settle();
+    assert_eq!(group.leads(), [2; 3]);
+    group.wait(TRANSFER_HOLD);
+    assert_eq!(group.settle(), 0, "balanced leaders stay");
+}
+
+#[test]
+fn balancing_does_not_undo_a_transfer_for_five_minutes() {
+    let mut group = Group::new(6);
+    group.failover.move_leader(key(0), Some(node(3)));
+    group.settle();
+    for _ in 1..TRANSFER_HOLD.as_secs() {
+        group.wait(Duration::from_secs(1));
+        assert_eq!((group.settle(), group.leads()), (0, [1, 2, 3]));
+    }
+    group.wait(Duration::from_secs(1));
+    group.settle();
+    assert_eq!(group.leads(), [2; 3]);
 }

@@ -96,6 +96,8 @@ pub struct ClusterConfig {
     pub seeds: Vec<String>,
     /// The node's failure domain, such as a shared power supply or switch. Replicas are spread over racks.
     pub rack: String,
+    /// Whether this node, as a coordinator, returns leaderships to their preferred nodes.
+    pub balances_leaders: bool,
     /// The interval between heartbeats.
     pub beat: Duration,
     /// The time without a response after which a node counts as unresponsive, and other nodes take over its leadership.
@@ -292,6 +294,7 @@ impl Default for ClusterConfig {
             advertised: None,
             seeds: Vec::new(),
             rack: String::new(),
+            balances_leaders: true,
             beat: limits::BEAT,
             silence: limits::SILENCE,
             abilities: NodeLimits {

@@ -230,6 +230,7 @@ impl FailoverModel {
             has_handed_over: &|_, _| false,
             removed: &BTreeSet::new(),
             is_deleted: &|_| false,
+            balances_leaders: true,
         };
         let mut commands = Vec::new();
         coordinator.failover.plan(self.now, &view, &mut commands);

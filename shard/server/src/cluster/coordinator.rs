@@ -81,6 +81,7 @@ impl Cluster {
             has_handed_over: &|key, node| directory.has_handed_over(key, node),
             removed: members.removed(),
             is_deleted: &|log: LogId| catalog.has_allocated_id(log) && catalog.get(log).is_none(),
+            balances_leaders: self.shard.config.cluster.balances_leaders,
         };
         copyset.failover.borrow_mut().plan(time::now(), &view, commands)
     }

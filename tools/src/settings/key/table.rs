@@ -151,6 +151,9 @@ keys! {
     "cluster.seeds" = "", Kind::List { items_min: 0, items_max: 256 };
     /// Rack name, for nodes that share a power supply or switch. Replicas are spread over racks.
     "cluster.rack" = "", Kind::Text { bytes_min: 0, bytes_max: 255 };
+    /// Return the leadership of partitions to their preferred nodes when the nodes lead unequal
+    /// shares. Use the same value on all nodes.
+    "cluster.balance_leaders" = "true", Kind::Flag;
     /// Heartbeat interval. Use the same value on all nodes.
     "cluster.beat" = "150ms", Kind::Duration { min_ns: 1_000_000, max_ns: 60_000_000_000 };
     /// Time without a response after which a node counts as unresponsive and others take over as
