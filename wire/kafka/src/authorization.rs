@@ -98,6 +98,8 @@ pub(crate) fn authorize_request(
         | api::CREATE_PARTITIONS
         | api::DESCRIBE_LOG_DIRS
         | api::DESCRIBE_TOPIC_PARTITIONS
+        | api::ELECT_LEADERS
+        | api::ALTER_PARTITION_REASSIGNMENTS
         | api::LIST_PARTITION_REASSIGNMENTS
         | api::LIST_CONFIG_RESOURCES
         | api::DESCRIBE_CLIENT_QUOTAS

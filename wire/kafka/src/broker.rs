@@ -25,8 +25,8 @@ use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
 use crate::{
-    acls, brokers, configs, error, fetch, groups, listings, login, offsets, produce, shares,
-    topics, versions,
+    acls, brokers, configs, error, fetch, groups, listings, login, offsets, produce, reassignments,
+    shares, topics, versions,
 };
 
 /// The accounts and brokers that the core of a connection knows. The default methods describe a core without accounts.
@@ -80,6 +80,16 @@ pub trait Core {
     /// Returns the brokers of the cluster, ordered by id.
     fn brokers(&self) -> Vec<BrokerInfo> {
         Vec::new()
+    }
+
+    /// Returns the id of the cluster node that a broker belongs to.
+    fn node_of(&self, _broker: i32) -> Option<u64> {
+        None
+    }
+
+    /// Returns the broker that stands for a cluster node in the replica list of a partition.
+    fn broker_of(&self, _node: u64, _log: LogId, _partition: PartitionId) -> Option<i32> {
+        None
     }
 
     /// Returns the leader and the replicas of each of the first `partitions` partitions of a log.
@@ -291,8 +301,10 @@ impl Broker {
             35 => self.answer(head, reader, brokers::log_dirs),
             37 => self.answer(head, reader, topics::extend),
             42 => self.answer(head, reader, groups::delete),
+            43 => self.answer(head, reader, reassignments::elect),
             44 => self.answer(head, reader, configs::change),
-            46 => self.answer(head, reader, listings::reassignments),
+            45 => self.answer(head, reader, reassignments::alter),
+            46 => self.answer(head, reader, reassignments::list),
             48 => self.answer(head, reader, listings::quotas),
             50 => self.answer(head, reader, listings::credentials),
             60 => self.answer(head, reader, brokers::cluster),

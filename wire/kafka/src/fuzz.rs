@@ -28,6 +28,7 @@ use crate::messages::admin::*;
 use crate::messages::consumer_groups::*;
 use crate::messages::groups::*;
 use crate::messages::listings::*;
+use crate::messages::reassignments::*;
 use crate::messages::shares::*;
 use crate::messages::transactions::*;
 use crate::messages::translated::*;
@@ -138,6 +139,8 @@ requests! {
     OFFSET_FETCH @ 10 OffsetsByIdRequest;
     TXN_OFFSET_COMMIT @ 6 TxnCommitByIdRequest;
     ADD_PARTITIONS_TO_TXN @ 4 AddToTransactionsRequest;
+    ELECT_LEADERS ElectLeadersRequest;
+    ALTER_PARTITION_REASSIGNMENTS AlterPartitionReassignmentsRequest;
     LIST_PARTITION_REASSIGNMENTS ListPartitionReassignmentsRequest;
     DESCRIBE_CLIENT_QUOTAS DescribeClientQuotasRequest;
     DESCRIBE_USER_SCRAM_CREDENTIALS DescribeUserScramCredentialsRequest;

@@ -30,6 +30,7 @@ pub mod members;
 mod messages;
 mod offsets;
 mod produce;
+mod reassignments;
 mod records;
 mod redirect;
 mod shares;

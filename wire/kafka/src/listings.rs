@@ -16,9 +16,8 @@ use crate::messages::listings::{
     ConfigResource, CredentialInfo, Cursor, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
-    ListConfigResourcesRequest, ListConfigResourcesResponse, ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse, PagedPartition, PagedTopic, QuotaEntity, QuotaEntry,
-    QuotaFilter, QuotaValue, UserCredentials,
+    ListConfigResourcesRequest, ListConfigResourcesResponse, PagedPartition, PagedTopic,
+    QuotaEntity, QuotaEntry, QuotaFilter, QuotaValue, UserCredentials,
 };
 
 /// Handles `DescribeTopicPartitions`. Returns `None` if the topics cannot be listed, for which the response has no
@@ -73,14 +72,6 @@ fn paged(partition: MetadataResponsePartition) -> PagedPartition {
         offline_replicas: partition.offline_replicas,
         ..Default::default()
     }
-}
-
-/// Handles `ListPartitionReassignments`. There are none, because the cluster places replicas itself.
-pub(crate) fn reassignments(
-    _: Broker,
-    _: ListPartitionReassignmentsRequest,
-) -> impl Future<Output = ListPartitionReassignmentsResponse> {
-    std::future::ready(ListPartitionReassignmentsResponse::default())
 }
 
 /// Handles `ListConfigResources`, which lists the topics and the brokers.

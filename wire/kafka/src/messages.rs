@@ -8,6 +8,7 @@ pub(crate) mod consumer_groups;
 pub(crate) mod exchange;
 pub(crate) mod groups;
 pub(crate) mod listings;
+pub(crate) mod reassignments;
 pub(crate) mod shares;
 pub(crate) mod transactions;
 pub(crate) mod translated;

@@ -38,7 +38,7 @@ const KAFKA_INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_s
 pub(crate) struct Topic {
     pub(crate) log: LogId,
     pub(crate) name: String,
-    partitions: u32,
+    pub(crate) partitions: u32,
 }
 
 impl Broker {

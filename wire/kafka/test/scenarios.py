@@ -168,6 +168,9 @@ def cluster(run: Run) -> None:
     for kind in [0, 1]:
         run.call("FindCoordinator", f"type {kind}", Key="a", KeyType=kind, CoordinatorKeys=["a", "b"])
     run.call("ListPartitionReassignments", "all")
+    partitions = [{"PartitionIndex": 0, "Replicas": [1]}]
+    run.call("AlterPartitionReassignments", "unknown topic", Topics=[{"Name": "none", "Partitions": partitions}])
+    run.call("ElectLeaders", "unknown topic", TopicPartitions=[{"Topic": "none", "Partitions": [0]}])
     run.call("DescribeClientQuotas", "users", Components=[{"EntityType": "user", "MatchType": 2}])
     run.call("DescribeUserScramCredentials", "unknown user", Users=[{"Name": "nobody"}])
     run.call("ListConfigResources", "brokers", ResourceTypes=[BROKER])

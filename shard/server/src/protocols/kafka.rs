@@ -123,6 +123,14 @@ impl Core for KafkaCore {
         self.view.as_ref().map(BrokerView::brokers).unwrap_or_default()
     }
 
+    fn node_of(&self, broker: i32) -> Option<u64> {
+        self.view.as_ref()?.node_of(broker)
+    }
+
+    fn broker_of(&self, node: u64, log: LogId, partition: PartitionId) -> Option<i32> {
+        self.view.as_ref()?.broker_of(node, log, partition)
+    }
+
     fn leaders(&self, log: LogId, partitions: u32) -> LocalBoxFuture<'_, Vec<PartitionLeader>> {
         Box::pin(async move {
             let Some(view) = &self.view else { return Vec::new() };

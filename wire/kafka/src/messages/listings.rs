@@ -1,6 +1,5 @@
-//! Messages with which administration tools list partitions, reassignments, quotas, users and config resources.
+//! Messages with which administration tools list partitions, quotas, users and config resources.
 
-use super::transactions::AddPartitionsToTxnTopic;
 use crate::codec::{Nullable, messages};
 
 messages! {
@@ -50,21 +49,6 @@ messages! {
         eligible_leader_replicas: Vec<i32> [0..],
         last_known_elr: Vec<i32> [0..],
         offline_replicas: Vec<i32> [0..],
-    }
-
-    /// Requests the reassignments that clients have started.
-    ListPartitionReassignmentsRequest {
-        _timeout_ms: i32 [0..],
-        _topics: Option<Vec<AddPartitionsToTxnTopic>> [0..],
-    }
-
-    /// The response to a [`ListPartitionReassignmentsRequest`]. Its list is empty, because clients cannot start a
-    /// reassignment.
-    ListPartitionReassignmentsResponse {
-        throttle_time_ms: i32 [0..],
-        error_code: i16 [0..],
-        error_message: Option<String> [0..],
-        topics: Vec<Named> [0..],
     }
 
     /// Requests the quotas of the entities that match all components.

@@ -197,10 +197,7 @@ impl BrokerView {
             Some(broker_id(directory, node, ownership::owner(key.log, key.partition, cores)))
         };
         let me = broker_id(directory, directory.local_node, self.own_core(key));
-        let id = |node: &NodeId| match peer(*node) {
-            _ if *node == directory.local_node => me,
-            id => id.unwrap_or_else(|| broker_id(directory, *node, 0)),
-        };
+        let id = |node: &NodeId| self.broker_of(node.get(), key.log, key.partition);
         let leader = known.map(|(node, _)| node);
         let has_ended = |node: &NodeId| view.get(node).is_some_and(|it| it.health == Health::Gone);
         let leader = match directory.serving_node(key.log, key.partition) {
@@ -216,9 +213,31 @@ impl BrokerView {
         PartitionLeader {
             leader,
             epoch: epoch.unwrap_or(-1),
-            replicas: nodes.iter().map(id).collect(),
-            offline: nodes.iter().filter(is_offline).map(id).collect(),
+            replicas: nodes.iter().filter_map(id).collect(),
+            offline: nodes.iter().filter(is_offline).filter_map(id).collect(),
         }
+    }
+
+    /// Returns the broker that stands for a node in the replica list of a partition.
+    pub(super) fn broker_of(&self, node: u64, log: LogId, partition: PartitionId) -> Option<i32> {
+        let (directory, node) = (self.shard.directory.as_ref()?, NodeId::new(node));
+        directory.members().get(node)?;
+        let brokers = if node == directory.local_node {
+            self.own.len()
+        } else {
+            self.peer_addresses(directory, &directory.endpoints.borrow(), node)
+                .map_or(1, <[_]>::len)
+        };
+        Some(broker_id(directory, node, ownership::owner(log, partition, brokers)))
+    }
+
+    /// Returns the id of the node that a broker belongs to. This is the inverse of [`broker_id`].
+    pub(super) fn node_of(&self, broker: i32) -> Option<u64> {
+        let index = usize::try_from(broker).ok()?.checked_sub(1)?;
+        let (core, slot) = (index / usize::from(MEMBERS_MAX), index % usize::from(MEMBERS_MAX));
+        let members = self.shard.directory.as_ref()?.members();
+        let found = members.by_slot().into_iter().find(|it| usize::from(it.1.slot) == slot);
+        found.filter(|(_, member)| core < member.info.shards.len()).map(|(node, _)| node.get())
     }
 
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {

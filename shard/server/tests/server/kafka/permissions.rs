@@ -389,6 +389,8 @@ fn about_listings() -> Vec<Case> {
         Case::new(0, partitions).about("of all topics").shows("T"),
         Case::new(1, new!(ListConfigResourcesRequest { resource_types: vec![2] })).shows("T"),
         Case::new(0, new!(ListPartitionReassignmentsRequest { topics: None })),
+        Case::new(0, new!(AlterPartitionReassignmentsRequest { timeout_ms: 1 })),
+        Case::new(2, new!(ElectLeadersRequest { topic_partitions: None })),
         Case::new(1, new!(DescribeClientQuotasRequest { strict: false }))
             .about("of the own account"),
         Case::new(0, new!(DescribeUserScramCredentialsRequest { users: None }))
