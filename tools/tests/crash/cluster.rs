@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientConfig, ClusterMember, LogConfig, MemberHealth, Offset, PartitionReplicas,
+    ClientConfig, ClusterMember, LogConfig, MemberHealth, MoveSelection, Offset, PartitionReplicas,
 };
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::disk::MissingPrerequisite;
 use super::full::SmallDisk;
 use super::network::{self, Network, address};
-use super::process::{RunningTestServer, run};
+use super::process::{FinishedCommand, RunningTestServer, run};
 use super::server::Ports;
 use super::workload::{DEADLINE, Verdict, Workload, verify};
 use super::{namespace, rounds, seed};
@@ -143,13 +143,14 @@ impl Cluster {
         let mut due = None;
         until(|| {
             let members = client.describe_cluster().ok()?.members;
-            let is_there = |it: &ClusterMember| it.is_voter && it.health == MemberHealth::Alive;
+            let is_there = |it: &ClusterMember| it.health == MemberHealth::Alive;
+            let voters = members.iter().filter(|it| it.is_voter).count();
             let partitions = client.list_replicas(LOG).ok()?.partitions;
             // A leader reports end offset 0 for a replica whose progress it does not know yet, so wait for a nonzero
             // end offset.
             let end = |it: &PartitionReplicas| it.replicas.iter().map(|at| at.end).max();
             let ends: Vec<_> = partitions.iter().map(end).collect();
-            if !members.iter().all(is_there) || ends.contains(&Some(Offset::ZERO)) {
+            if voters < 3 || !members.iter().all(is_there) || ends.contains(&Some(Offset::ZERO)) {
                 return None;
             }
             let due = due.get_or_insert(ends);
@@ -190,6 +191,37 @@ fn whatever_happens_to_a_node_no_record_is_lost_or_doubled() {
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.join();
     cluster.any().run(&["cluster", "remove", "node-2"]).text();
+    cluster.wait_for_replicas_in_sync();
+    cluster.check(workload);
+}
+
+#[test]
+fn a_rebalance_and_a_retirement_under_load_lose_no_record() {
+    let mut cluster = Cluster::begin(tempfile::tempdir().unwrap(), None);
+    let workload = cluster.write();
+    cluster.join();
+    let ask = |cluster: &Cluster, command: &str| {
+        let (addresses, command) = (cluster.addresses(), command.split(' '));
+        let flags = ["--json", "--timeout", "10m", "--server", &addresses];
+        run(&command.chain(flags).collect::<Vec<_>>())
+    };
+    let moves = |result: FinishedCommand| result.json()["moves"].as_array().unwrap().len();
+    until(|| cluster.client().list_moves(MoveSelection::Rebalance).ok());
+    assert_eq!(moves(ask(&cluster, "cluster rebalance --dry-run")), 3);
+    assert_eq!(moves(ask(&cluster, "cluster moves")), 0);
+
+    ask(&cluster, "partition move a 0 --to node-3,node-1,node-2 --no-wait").json();
+    for at in [3, 0] {
+        cluster.inject_and_clear_fault(Fault::Killed, at, &workload);
+    }
+    until(|| cluster.client().list_moves(MoveSelection::Rebalance).ok());
+    ask(&cluster, "cluster rebalance --max-moves 1").json();
+    assert_eq!(moves(ask(&cluster, "cluster rebalance")), 0);
+
+    assert!(ask(&cluster, "cluster remove node-1").failed(2).contains("drain it first"));
+    ask(&cluster, "cluster drain node-1").json();
+    ask(&cluster, "cluster remove node-1").json();
+    assert_eq!(cluster.nodes[1].take().unwrap().wait().0, 0);
     cluster.wait_for_replicas_in_sync();
     cluster.check(workload);
 }

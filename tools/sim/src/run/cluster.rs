@@ -11,7 +11,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_client::{ClusterJoined, ClusterNode, ReplicaStatus, StartFrom};
+use pyralog_client::{
+    ClientError, ClusterJoined, ClusterNode, MoveSelection, ReplicaStatus, StartFrom,
+};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, note};
 use pyralog_runtime::{MachineConfig, spawn, time};
@@ -359,7 +361,8 @@ async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
     }
 }
 
-/// Moves partition leaders, drains nodes and adds replicas until the run finishes. Then undrains all nodes.
+/// Moves partition leaders and replicas, drains nodes and adds replicas until the run finishes. Then undrains all nodes,
+/// and waits for the moves.
 async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rng) {
     let mut drained = BTreeSet::new();
     while !shared.is_finishing() {
@@ -384,6 +387,9 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
                     drained.remove(&node);
                 }
             }
+            5 | 6 if nodes.len() > 3 => {
+                move_replicas(client, &plan.name, nodes, &mut rng).await.ok();
+            }
             what => {
                 let partition = u32::try_from(rng.below(plan.config.partitions.into()));
                 let partition = partition.expect("a partition");
@@ -395,6 +401,23 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
     for node in drained {
         change_member(client, node, MemberChange::Undrain).await;
     }
+    while !client.list_moves(MoveSelection::InProgress).await.is_ok_and(|it| it.is_empty()) {
+        time::sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Starts moving a random partition of a log to random nodes, even if the partition is already moving.
+async fn move_replicas(
+    client: &SimClient,
+    log: &str,
+    mut nodes: Vec<u64>,
+    rng: &mut Rng,
+) -> Result<(), ClientError> {
+    let partitions = client.list_replicas(log).await?.partitions;
+    let partition = &partitions[below(rng, partitions.len())];
+    let count = partition.replicas.len().min(nodes.len());
+    let to: Vec<_> = (0..count).map(|_| nodes.swap_remove(below(rng, nodes.len()))).collect();
+    client.move_partition(log, partition.partition, &to).await
 }
 
 /// Checks that each partition of a log has a leader, and that its replicas are intact and all end at the high

@@ -4,6 +4,7 @@
 mod cluster;
 mod conditional;
 mod leases;
+mod moves;
 mod transactions;
 
 use std::time::Duration;
