@@ -3,6 +3,7 @@
 
 mod cluster;
 mod conditional;
+mod fencing;
 mod leases;
 mod moves;
 mod transactions;
