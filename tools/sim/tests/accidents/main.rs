@@ -3,7 +3,9 @@
 
 mod cluster;
 mod conditional;
+mod fencing;
 mod leases;
+mod moves;
 mod transactions;
 
 use std::time::Duration;
