@@ -42,7 +42,7 @@ pub struct Round {
     pub count: usize,
 }
 
-/// How thorough a search is.
+/// The effort of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Effort {
     /// The candidates that it keeps.

@@ -99,7 +99,8 @@ pub(crate) fn separate_items(statement: &mut Statement) {
         for (item, position) in select.projection.iter_mut().zip(1..) {
             let SelectItem::UnnamedExpr(expr) = item else { continue };
             let (key, text) = (bare(expr), expr.to_string());
-            let is_in_star = matches!((&key, &star), (Expr::Identifier(name), Some(options)) if !options.contains(&name.value));
+            let is_in_star = !matches!(expr, Expr::Subquery(_))
+                && matches!((&key, &star), (Expr::Identifier(name), Some(options)) if !options.contains(&name.value));
             if counts[&key.to_string()] == 1 && !is_in_star {
                 continue;
             }

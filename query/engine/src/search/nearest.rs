@@ -49,7 +49,7 @@ pub struct Nearest {
     pub operand: Expr,
     /// The number of rows that the query needs.
     pub wanted: usize,
-    /// How thorough the search must be.
+    /// The effort of the search.
     pub effort: Effort,
     query: ScalarValue,
     /// All conditions between the scan and the sort.

@@ -28,7 +28,7 @@ const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <
 const SELECTIONS: &str =
     "abs coalesce first_value greatest lag last_value lead least max min nullif nvl";
 
-/// What a statement has that its plan no longer shows.
+/// The operators of a statement that its plan no longer shows.
 #[derive(Default)]
 pub(super) struct Pitfalls<'a> {
     parameters: &'a [ScalarValue],
@@ -142,7 +142,7 @@ impl<'a> Pitfalls<'a> {
         for key in keys.iter().filter(|it| self.has_spaceship && comes_from(&it.expr, node, &test))
         {
             if key.asc {
-                return plan_err!("{SPACESHIP}, which is no distance to sort by\n{SPACESHIP_HINT}");
+                return plan_err!("{SPACESHIP}, and cannot sort by distance\n{SPACESHIP_HINT}");
             }
             warn(format!("{SPACESHIP}: {SPACESHIP_HINT}"));
         }

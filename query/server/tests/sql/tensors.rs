@@ -246,7 +246,7 @@ fn sorting_lists_by_the_cosine_operator_is_an_error() {
         "SELECT array_agg(id ORDER BY v <=> [1, 0]) FROM points",
         "SELECT d FROM (SELECT id, v <=> [1, 0] AS d FROM points) p JOIN points USING (id) ORDER BY d",
     ] {
-        check_errors(&shop, &[(sql, "which is no distance to sort by")]);
+        check_errors(&shop, &[(sql, "cannot sort by distance")]);
     }
     let equal_first =
         shop.command("SELECT id FROM points ORDER BY v <=> [1, 0] DESC").output().unwrap();
