@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, ClusterDescription, MoveSelection, PartitionDescription, PartitionMove,
+    ClientError, ClusterDescription, ClusterNode, MemberHealth, MoveSelection,
+    PartitionDescription, PartitionMove,
 };
 use pyralog_formats::quantity::counted;
 use pyralog_text::exit::Failure;
@@ -138,9 +139,24 @@ impl Mover {
                 let left = counted(moving.iter().filter_map(|it| it.records_left).sum(), "record");
                 let partitions = counted(moving.len() as u64, "partition");
                 self.report(&format!("{partitions} moving, {left} left to copy"));
+                self.report_unavailable(&moving);
                 unreported = Stopwatch::start();
             }
             pause(POLL_INTERVAL);
+        }
+    }
+
+    /// Names the nodes that moves may be waiting for.
+    fn report_unavailable(&self, moving: &[PartitionMove]) {
+        // The next check of the moves reports a failure.
+        let Ok(cluster) = self.client.describe_cluster() else { return };
+        for member in cluster.members.iter().filter(|it| it.health != MemberHealth::Alive) {
+            let ClusterNode { node, name, .. } = &member.node;
+            if moving.iter().any(|it| it.from.contains(node) || it.to.contains(node)) {
+                self.report(&format!(
+                    "node {name} is unavailable, which can delay a move: start it, or remove it"
+                ));
+            }
         }
     }
 

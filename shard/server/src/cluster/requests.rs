@@ -449,9 +449,15 @@ impl Cluster {
                 return Err(busy("it is not known yet whether the node is running"));
             }
             MemberChange::Remove => {
-                let moving = self.log_moving_off_only_copy(node).await?;
+                let moving = self.move_of_only_replica(node).await?;
+                if let Some(it) = moving.as_ref().filter(|it| it.to == [node.get()]) {
+                    let (log, partition) = (&it.name, it.partition);
+                    return Err(refused(format!(
+                        "the only replica of {log}/{partition} is moving to node {node}: start that node again"
+                    )));
+                }
                 let only = self.only_log_of(node).or_else(|| self.uncopied_internal_log(node));
-                if let Some(log) = only.or(moving) {
+                if let Some(log) = only.or(moving.map(|it| it.name)) {
                     let text = format!(
                         "only node {node} has the records of log {log}: start it again, or delete the log"
                     );

@@ -11,7 +11,7 @@ use pyralog_replication::placement::voters_of;
 use pyralog_replication::rebalance::{self, PlannedMove};
 use pyralog_wire::limits::LIST_PAGE_MOVES_MAX;
 use pyralog_wire::message::{
-    CountReplicas, ListMoves, LogPartition, MoveSelection, ReplicasCounted,
+    CountReplicas, ListMoves, LogPartition, MoveSelection, PartitionMove, ReplicasCounted,
 };
 use pyralog_wire::{ErrorReply, Response};
 
@@ -105,11 +105,11 @@ impl Cluster {
         Ok(ReplicasCounted { replicas: logs.filter(counts).count() as u64 })
     }
 
-    /// Returns a log with a partition that is moving off `node`, which still has the only complete copy.
-    pub(super) async fn log_moving_off_only_copy(
+    /// Returns the move of a partition whose only replica is moving to or from `node`.
+    pub(super) async fn move_of_only_replica(
         &self,
         node: NodeId,
-    ) -> Result<Option<String>, ErrorReply> {
+    ) -> Result<Option<PartitionMove>, ErrorReply> {
         if self.shard.directory().require_moves().is_err() {
             return Ok(None);
         }
@@ -117,10 +117,11 @@ impl Cluster {
         loop {
             let list = ListMoves { selection: MoveSelection::InProgress, after };
             let moves = self.list_moves(list).await?.moves;
-            let only =
-                moves.iter().find(|it| it.from == [node.get()] && !it.to.contains(&node.get()));
+            let only = moves.iter().find(|it| {
+                it.to == [node.get()] || it.from == [node.get()] && !it.to.contains(&node.get())
+            });
             if only.is_some() || moves.len() < LIST_PAGE_MOVES_MAX {
-                return Ok(only.map(|it| it.name.clone()));
+                return Ok(only.cloned());
             }
             after = moves.last().map(|it| LogPartition { log: it.log, partition: it.partition });
         }

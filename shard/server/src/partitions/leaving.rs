@@ -2,22 +2,32 @@
 //! record, the other nodes may still need such a replica to determine the commit point. The replica is therefore
 //! deleted only once the current epoch no longer includes this node. Until then, the node opens the replica at every
 //! start.
+//!
+//! The replica's directory is renamed before its files are deleted. A replica that has lost some of its files would look
+//! truncated, and if the partition returned to this node, the other replicas would repeat that truncation.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::rc::Rc;
 
 use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::partition::OpenError;
+use pyralog_log::partition_file::delete_files;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{Class, file, spawn_into};
 
-use super::{OwnedPartition, log_directory};
+use super::{OwnedPartition, log_directory, recycle_directory};
 use crate::catalog::LogEntry;
 use crate::config::DataConfig;
 use crate::ownership;
 use crate::shard::{Phase, Shard};
 
+/// The suffix of the directory of a replica that is being deleted.
+const DELETED: &str = ".deleted";
+
 impl Shard {
-    /// Returns the partitions that have files on this node but are no longer assigned to it.
+    /// Returns the partitions that have files on this node but are no longer assigned to it. Also completes the
+    /// deletions that a crash has interrupted.
     pub(super) async fn unassigned_local_partitions(
         &self,
         logs: &[LogEntry],
@@ -30,6 +40,15 @@ impl Shard {
         for entry in logs.iter().filter(|entry| is_start && directory.is_replicated(entry.id)) {
             // An error means that the log has no directory here.
             let files = file::list_dir(&log_directory(data, entry.id)).await.unwrap_or_default();
+            for number in files.iter().filter_map(|it| it.name.strip_suffix(DELETED)?.parse().ok())
+            {
+                let number = PartitionId::new(number);
+                if ownership::owner(entry.id, number, self.shards) == self.index
+                    && let Err(error) = delete_renamed(data, entry.id, number).await
+                {
+                    tracing::warn!(log = entry.name, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
+                }
+            }
             let partitions = files.into_iter().filter_map(|entry| entry.name.parse().ok());
             let partitions = partitions.map(|number: u32| (entry.id, PartitionId::new(number)));
             found.extend(partitions.filter(|(log, number)| !directory.keeps(*log, *number)));
@@ -91,7 +110,10 @@ impl Shard {
             if !is_there || is_stale || !shard.has_moved_away(&owned) {
                 return;
             }
-            if let Err(error) = partition.delete().await {
+            partition.close().await;
+            if let DataConfig::Dir(data) = &shard.config.data
+                && let Err(error) = delete_replica(data, log, number).await
+            {
                 tracing::warn!(%log, partition = %number, %error, "cannot remove the files of a replica that moved to another node");
             }
             tracing::info!(%log, partition = %number, "this node no longer has a replica of the partition");
@@ -104,4 +126,21 @@ impl Shard {
         };
         spawn_into(Class::Background, removing).detach(); // Ends when the files are removed.
     }
+}
+
+/// Deletes the files of a closed replica. After a crash or an error, the replica is either complete or absent.
+async fn delete_replica(data: &Path, log: LogId, number: PartitionId) -> Result<(), OpenError> {
+    let folder = log_directory(data, log);
+    // An earlier deletion may have failed.
+    delete_renamed(data, log, number).await?;
+    file::rename(folder.join(number.to_string()), folder.join(format!("{number}{DELETED}")))
+        .await?;
+    delete_renamed(data, log, number).await
+}
+
+async fn delete_renamed(data: &Path, log: LogId, number: PartitionId) -> Result<(), OpenError> {
+    let folder = log_directory(data, log);
+    // A power failure must not undo the rename once a file is gone.
+    file::sync_dir(&folder).await?;
+    delete_files(&folder.join(format!("{number}{DELETED}")), &recycle_directory(data)).await
 }

@@ -180,6 +180,39 @@ fn the_old_replica_stays_until_the_new_one_has_caught_up_and_a_move_can_be_cance
 }
 
 #[test]
+fn a_replica_whose_deletion_was_interrupted_is_not_reused() {
+    let mut loaded = Loaded::start(1, 3, 4);
+    loaded.start_move(&[0, 1, 3]).unwrap();
+    let exists = |Cluster { sim, machines, .. }: &Cluster, name: &str| {
+        sim.on_node(machines[2], || {
+            blocking::exists(&Path::new("/data/logs/1").join(name)).unwrap()
+        })
+    };
+    let is_deleting = || !exists(&loaded.cluster, "0/manifest");
+    assert!(loaded.cluster.sim.run_until(Duration::from_mins(1), is_deleting));
+    loaded.cluster.crash(2, Crash::Process);
+    assert!(!exists(&loaded.cluster, "0") && exists(&loaded.cluster, "0.deleted"));
+
+    loaded.cluster.boot(2);
+    loaded.cluster.wait(1);
+    assert!(!exists(&loaded.cluster, "0.deleted"));
+    loaded.start_move(&[0, 1, 2]).unwrap();
+    loaded.finish_move(&[0, 1, 2]);
+    loaded.check();
+}
+
+#[test]
+fn a_move_does_not_wait_for_the_backoff_of_earlier_ones() {
+    let loaded = Loaded::start(1, 1, 3);
+    for round in 1..=6 {
+        loaded.start_move(&[round % 3]).unwrap();
+        loaded.cluster.wait(3);
+        assert_eq!(loaded.list(MoveSelection::InProgress).unwrap(), [], "round {round}");
+    }
+    loaded.check();
+}
+
+#[test]
 fn the_source_of_a_single_replica_cannot_be_removed_before_it_is_copied() {
     let mut loaded = Loaded::start(1, 1, 3);
     let target = loaded.cluster.machines[1];
