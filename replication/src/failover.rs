@@ -357,9 +357,10 @@ impl Failover {
         let is_there = |node: &NodeId| {
             plan.incarnation_of(*node).is_some() || plan.view.removed.contains(node)
         };
-        let mut replicas = current.quorums.iter().flat_map(|set| &set.replicas);
-        if !plan.may_change(&current.quorums, &partition.desired.quorum) || !replicas.all(is_there)
-        {
+        let wanted = &partition.desired.quorum;
+        let mut sealers =
+            required_sealers(&current.quorums, wanted).iter().flat_map(|set| &set.replicas);
+        if !plan.may_change(&current.quorums, wanted) || !sealers.all(is_there) {
             return None;
         }
         let (leader, order) = (current.leader, &partition.desired.order);
@@ -417,6 +418,18 @@ impl Failover {
         *plan.leader_counts.entry(leader).or_default() -= 1;
         *plan.leader_counts.entry(favourite).or_default() += 1;
         Some(ElectionCause::Balance)
+    }
+}
+
+/// Returns the sets whose replicas must all respond to a planned election. A move that is cancelled does not need its new
+/// replicas, unless they could have committed a record on their own.
+fn required_sealers<'a>(quorums: &'a [Quorum], wanted: &'a Quorum) -> &'a [Quorum] {
+    let is_reverted = quorums.iter().rev().skip(1).any(|set| set == wanted);
+    let is_abandoned = |node| !wanted.replicas.contains(&node);
+    if is_reverted && !quorums.iter().any(|set| set.is_met(is_abandoned)) {
+        std::slice::from_ref(wanted)
+    } else {
+        quorums
     }
 }
 

@@ -453,7 +453,7 @@ impl Cluster {
                 if let Some(it) = moving.as_ref().filter(|it| it.to == [node.get()]) {
                     let (log, partition) = (&it.name, it.partition);
                     return Err(refused(format!(
-                        "the only replica of {log}/{partition} is moving to node {node}: start that node again"
+                        "the only replica of {log}/{partition} is moving to node {node}: start that node again, or first run `pyralog partition move {log} {partition} --cancel --no-wait`"
                     )));
                 }
                 let only = self.only_log_of(node).or_else(|| self.uncopied_internal_log(node));

@@ -202,6 +202,23 @@ fn a_replica_whose_deletion_was_interrupted_is_not_reused() {
 }
 
 #[test]
+fn a_move_to_a_dead_node_is_cancelled_and_the_partition_then_survives_its_leader() {
+    let mut loaded = Loaded::start(1, 3, 5);
+    let target = loaded.cluster.machines[3];
+    loaded.cluster.sim.set_disk_delay(target, Duration::from_millis(400));
+    loaded.start_move(&[3, 0, 1]).unwrap();
+    loaded.assert_progress();
+    loaded.cluster.crash(3, Crash::Process);
+    loaded.cluster.wait(2);
+    assert_eq!(loaded.list(MoveSelection::InProgress).unwrap().len(), 1);
+    loaded.start_move(&[0, 1, 2]).unwrap();
+    loaded.cluster.wait(3);
+    assert_eq!(loaded.list(MoveSelection::InProgress).unwrap(), []);
+    loaded.cluster.crash(0, Crash::Process);
+    loaded.check();
+}
+
+#[test]
 fn a_move_does_not_wait_for_the_backoff_of_earlier_ones() {
     let loaded = Loaded::start(1, 1, 3);
     for round in 1..=6 {
