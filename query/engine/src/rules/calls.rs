@@ -207,7 +207,7 @@ fn bare(expr: &Expr) -> Expr {
             Expr::Subquery(query) => match query.body.as_select().map(|it| &it.projection[..]) {
                 Some([SelectItem::UnnamedExpr(item)]) => *expr = item.clone(),
                 Some([SelectItem::ExprWithAlias { alias, .. }]) => {
-                    *expr = Expr::Identifier(quoted(&alias.value))
+                    *expr = Expr::Identifier(quoted(&alias.value));
                 }
                 _ => {}
             },

@@ -188,7 +188,7 @@ fn has_numeric_call(expr: &Expr, node: &LogicalPlan, steps: &Cell<usize>) -> boo
             _ if SELECTIONS.split(' ').any(|it| it == name) => operands.extend(arguments),
             // An inner quotient is examined on its own.
             Expr::BinaryExpr(it) if it.op != Operator::Divide => {
-                operands.extend([&*it.left, &it.right])
+                operands.extend([&*it.left, &it.right]);
             }
             Expr::Alias(Alias { expr, .. }) | Expr::Negative(expr) => operands.push(expr),
             Expr::Case(it) => operands

@@ -169,7 +169,9 @@ impl VisitorMut for TypeHints {
         if let TableFactor::Table { name, args: Some(call), .. } = table
             && name.to_string().eq_ignore_ascii_case("generate_series")
         {
-            unnamed(&mut call.args).into_iter().for_each(|it| self.hint(it, oid::INT8));
+            for bound in unnamed(&mut call.args) {
+                self.hint(bound, oid::INT8);
+            }
         }
         Continue(())
     }
