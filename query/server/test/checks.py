@@ -345,6 +345,7 @@ def check_parameters_take_the_types_of_other_operands(server: Server) -> None:
             ("UPDATE typed SET ms = status / $1 WHERE status = 45 RETURNING ms", 2, 22),
             ("INSERT INTO typed (status) VALUES (100.0 * $1) RETURNING status", Decimal("1.5"), 150),
             ("UPDATE typed SET ms = (status + $1) / $1 WHERE status = 45 RETURNING ms", 2, 23),
+            ("UPDATE typed SET ms = status * 1.0 / $1 WHERE status = 45 RETURNING ms", 2, 22.5),
             ("INSERT INTO typed (ms) VALUES (7 / $1) RETURNING ms", 2, 3),
         ]:
             assert await connection.fetchval(change, value) == expected, change

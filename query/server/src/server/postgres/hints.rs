@@ -112,6 +112,9 @@ impl TypeHints {
                 let is_integer = is_parameter_or_integer(other);
                 self.literals.insert(index, if is_integer { oid::INT8 } else { oid::NUMERIC });
             }
+            _ if matches!(op, Multiply | Divide | Modulo) && has_fraction(other) => {
+                self.literals.insert(index, oid::NUMERIC);
+            }
             Expr::Extract { .. } => self.fractions.extend([index]),
             Expr::Function(it) if dotted(&it.name).eq_ignore_ascii_case("sum") => {
                 self.fractions.insert(index);
@@ -271,6 +274,22 @@ fn unnamed(arguments: &mut [FunctionArg]) -> Vec<&mut Expr> {
         _ => None,
     });
     values.collect()
+}
+
+/// Returns whether arithmetic has a literal with a fraction.
+fn has_fraction(expr: &Expr) -> bool {
+    let mut operands = vec![expr];
+    while let Some(operand) = operands.pop() {
+        match operand {
+            Expr::Nested(inner) => operands.push(inner),
+            Expr::BinaryOp { left, right, .. } => operands.extend([&**left, right]),
+            Expr::Value(it) if matches!(&it.value, Value::Number(text, _) if text.contains('.')) => {
+                return true;
+            }
+            _ => {}
+        }
+    }
+    false
 }
 
 fn is_parameter_or_integer(expr: &Expr) -> bool {
