@@ -125,8 +125,17 @@ impl VectorFunction {
             Self::L2 => sum(left, right, |a, b| (a - b) * (a - b)).sqrt(),
             Self::L1 => sum(left, right, |a, b| (a - b).abs()),
             Self::Cosine => {
-                let norms = (product(left, left) * product(right, right)).sqrt();
-                1.0 - (product(left, right) / norms).clamp(-1.0, 1.0)
+                let squares = [product(left, left), product(right, right)];
+                let mut cosine = product(left, right) / (squares[0] * squares[1]).sqrt();
+                // An overflow or underflow would give a plausible number. A NaN stays, as in pgvector.
+                let normal = f64::from(f32::MIN_POSITIVE)..f64::INFINITY;
+                if !cosine.is_nan() && !squares.iter().all(|it| normal.contains(it)) {
+                    let wide = |a: &[f32], b: &[f32]| -> f64 {
+                        a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum()
+                    };
+                    cosine = wide(left, right) / (wide(left, left) * wide(right, right)).sqrt();
+                }
+                1.0 - cosine.clamp(-1.0, 1.0)
             }
             Self::NegativeInnerProduct => -product(left, right),
             _ => product(left, right),

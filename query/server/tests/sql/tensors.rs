@@ -216,6 +216,15 @@ fn a_condition_guards_the_distance_of_vectors_with_other_lengths() {
 }
 
 #[test]
+fn the_cosine_is_right_beyond_the_range_of_squared_elements() {
+    Shop::new("").check(
+        "SELECT round((v <=> '[1,0]') * 1000) AS cosine
+         FROM (SELECT x, ARRAY[x, x]::vector AS v FROM (VALUES (1e-30::float8), (1e30::float8)) t(x))",
+        "cosine\n293.0\n293.0\n",
+    );
+}
+
+#[test]
 fn a_second_sort_key_orders_all_rows_with_the_same_distance() {
     let shop = Shop::new(
         "CREATE TABLE equal (id INT PRIMARY KEY, v VECTOR(2));
