@@ -1,4 +1,4 @@
-//! Partition leadership, which is the replicated state of a copyset's Raft group.
+//! Partition leadership, which is the replicated state of a partition's Raft group.
 //!
 //! Every log partition has an epoch, and each epoch has one leader. A new epoch starts with a Raft command
 //! that contains the epoch's number. The command takes effect only if that number directly follows the current epoch.
@@ -8,6 +8,9 @@
 //! An epoch has a list of quorum sets, usually with one entry. When the replicas or their write quorum change, the
 //! previous sets stay in the list until the new replicas have every committed record. A write quorum of any set in the
 //! list can commit records. The next leader is therefore chosen only after replicas of every set have been queried.
+//!
+//! While a cluster has members of an earlier release, one Raft group per copyset holds this state for all of the
+//! copyset's partitions. [`Epochs`] is the state machine of such a group.
 
 mod objects;
 
@@ -17,6 +20,7 @@ use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
 use pyralog_log::manifest::RemoteSegment;
 use pyralog_log::tier::AgreedObjects;
 
+use crate::failover::{DesiredReplication, Partition};
 use crate::ids::{NodeId, PartitionKey};
 use crate::limits::{QUORUM_SETS_MAX, REPLICAS_MAX};
 use crate::quorum::Quorum;
@@ -53,6 +57,45 @@ impl Leadership {
     pub fn involves(&self, node: NodeId) -> bool {
         self.leader == node || self.quorums.iter().any(|set| set.replicas.contains(&node))
     }
+
+    /// Returns the replicas of all quorum sets. A node that is in several sets appears several times.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.quorums.iter().flat_map(|set| &set.replicas).copied()
+    }
+
+    /// Returns the leadership that results from starting this epoch, or `None` unless it directly follows `current`.
+    pub(crate) fn after(&self, current: Option<&Self>) -> Option<Self> {
+        let (epoch, mut quorums) = current
+            .map_or_else(Default::default, |current| (current.epoch, current.quorums.clone()));
+        quorums.retain(|quorum| !self.quorums.contains(quorum));
+        quorums.extend_from_slice(&self.quorums);
+        let counts = epoch.next() == Some(self.epoch) && quorums.len() <= QUORUM_SETS_MAX;
+        counts.then_some(Self { quorums, ..*self })
+    }
+
+    /// Returns this leadership without its earlier quorum sets, or `None` if it has none or its epoch is not `epoch`.
+    pub(crate) fn established(&self, epoch: Epoch) -> Option<Self> {
+        let [_, .., newest] = &self.quorums[..] else { return None };
+        (self.epoch == epoch).then(|| Self { quorums: vec![newest.clone()], ..*self })
+    }
+
+    /// Returns a leaderless epoch that follows every epoch that lost voters may have started. If no replica remains, the
+    /// partition continues with whatever records the nodes in `order` have.
+    pub(crate) fn recovered(
+        last: Option<&Self>,
+        order: &[NodeId],
+        is_removed: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let (epoch, low) = last.map_or_else(Default::default, |last| (last.epoch, last.low));
+        let mut replicas = order.to_vec();
+        replicas.sort_unstable();
+        let quorums = match last.filter(|last| !last.replicas().all(is_removed)) {
+            Some(last) => last.quorums.clone(),
+            None => vec![Quorum { replicas, writes: 1 }],
+        };
+        let epoch = Epoch::new(epoch.get() + RECOVERY_EPOCHS);
+        Self { epoch, leader: order[0], incarnation: 0, quorums, low }
+    }
 }
 
 /// A command that changes [`Epochs`].
@@ -86,6 +129,8 @@ pub enum Command {
         /// The newly uploaded objects.
         objects: Vec<RemoteSegment>,
     },
+    /// Makes the state final, so that the Raft groups of the partitions can start from it.
+    Fence {},
 }
 
 /// The changes that applying a command made.
@@ -107,28 +152,34 @@ pub struct Leaders(pub BTreeMap<PartitionKey, Leadership>);
 pub struct Epochs {
     leaders: Leaders,
     objects: Objects,
+    is_fenced: bool,
 }
 
 encode_variants!(Command {
     1 => Begin { leaders },
     2 => Establish { epochs },
     3 => RemoveLog { log },
-    4 => SetObjects { partition, epoch, low, objects }
+    4 => SetObjects { partition, epoch, low, objects },
+    5 => Fence {}
 });
 
-/// The encoding omits the objects if there are none.
+/// The encoding ends early if the remaining fields have their default values.
 impl Encoded for Epochs {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.leaders.put(bytes);
-        if !self.objects.is_empty() {
+        if !self.objects.is_empty() || self.is_fenced {
             self.objects.put(bytes);
+        }
+        if self.is_fenced {
+            true.put(bytes);
         }
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
         let leaders = Leaders::read(bytes)?;
         let objects = if bytes.is_empty() { Objects::default() } else { Objects::read(bytes)? };
-        Ok(Self { leaders, objects })
+        let is_fenced = !bytes.is_empty() && bool::read(bytes)?;
+        Ok(Self { leaders, objects, is_fenced })
     }
 }
 
@@ -148,6 +199,11 @@ impl Epochs {
     /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<EpochChanges, Malformed> {
         let leaders = match decode(command)? {
+            _ if self.is_fenced => Vec::new(),
+            Command::Fence {} => {
+                self.is_fenced = true;
+                Vec::new()
+            }
             Command::Begin { leaders } => {
                 let begun = leaders.0.into_iter().filter(|(key, next)| self.begin(*key, next));
                 begun.map(|(key, _)| key).collect()
@@ -175,26 +231,19 @@ impl Epochs {
 
     /// Starts an epoch if it directly follows the current one. Returns whether it was started.
     fn begin(&mut self, key: PartitionKey, next: &Leadership) -> bool {
-        let current = self.leaders.0.get(&key);
-        let (epoch, mut quorums) = current
-            .map_or_else(Default::default, |current| (current.epoch, current.quorums.clone()));
-        quorums.retain(|quorum| !next.quorums.contains(quorum));
-        quorums.extend_from_slice(&next.quorums);
-        let counts = epoch.next() == Some(next.epoch) && quorums.len() <= QUORUM_SETS_MAX;
-        if counts {
-            self.leaders.0.insert(key, Leadership { quorums, ..next.clone() });
-        }
-        counts
+        next.after(self.get(key)).map(|next| self.leaders.0.insert(key, next)).is_some()
     }
 
     /// Drops the earlier quorum sets if `epoch` is still current. Returns whether any were dropped.
     fn establish(&mut self, key: PartitionKey, epoch: Epoch) -> bool {
-        let current = self.leaders.0.get_mut(&key).filter(|current| current.epoch == epoch);
-        let earlier = current.map_or(0, |current| {
-            let earlier = current.quorums.len() - 1;
-            current.quorums.drain(..earlier).count()
-        });
-        earlier > 0
+        let next = self.get(key).and_then(|current| current.established(epoch));
+        next.map(|next| self.leaders.0.insert(key, next)).is_some()
+    }
+
+    /// Returns whether the state is final.
+    #[must_use]
+    pub const fn is_fenced(&self) -> bool {
+        self.is_fenced
     }
 
     /// Makes `survivor` the only replica of every partition, after the other nodes were permanently lost. The resulting
@@ -236,6 +285,18 @@ impl Epochs {
     /// Returns all partitions that have or had a leader, in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionKey, &Leadership)> {
         self.leaders.0.iter().map(|(key, leadership)| (*key, leadership))
+    }
+
+    /// Returns the current and the desired state of these partitions.
+    pub fn with_desired<'a>(
+        &'a self,
+        desired: &'a BTreeMap<PartitionKey, DesiredReplication>,
+    ) -> impl Iterator<Item = Partition<'a>> {
+        desired.iter().map(|(key, desired)| Partition {
+            key: *key,
+            desired,
+            current: self.get(*key),
+        })
     }
 
     /// Encodes the whole state for a snapshot.
@@ -296,6 +357,24 @@ impl Encoded for Leaders {
             leadership.ok_or(Malformed::Field("a low watermark"))?.low = low;
         }
         Ok(Self(leaders))
+    }
+}
+
+impl Encoded for Leadership {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.epoch.put(bytes);
+        self.leader.put(bytes);
+        self.incarnation.put(bytes);
+        self.low.put(bytes);
+        self.quorums.put(bytes);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        let (epoch, leader) = (Epoch::read(bytes)?, NodeId::read(bytes)?);
+        let (incarnation, low) = (u64::read(bytes)?, Offset::read(bytes)?);
+        let quorums = Some(Vec::read(bytes)?).filter(|sets| !sets.is_empty());
+        let quorums = quorums.ok_or(Malformed::Field("a list of quorum sets"))?;
+        Ok(Self { epoch, leader, incarnation, quorums, low })
     }
 }
 

@@ -1,10 +1,10 @@
-//! Elects a leader for every partition of a Raft group. This is the decision logic of the coordinator, which is the
-//! Raft leader.
+//! Elects the leaders of partitions. This is the decision logic of a partition's coordinator, which is the leader of
+//! its Raft group.
 //!
 //! When a partition needs a new leader, the coordinator asks its replicas to seal the current epoch, so that they
 //! accept nothing more from the old leader. Each replica reports how far its log extends. The next epoch starts when
 //! the responses prove that one replica has every record that may be committed; see `has_committed_records`. All
-//! partitions that need a leader are batched, with one request per node and one Raft command.
+//! partitions that need a leader are batched, with one request per node.
 //!
 //! On every call, [`Failover::plan`] compares the actual state with the desired state from scratch. A lost event can
 //! therefore delay a decision, but cannot cause a wrong one. Safety depends only on the seal responses, and on the rule
@@ -17,11 +17,11 @@ mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pyralog_log::ids::{Epoch, LogId, Offset};
+use pyralog_log::ids::{Epoch, Offset};
 use pyralog_runtime::time::Monotonic;
 
 use self::backoff::ElectionBackoff;
-use crate::epochs::{self, Epochs, Leadership};
+use crate::epochs::{self, Leadership};
 use crate::ids::{NodeId, PartitionKey};
 use crate::quorum::Quorum;
 
@@ -82,10 +82,8 @@ pub struct DesiredReplication {
 
 /// The coordinator's view of the cluster.
 pub struct CoordinatorView<'a> {
-    /// The replicated state of the Raft group.
-    pub epochs: &'a Epochs,
-    /// The Raft group's partitions and their desired replication.
-    pub desired: &'a BTreeMap<PartitionKey, DesiredReplication>,
+    /// Returns the number of partitions that each node leads.
+    pub count_leaders: &'a dyn Fn() -> BTreeMap<NodeId, usize>,
     /// The health of all members, this node included.
     pub health: &'a BTreeMap<NodeId, Health>,
     /// Returns whether a node is a last resort, which should lead the partition only if no other node can.
@@ -95,10 +93,15 @@ pub struct CoordinatorView<'a> {
     pub has_handed_over: &'a dyn Fn(PartitionKey, NodeId) -> bool,
     /// Former members, which will never respond again.
     pub removed: &'a BTreeSet<NodeId>,
-    /// Returns whether a log was deleted. A log that this node does not know yet does not count as deleted.
-    pub is_deleted: &'a dyn Fn(LogId) -> bool,
     /// Whether leaderships return to their preferred nodes automatically.
     pub balances_leaders: bool,
+}
+
+impl CoordinatorView<'_> {
+    pub(crate) fn health_of(&self, node: NodeId) -> Health {
+        let heard = self.health.get(&node).copied().unwrap_or_default();
+        if self.removed.contains(&node) { Health::Gone } else { heard }
+    }
 }
 
 /// A replica's response after it has sealed an epoch.
@@ -115,8 +118,7 @@ pub struct SealResponse {
 /// An action that the coordinator asks its caller to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Asks a node to seal epochs. The caller must report each result with [`Failover::sealed`] or
-    /// [`Failover::refused`].
+    /// Asks a node to seal epochs. The caller must report each result with [`Failover::record_seal`].
     Seal {
         /// The node to send the request to.
         node: NodeId,
@@ -127,7 +129,7 @@ pub enum Command {
     Propose(epochs::Command),
 }
 
-/// The coordinator's failover state. It is created afresh when a node becomes the coordinator. Leaders then report
+/// The coordinator's failover state. A new coordinator starts without any, and leaders then report
 /// again which epochs they have established or given up.
 #[derive(Debug, Default)]
 pub struct Failover {
@@ -200,10 +202,13 @@ enum ElectionCause {
 
 /// The current and the desired state of a partition.
 #[derive(Clone, Copy)]
-struct Partition<'a> {
-    key: PartitionKey,
-    desired: &'a DesiredReplication,
-    current: Option<&'a Leadership>,
+pub struct Partition<'a> {
+    /// The partition.
+    pub key: PartitionKey,
+    /// Its placement.
+    pub desired: &'a DesiredReplication,
+    /// Its committed leadership, or `None` if it has never had a leader.
+    pub current: Option<&'a Leadership>,
 }
 
 /// The state of one [`Failover::plan`] call. It collects the commands to send after all partitions have been checked.
@@ -215,54 +220,56 @@ struct Plan<'a> {
     seals: BTreeMap<NodeId, Vec<(PartitionKey, Epoch)>>,
     begin: BTreeMap<PartitionKey, Leadership>,
     establish: BTreeMap<PartitionKey, Epoch>,
-    /// The number of partitions that each node leads.
-    leader_counts: BTreeMap<NodeId, usize>,
+    /// The number of partitions that each node leads, once balancing has needed it.
+    leader_counts: Option<BTreeMap<NodeId, usize>>,
     /// The number of leaderships that this call moves back to their preferred nodes.
     returned: usize,
 }
 
 impl Failover {
-    /// Appends to `out` the commands that should be executed now, and returns the deadline for the next call. Also call
-    /// this when `view` changes or a response or report arrives. Each call scans every partition, so call it once for
-    /// all events that have accumulated.
-    pub fn plan(
+    /// Appends to `out` the commands that should be executed now for these partitions, and returns the deadline for
+    /// their next call. Also call this when `view` changes, or a response or report arrives for a partition.
+    pub fn plan<'a>(
         &mut self,
         now: Monotonic,
         view: &CoordinatorView<'_>,
+        partitions: impl IntoIterator<Item = Partition<'a>>,
         out: &mut Vec<Command>,
     ) -> Monotonic {
         let mut plan = Plan::new(now, view);
         if self.last_disruption == Monotonic::ZERO {
             self.last_disruption = now;
         }
-        let mut cases = std::mem::take(&mut self.elections);
-        for (key, desired) in view.desired {
-            let mut case = cases.remove(key).unwrap_or_default();
-            let partition = Partition { key: *key, desired, current: view.epochs.get(*key) };
+        for partition in partitions {
+            let mut case = self.elections.remove(&partition.key).unwrap_or_default();
             plan.establish(partition, &mut case);
             self.drive_election(&mut plan, partition, &mut case);
             if case.is_open(now) {
-                self.elections.insert(*key, case);
+                self.elections.insert(partition.key, case);
             }
         }
         plan.finish(out)
     }
 
-    /// Records that a node has sealed these epochs.
-    pub fn sealed(&mut self, node: NodeId, partitions: &[(PartitionKey, Epoch, SealResponse)]) {
-        for (key, epoch, sealed) in partitions {
-            self.replied(node, (*key, *epoch), Reply::Sealed(*sealed));
-        }
+    /// Discards the state of a partition that this node no longer coordinates.
+    pub fn forget(&mut self, partition: PartitionKey) {
+        self.elections.remove(&partition);
     }
 
-    /// Records that a seal request for these epochs failed or has an unknown outcome.
-    pub fn refused(&mut self, now: Monotonic, node: NodeId, partitions: &[(PartitionKey, Epoch)]) {
-        for partition in partitions {
-            self.replied(node, *partition, Reply::Refused { retry: now + SEAL_RETRY });
-        }
+    /// Records that the cluster was disrupted, which postpones leader balancing.
+    pub const fn disrupted(&mut self, now: Monotonic) {
+        self.last_disruption = now;
     }
 
-    fn replied(&mut self, node: NodeId, (key, epoch): (PartitionKey, Epoch), reply: Reply) {
+    /// Records a node's response to a seal request. `None` means that the request failed or has an unknown outcome.
+    pub fn record_seal(
+        &mut self,
+        now: Monotonic,
+        node: NodeId,
+        (key, epoch): (PartitionKey, Epoch),
+        response: Option<SealResponse>,
+    ) {
+        let reply = response.map_or(Reply::Refused { retry: now + SEAL_RETRY }, Reply::Sealed);
         let round = self.elections.get_mut(&key).and_then(|case| case.round.as_mut());
         if let Some(round) = round.filter(|round| round.epoch == epoch) {
             round.replies.insert(node, reply);
@@ -343,7 +350,7 @@ impl Failover {
     ) -> Option<ElectionCause> {
         let now = plan.now;
         let Some(current) = partition.current.filter(|current| {
-            let health = plan.health(current.leader);
+            let health = plan.view.health_of(current.leader);
             let is_there =
                 [Health::Alive { life: current.incarnation }, Health::Unknown].contains(&health);
             let has_handed_over = (plan.view.has_handed_over)(partition.key, current.leader);
@@ -403,7 +410,7 @@ impl Failover {
         favourite: NodeId,
     ) -> Option<ElectionCause> {
         let now = plan.now;
-        if !plan.view.balances_leaders || plan.leads(leader) <= plan.leads(favourite) + 1 {
+        if !plan.view.balances_leaders || *plan.leads(leader) <= *plan.leads(favourite) + 1 {
             return None;
         }
         let lagging = self.lagging.get(&favourite).map_or(Monotonic::ZERO, |pace| pace.next);
@@ -415,8 +422,8 @@ impl Failover {
         }
         self.balanced = now;
         plan.returned += 1;
-        *plan.leader_counts.entry(leader).or_default() -= 1;
-        *plan.leader_counts.entry(favourite).or_default() += 1;
+        *plan.leads(leader) -= 1;
+        *plan.leads(favourite) += 1;
         Some(ElectionCause::Balance)
     }
 }

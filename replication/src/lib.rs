@@ -12,6 +12,7 @@ pub mod ids;
 pub mod leader;
 pub mod limits;
 pub mod members;
+pub mod multiraft;
 pub mod placement;
 pub mod quorum;
 pub mod raft;

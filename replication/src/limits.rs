@@ -32,9 +32,9 @@ declare_limits! {
     /// rewritten.
     pub const RAFT_LOG_GROWTH_BYTES: u64 = 4 * RAFT_SEGMENT_BYTES, "bytes";
 
-    /// Maximum total number of objects that the partitions of one Raft group have in the object store. At 100 bytes per
-    /// entry, the list fills half of a snapshot. With segments of 1 GiB, the limit is 300 TB. Further segments are not
-    /// uploaded and stay on the nodes.
+    /// Maximum number of objects that a replicated partition has in the object store. The list then takes 30 MB on each
+    /// node of the copyset. With segments of 1 GiB, the limit is 300 TB. Further segments are not uploaded and stay on
+    /// the nodes.
     pub const OBJECTS_MAX: usize = 300_000, "objects";
 
     /// Maximum number of nodes in a cluster. Each node owns 32 of the 1024 id slots.

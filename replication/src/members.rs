@@ -1,10 +1,11 @@
 //! Cluster membership and partition placement. The global Raft group replicates this state together with the catalog.
 //!
-//! Nodes are divided into copysets. Each copyset has its own Raft group, which elects the leaders of the copyset's
-//! partitions. A partition belongs to one copyset permanently, and its replicas are on some of that copyset's nodes. A
+//! Nodes are divided into copysets. A partition belongs to one copyset permanently, and its replicas are on some of
+//! that copyset's nodes. All nodes of the copyset learn the partition's leader. A
 //! log has no placement if it was created before the cluster was formed. Such a log exists only on the first node and
 //! belongs to no copyset.
 
+mod partition_groups;
 mod recovery;
 mod removal;
 
@@ -20,12 +21,13 @@ use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
+use partition_groups::PartitionGroups;
 pub use removal::RemoveNodeError;
 
 /// The newest feature level of the replicated state that this release supports. A release raises this level when it
 /// adds a command or a field to a Raft group's state. The new command or field must not be used until
 /// [`Members::level`] has reached the new level. Members on an older release could not apply it and would have to stop.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// The description that a node gave of itself at its most recent start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,6 +159,11 @@ pub enum Command {
         /// The mark of each node, in milliseconds since 1970.
         until: BTreeMap<NodeId, u64>,
     },
+    /// Records that a node has imported the final state of its copysets into the Raft groups of the partitions.
+    Imported {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 /// The membership and placement state. It is identical on all nodes that have applied the same commands.
@@ -182,6 +189,7 @@ pub struct Members {
     /// The smallest limits among all members. A node whose limits are even smaller cannot join, because it might be
     /// unable to replicate the existing data.
     limits: NodeLimits,
+    groups: PartitionGroups,
 }
 
 encode_fields!(NodeInfo { name, rack, address, shards, key, level, limits, has_store });
@@ -200,7 +208,8 @@ encode_fields!(Members {
     ids_until,
     first,
     level,
-    limits
+    limits,
+    groups
 });
 encode_variants!(Command {
     1 => Join { node, info },
@@ -209,7 +218,8 @@ encode_variants!(Command {
     4 => SetPlacement { log, place },
     5 => RemovePlacement { log },
     6 => Token { token },
-    7 => Ids { until }
+    7 => Ids { until },
+    8 => Imported { node }
 });
 
 impl Encoded for (String, u16) {
@@ -289,10 +299,14 @@ impl Members {
                     for partition in &place.partitions {
                         self.copysets.entry(partition.group).or_default().extend(&partition.order);
                     }
-                    self.placements.insert(log, place);
+                    self.set_placement(log, place);
                 }
             }
-            Command::RemovePlacement { log } => drop(self.placements.remove(&log)),
+            Command::RemovePlacement { log } => {
+                self.placements.remove(&log);
+                self.groups.forget(log);
+            }
+            Command::Imported { node } => self.groups.imported(node),
             Command::Token { token } => self.token = token,
             Command::Ids { until } => {
                 for (node, until) in until {
@@ -342,7 +356,9 @@ impl Members {
     fn update_level_and_limits(&mut self) {
         let infos = || self.nodes.values().map(|member| &member.info);
         let lowest = infos().map(|info| info.level).min();
-        self.level = self.level.max(lowest.unwrap_or_default());
+        let before = self.level;
+        self.level = before.max(lowest.unwrap_or_default());
+        self.groups.update(before..=self.level, &self.nodes);
         self.limits =
             infos().map(|info| info.limits).reduce(NodeLimits::smallest).unwrap_or_default();
     }
@@ -425,6 +441,12 @@ impl Members {
         self.copysets.iter().map(|(group, nodes)| (*group, nodes))
     }
 
+    /// Returns the nodes of a copyset.
+    #[must_use]
+    pub fn copyset(&self, group: GroupId) -> Option<&BTreeSet<NodeId>> {
+        self.copysets.get(&group)
+    }
+
     /// Returns whether `node` is the one that initializes a copyset's Raft group.
     #[must_use]
     pub fn is_founder(&self, node: NodeId, group: GroupId) -> bool {
@@ -473,6 +495,10 @@ impl Members {
             }
         }
         wanted
+    }
+
+    pub(crate) fn desired_replication_of(&self, key: PartitionKey) -> Option<DesiredReplication> {
+        Some(self.placement_of(key.log)?.desired_replication(self.partition(key)?))
     }
 
     /// Computes a placement for a log, with `replicas` nodes per partition and a write quorum of `writes`. Existing

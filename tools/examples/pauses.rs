@@ -46,7 +46,7 @@ const RECORD_DELAY: Duration = Duration::from_millis(1);
 /// partitions.
 const PARTITIONS: u32 = 1000;
 const MANY_LOGS: [&str; 3] = ["many-0", "many-1", "many-2"];
-/// The delay between writing to all partitions and injecting the fault. It gives the Raft group time to balance the
+/// The delay between writing to all partitions and injecting the fault. It gives the coordinators time to balance the
 /// partitions' leaders.
 const BALANCE_DELAY: Duration = Duration::from_secs(10);
 /// The number of times that a node leading many partitions is killed.
@@ -155,8 +155,10 @@ impl FailoverSteps {
                 Some("partitions have new leaders") => &self.led,
                 _ => continue,
             };
-            let partitions = fields["partitions"].as_u64().unwrap_or_default();
-            self.partitions.fetch_add(partitions, Ordering::AcqRel);
+            if std::ptr::eq(step, &raw const self.led) {
+                let partitions = fields["partitions"].as_u64().unwrap_or_default();
+                self.partitions.fetch_add(partitions, Ordering::AcqRel);
+            }
             let is_first = step.load(Ordering::Acquire) == 0;
             if is_first || !std::ptr::eq(step, &raw const self.noticed) {
                 step.store(Self::now(), Ordering::Release);

@@ -169,6 +169,8 @@ kinds! {
     ReadReplica = 106,
     /// Between nodes: returns the number of replicas that the receiver stores.
     CountReplicas = 107,
+    /// Between nodes: delivers messages to the Raft groups of a core's partitions.
+    RaftBatch = 108,
     /// Between nodes: returns the addresses at which Kafka and Redis clients reach the receiver.
     DescribeEndpoints = 110,
     /// Between nodes: makes the receiver forward all further requests on this connection.
@@ -216,6 +218,7 @@ impl Kind {
                 | Self::AskCoordinator
                 | Self::AskSpace
                 | Self::Consensus
+                | Self::RaftBatch
                 | Self::Replicate
         )
     }

@@ -38,9 +38,9 @@ pub use cluster::{
     ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
     EpochBegan, EpochReport, EpochsReported, FollowLeader, JoinCluster, ListReplicas, LogReplicas,
     MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription,
-    PartitionEpoch, PartitionReplicas, PartitionsSealed, ReadReplica, RecordsCommitted, RenewToken,
-    ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaRead, ReplicaStatus, Replicate,
-    ReportEpochs, SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
+    PartitionEpoch, PartitionReplicas, PartitionsSealed, RaftBatch, ReadReplica, RecordsCommitted,
+    RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaRead, ReplicaStatus,
+    Replicate, ReportEpochs, SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
 };
 pub use counters::{
     CounterConfig, CounterInfo, CounterMode, CounterPage, CreateCounter, DescribeCounter,
@@ -257,6 +257,7 @@ messages! {
     CopyTree => CopyTree, TreeCopied;
     ReadReplica => ReadReplica, ReplicaRead;
     CountReplicas => CountReplicas, ReplicasCounted;
+    RaftBatch => RaftBatch, ConsensusAnswered;
     DescribeEndpoints => DescribeEndpoints, NodeEndpoints;
     Relay => Relay, Relaying;
     DescribeCluster => DescribeCluster, ClusterDescription;

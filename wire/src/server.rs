@@ -586,6 +586,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::DeleteLog
             | Kind::TruncateLog
             | Kind::Consensus
+            | Kind::RaftBatch
             | Kind::Beat
             | Kind::FollowLeader
             | Kind::Replicate

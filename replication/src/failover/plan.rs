@@ -14,10 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 impl<'a> Plan<'a> {
     pub(super) fn new(now: Monotonic, view: &'a CoordinatorView<'a>) -> Self {
-        let mut leader_counts = BTreeMap::new();
-        for (_, leadership) in view.epochs.iter() {
-            *leader_counts.entry(leadership.leader).or_default() += 1;
-        }
         Self {
             now,
             view,
@@ -25,23 +21,18 @@ impl<'a> Plan<'a> {
             seals: BTreeMap::new(),
             begin: BTreeMap::new(),
             establish: BTreeMap::new(),
-            leader_counts,
+            leader_counts: None,
             returned: 0,
         }
     }
 
-    pub(super) fn health(&self, node: NodeId) -> Health {
-        let heard = self.view.health.get(&node).copied().unwrap_or_default();
-        if self.view.removed.contains(&node) { Health::Gone } else { heard }
-    }
-
     /// Returns the incarnation of a node if the node responds.
     pub(super) fn incarnation_of(&self, node: NodeId) -> Option<u64> {
-        if let Health::Alive { life } = self.health(node) { Some(life) } else { None }
+        if let Health::Alive { life } = self.view.health_of(node) { Some(life) } else { None }
     }
 
-    pub(super) fn leads(&self, node: NodeId) -> usize {
-        self.leader_counts.get(&node).copied().unwrap_or_default()
+    pub(super) fn leads(&mut self, node: NodeId) -> &mut usize {
+        self.leader_counts.get_or_insert_with(self.view.count_leaders).entry(node).or_default()
     }
 
     pub(super) fn wake_at(&mut self, at: Monotonic) {
@@ -185,7 +176,7 @@ impl<'a> Plan<'a> {
 
     /// Appends the collected commands to `out`, and returns the time at which to plan again.
     pub(super) fn finish(self, out: &mut Vec<Command>) -> Monotonic {
-        let Self { view, wake, seals, begin, establish, .. } = self;
+        let Self { wake, seals, begin, establish, .. } = self;
         out.extend(seals.into_iter().map(|(node, partitions)| Command::Seal { node, partitions }));
         if !begin.is_empty() {
             let leaders = Leaders(begin);
@@ -194,10 +185,6 @@ impl<'a> Plan<'a> {
         if !establish.is_empty() {
             out.push(Command::Propose(epochs::Command::Establish { epochs: establish }));
         }
-        let unknown = view.epochs.iter().filter(|(key, _)| !view.desired.contains_key(key));
-        let logs: BTreeSet<_> = unknown.map(|(key, _)| key.log).collect();
-        let deleted = logs.into_iter().filter(|log| (view.is_deleted)(*log));
-        out.extend(deleted.map(|log| Command::Propose(epochs::Command::RemoveLog { log })));
         wake
     }
 }

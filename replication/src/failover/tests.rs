@@ -1,8 +1,9 @@
 //! Tests the coordinator's commands, directly and with a [model].
 
-use pyralog_log::ids::PartitionId;
+use pyralog_log::ids::{LogId, PartitionId};
 
 use super::*;
+use crate::epochs::Epochs;
 
 mod model;
 
@@ -62,22 +63,21 @@ impl Group {
     }
 
     fn plan(&mut self) -> Vec<Command> {
-        self.plan_with(&|_| false)
-    }
-
-    fn plan_with(&mut self, is_deleted: &dyn Fn(LogId) -> bool) -> Vec<Command> {
+        let count_leaders = || {
+            let mut counts = BTreeMap::new();
+            self.epochs.iter().for_each(|(_, it)| *counts.entry(it.leader).or_default() += 1);
+            counts
+        };
         let view = CoordinatorView {
-            epochs: &self.epochs,
-            desired: &self.wanted,
+            count_leaders: &count_leaders,
             health: &self.health,
             is_last_resort: &|_, node| self.draining.contains(&node),
             has_handed_over: &|_, _| false,
             removed: &self.removed,
-            is_deleted,
             balances_leaders: self.balances_leaders,
         };
         let mut commands = Vec::new();
-        self.failover.plan(self.now, &view, &mut commands);
+        self.failover.plan(self.now, &view, self.epochs.with_desired(&self.wanted), &mut commands);
         commands
     }
 
@@ -97,12 +97,11 @@ impl Group {
                     }
                     Command::Seal { node, partitions } => {
                         let end = Offset::new(self.ends.get(&node).copied().unwrap_or_default());
-                        let answer = |(key, epoch): &(PartitionKey, Epoch)| {
-                            let (rank, low) = ((*epoch, end), Offset::ZERO);
-                            (*key, *epoch, SealResponse { rank, has_all_acked: true, low })
-                        };
-                        let answers: Vec<_> = partitions.iter().map(answer).collect();
-                        self.failover.sealed(node, &answers);
+                        for (key, epoch) in partitions {
+                            let (rank, low) = ((epoch, end), Offset::ZERO);
+                            let sealed = SealResponse { rank, has_all_acked: true, low };
+                            self.failover.record_seal(self.now, node, (key, epoch), Some(sealed));
+                        }
                     }
                 }
             }
@@ -237,15 +236,6 @@ fn leaders_with_damaged_records_are_followed_by_one_that_never_had_them() {
 }
 
 #[test]
-fn only_deleted_logs_are_forgotten() {
-    let mut group = Group::new(1);
-    group.wanted.clear();
-    assert_eq!(group.plan(), [], "this node may not have heard of the log yet");
-    let forget = epochs::Command::RemoveLog { log: LogId::new(7) };
-    assert_eq!(group.plan_with(&|_| true), [Command::Propose(forget)]);
-}
-
-#[test]
 fn what_is_left_leads_when_an_operator_removes_the_others() {
     let mut group = Group::new(1);
     group.health.extend([(node(1), Health::Gone), (node(2), Health::Gone)]);
@@ -267,7 +257,7 @@ fn a_leader_that_was_sealed_for_other_replicas_goes_on() {
     let (rank, low) = ((Epoch::new(1), Offset::ZERO), Offset::ZERO);
     let sealed = SealResponse { rank, has_all_acked: true, low };
     for id in [1, 2, 3] {
-        group.failover.sealed(node(id), &[(key(0), Epoch::new(1), sealed)]);
+        group.failover.record_seal(group.now, node(id), (key(0), Epoch::new(1)), Some(sealed));
     }
     group.settle();
     let now = group.epochs.get(key(0)).unwrap();

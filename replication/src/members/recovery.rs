@@ -18,11 +18,12 @@ impl Members {
             *nodes = BTreeSet::from([survivor]);
             self.bootstrap_nodes.insert(*group, survivor);
         }
-        for place in self.placements.values_mut() {
+        for (log, mut place) in self.placements.clone() {
             place.writes = 1;
             for partition in &mut place.partitions {
                 partition.order = vec![survivor];
             }
+            self.set_placement(log, place);
         }
         self.first = Some(survivor);
         self.update_level_and_limits();

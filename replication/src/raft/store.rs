@@ -1,10 +1,11 @@
 //! Stores the entries, votes and snapshots of all Raft groups on a core.
 //!
-//! All Raft groups share one log and its fsyncs, so an idle group costs only memory. Each group has a small file with
-//! its latest snapshot. The entries since that snapshot are also kept in memory.
+//! All Raft groups share one log and its fsyncs, so an idle group costs only memory. A group that openraft runs also has
+//! a small file with its latest snapshot. The entries since that snapshot are kept in memory too.
 
 mod group_state;
 mod log;
+mod partitions;
 mod recovery;
 mod snapshots;
 
@@ -22,8 +23,9 @@ use pyralog_runtime::IoError;
 
 use super::encoding::Malformed;
 use super::type_config::Types;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, PartitionKey};
 use crate::limits::SENT_ENTRIES_BYTES;
+use crate::multiraft::DurableState;
 use group_state::{Change, GroupState};
 use log::{Log, Sizes};
 use snapshots::Snapshots;
@@ -137,11 +139,26 @@ impl RaftStore {
         self.snapshots.remove(group).await
     }
 
+    /// Returns the stored members of partition groups, in key order.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<(PartitionKey, DurableState)> {
+        self.log.partitions()
+    }
+
+    /// Queues the state of a partition group, or its removal. A vote or an entry that is older than the stored one has
+    /// no effect. [`flushed`](Self::flushed) writes the change.
+    ///
+    /// # Errors
+    /// Fails if the store has failed or is closed.
+    pub fn save_partition(&self, key: PartitionKey, state: Option<DurableState>) -> io::Result<()> {
+        self.log.save_partition(key, state)
+    }
+
     /// Resolves when all changes so far, including commit indexes, are on stable storage.
     ///
     /// # Errors
     /// Fails if the disk fails.
-    pub(super) async fn flushed(&self) -> io::Result<()> {
+    pub async fn flushed(&self) -> io::Result<()> {
         self.log.flushed().await
     }
 

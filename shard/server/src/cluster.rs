@@ -1,17 +1,20 @@
-//! A node's role in its cluster: the Raft groups, which run on core 0, and the leadership of every core's partitions.
+//! A node's role in its cluster: the global Raft group, which runs on core 0, and the Raft groups and the leadership of
+//! every core's partitions.
 //!
 //! | replicated state | Raft group | effect |
 //! |---|---|---|
 //! | logs, members, partition placement | the global group: [`state_machine::GlobalStateMachine`] | applied on every core, like a catalog change on a standalone server |
 //! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`sequences`] |
-//! | the leader of each epoch | the copyset's group: [`state_machine::CopysetStateMachine`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
+//! | the leader of each epoch | the partition's group: [`partition_groups`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
 //!
-//! The Raft leader of a copyset assigns leaders to its partitions ([`coordinator`]). The leader of the global Raft
-//! group chooses the voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
-//! ([`health`]). A standalone node runs none of this.
+//! The Raft leader of a partition chooses the partition's leader ([`coordinator`]). The leader of the global Raft group
+//! chooses that group's voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
+//! ([`health`]). A cluster with members of an earlier release has Raft groups for [`copysets`] instead of partitions. A
+//! standalone node runs none of this.
 
 mod checkpoints;
 mod coordinator;
+mod copysets;
 mod directory;
 mod disk;
 pub(crate) mod endpoints;
@@ -23,6 +26,8 @@ mod leading;
 mod members;
 mod moves;
 mod objects;
+mod partition_groups;
+mod raft_logs;
 mod requests;
 pub(crate) mod restored;
 mod retirement;
@@ -39,33 +44,35 @@ use std::rc::{Rc, Weak};
 
 use futures_util::future::{LocalBoxFuture, select};
 use pyralog_links::{Health, Links};
-use pyralog_replication::failover::Failover;
 use pyralog_replication::ids::{GroupId, NodeId};
-use pyralog_replication::raft::{Group, Host, RaftStore, Timing, Transport, Unreachable};
+use pyralog_replication::raft::{Group, Host, Timing, Transport, Unreachable};
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::{spawn, time};
+use pyralog_wire::ErrorReply;
 use pyralog_wire::message::Consensus;
 
 use crate::catalog::Catalog;
 use crate::config::DataConfig;
 use crate::data_dir::membership::{self, BootstrapInfo};
 use crate::limits::CALL_WAIT;
-use crate::partitions::recycle_directory;
+use crate::service::busy;
 use crate::shard::{Phase, Shard};
 
 pub(crate) use checkpoints::spawn_tree_copy;
+use copysets::Copyset;
+pub(crate) use copysets::ImportedPartition;
 pub(crate) use directory::{Directory, LeadershipUpdates, ServingNode};
 pub(crate) use global_state::GlobalState;
 pub(crate) use leading::LeaderEpoch;
 pub(crate) use objects::key_of;
+pub(crate) use partition_groups::PartitionGroups;
 pub(crate) use requests::answer;
 use rollback::DiskClocks;
 pub(crate) use rollback::OUTDATED;
-use state_machine::Copyset;
 pub(crate) use view::HealthView;
 
-/// The Raft groups of a node. Owned by core 0.
+/// The global Raft group and the health of a node. Owned by core 0.
 pub(crate) struct Cluster {
     shard: Rc<Shard>,
     links: Links,
@@ -92,6 +99,12 @@ pub(crate) struct Cluster {
     /// Whether this node must stop, either because the other members have removed it or because its data directory is
     /// an old copy.
     must_stop: Cell<bool>,
+    /// Whether a core has failed to write its Raft log.
+    has_failed_log: Cell<bool>,
+}
+
+fn no_coordinator() -> ErrorReply {
+    busy("the partition has no coordinator at the moment")
 }
 
 impl fmt::Debug for Cluster {
@@ -141,12 +154,12 @@ impl Cluster {
         let first = membership::read(data).map_err(|error| error.to_string())?;
         let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
         let clocks = clocks.map_err(|error| error.to_string())?;
-        let folder = membership::raft_directory(data);
-        let store = RaftStore::open(&folder, &recycle_directory(data)).await;
+        let store = raft_logs::open(data, shard.index).await?;
+        raft_logs::distribute(data, &store, shard.shards).await?;
         let config = &shard.config.cluster;
         let host = Host {
             node: shard.directory().local_node,
-            store: store.map_err(|error| error.to_string())?,
+            store,
             transport: Rc::new(LinkTransport(links.clone(), Rc::downgrade(shard))),
             timing: Timing {
                 heartbeat: config.beat,
@@ -174,6 +187,7 @@ impl Cluster {
             clocks: RefCell::new(clocks),
             witnesses: RefCell::default(),
             must_stop: Cell::new(false),
+            has_failed_log: Cell::new(false),
         });
         if cluster.is_outdated() { Err(OUTDATED.to_owned()) } else { Ok(cluster) }
     }
@@ -221,6 +235,7 @@ impl Cluster {
             Box::pin(Rc::clone(self).reconcile_voters()),
             Box::pin(Rc::clone(self).grow_internal_logs()),
             Box::pin(Rc::clone(self).report()),
+            Box::pin(Rc::clone(self).switch_to_partition_groups()),
             Box::pin(Rc::clone(self).publish_global_leader()),
             Box::pin(Rc::clone(self).commit_id_marks()),
         ];
@@ -248,7 +263,7 @@ impl Cluster {
                 self.shard.call_replicas_again();
                 known = now;
             }
-            self.open_copysets().await;
+            self.update_copysets().await;
             self.persist_member_addresses().await;
             let others: Vec<NodeId> =
                 self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
@@ -265,38 +280,9 @@ impl Cluster {
         }
     }
 
-    /// Opens the copysets that this node belongs to and has not opened yet.
-    async fn open_copysets(self: &Rc<Self>) {
-        let mine: Vec<(GroupId, bool)> = {
-            let (me, members) = (self.host.node, self.shard.directory().members());
-            let of_me = members.copysets().filter(|(_, nodes)| nodes.contains(&me));
-            of_me.map(|(group, _)| (group, members.is_founder(me, group))).collect()
-        };
-        for (id, is_founder) in mine {
-            if self.copysets.borrow().contains_key(&id) {
-                continue;
-            }
-            let machine =
-                Rc::new(state_machine::CopysetStateMachine::new(&self.shard, &self.changed));
-            let group = match Group::open(id, &self.host, Rc::clone(&machine)).await {
-                Ok(group) => group,
-                Err(error) => {
-                    tracing::error!(group = %id, %error, "cannot open the Raft group of a copyset");
-                    continue;
-                }
-            };
-            group.run();
-            // The founder starts as the only voter, and adds the other voters later.
-            if is_founder
-                && let Err(error) = group.initialize_with_voters([self.host.node].into()).await
-            {
-                tracing::error!(group = %id, %error, "cannot bootstrap the Raft group of a copyset");
-            }
-            let failover = RefCell::new(Failover::default());
-            let copyset = Rc::new(Copyset { id, group, machine, failover });
-            self.copysets.borrow_mut().insert(id, Rc::clone(&copyset));
-            spawn(Rc::clone(self).coordinate(copyset)).detach(); // Ends with the core.
-        }
+    /// Records that a core cannot write its Raft log, which makes this node unfit to lead.
+    pub(crate) fn note_log_failure(&self) {
+        self.has_failed_log.set(true);
     }
 
     /// Stops the Raft groups, so that the other nodes elect new leaders immediately.

@@ -105,6 +105,8 @@ pub struct ClusterConfig {
     /// The limits on the data that this node accepts from other nodes. They are fixed by its release, except that tests
     /// may lower them.
     pub abilities: NodeLimits,
+    /// The feature level that this node announces. It is fixed by its release, except that tests of upgrades lower it.
+    pub feature_level: u32,
 }
 
 /// The schedule and the rate limits of background maintenance on a core's partitions.
@@ -301,6 +303,7 @@ impl Default for ClusterConfig {
                 batch_bytes: u32::try_from(wire::BATCH_BYTES_MAX).unwrap_or(u32::MAX),
                 partitions: wire::PARTITIONS_MAX,
             },
+            feature_level: crate::data_dir::membership::FEATURE_LEVEL,
         }
     }
 }

@@ -251,7 +251,8 @@ const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
 const _: () = {
     let counters = replication::COUNTERS_MAX * (wire::COUNTER_NAME_BYTES_MAX + 32);
     // Every log has at least one partition, so the worst case is one log per partition.
-    let places = PARTITIONS_TOTAL_MAX * (40 + 8 * replication::REPLICAS_MAX as u64);
+    // A partition has a list of replicas, and may have a list of first voters.
+    let places = PARTITIONS_TOTAL_MAX * (56 + 12 * replication::REPLICAS_MAX as u64);
     let member = (wire::NODE_SHARDS_MAX + 4) * (wire::NODE_TEXT_BYTES_MAX + 8);
     let members = replication::MEMBERS_MAX as usize * member;
     // This covers copysets, removed nodes and the Raft membership.

@@ -287,6 +287,9 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             if let Some(answer) = request::try_execute_immediately(&shard, &request) {
                 return pending.answer(answer.map(CoreReply::from));
             }
+            if request.kind() == Kind::RaftBatch {
+                return pending.answer(shard.receive_raft_batch(payload).map(CoreReply::from));
+            }
             if is_about_counters(&request) && shard.directory.is_some() {
                 return spawn(counters::execute_on_issuer(pending, request)).detach(); // The task owns the request.
             }

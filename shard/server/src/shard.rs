@@ -37,7 +37,7 @@ use crate::access::Access;
 use crate::admission::{Budget, BudgetReservation};
 use crate::catalog::Catalog;
 use crate::catalog::changes::QueuedChange;
-use crate::cluster::{Cluster, Directory};
+use crate::cluster::{Cluster, Directory, PartitionGroups};
 use crate::config::ServerConfig;
 use crate::connection::{Connection, ListenerKind};
 use crate::data_dir::NodeIdentityFile;
@@ -124,7 +124,9 @@ pub(crate) struct Shard {
     pub(crate) links: Option<Links>,
     /// This core's view of the cluster, if the node belongs to one.
     pub(crate) directory: Option<Directory>,
-    /// Shard 0 only: the Raft groups of the node.
+    /// The Raft groups of this core's partitions. A standalone node has none.
+    pub(crate) partition_groups: PartitionGroups,
+    /// Shard 0 only: the global Raft group, and the node's health.
     cluster: RefCell<Option<Rc<Cluster>>>,
     /// The rate limiter for all background reads and writes.
     pub(crate) limiter: Rc<BackgroundRateLimiter>,
@@ -196,6 +198,7 @@ impl Shard {
             listeners: RefCell::default(),
             links,
             directory,
+            partition_groups: PartitionGroups::default(),
             cluster: RefCell::default(),
             limiter,
             tier,
@@ -257,7 +260,7 @@ impl Shard {
         }
     }
 
-    /// Returns the node's Raft groups. Only shard 0 of a cluster member has them, once they are open.
+    /// Returns the node's cluster state. Only shard 0 of a cluster member has it, once it is open.
     pub(crate) fn cluster(&self) -> Option<Rc<Cluster>> {
         self.cluster.borrow().clone()
     }

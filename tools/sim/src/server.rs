@@ -92,6 +92,8 @@ pub struct Server {
     lost: Option<u64>,
     /// The cluster's history. It receives the events that clients cannot see but that may affect their observations.
     cluster_history: Option<Rc<RefCell<History>>>,
+    /// Whether the next start announces the feature level of an earlier release. Any later start is an upgrade.
+    is_old_release: bool,
 }
 
 impl Server {
@@ -135,6 +137,7 @@ impl Server {
             member: 0,
             lost: None,
             cluster_history: None,
+            is_old_release: scenario.seed % 3 == 0,
             corrupt_manifests,
             sim: Rc::clone(sim),
             id,
@@ -218,6 +221,7 @@ impl Server {
         }
         self.shards = shards;
         let config = self.config();
+        self.is_old_release = false;
         if let Some(store) = &self.store {
             store.register_for_boot();
         }

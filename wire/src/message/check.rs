@@ -86,6 +86,7 @@ impl Request {
             | Self::ProveConsistency(_)
             | Self::Scrub(_)
             | Self::Consensus(_)
+            | Self::RaftBatch(_)
             | Self::Beat(_)
             | Self::Replicate(_)
             | Self::CommitRecords(_)

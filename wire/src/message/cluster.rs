@@ -20,7 +20,14 @@ pub struct Consensus {
     pub group: u32,
 }
 
-/// The response to a [`Consensus`]. Its content is the payload, which may be empty.
+/// Delivers the messages in the payload to the Raft groups of partitions. The response only confirms their receipt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct RaftBatch {
+    /// The receiver's core that owns the partitions.
+    pub core: u16,
+}
+
+/// The response to a [`Consensus`] or a [`RaftBatch`]. Its content is the payload, which may be empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsensusAnswered {}
 
@@ -339,16 +346,17 @@ pub enum MemberHealth {
     Gone,
 }
 
-/// A Raft group of the cluster.
+/// The global Raft group, or a copyset.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterGroup {
     /// The number of the Raft group.
     pub group: u32,
-    /// The Raft leader, if one is known.
+    /// The leader of the global Raft group, if one is known. While the cluster has members of release 0.2, each copyset
+    /// has its own leader.
     pub leader: Option<u64>,
     /// The ids of the group's nodes, in ascending order.
     pub nodes: Vec<u64>,
-    /// The number of partitions that the group coordinates.
+    /// The number of partitions in the copyset.
     pub partitions: u32,
 }
 
@@ -373,7 +381,7 @@ pub struct LogReplicas {
 pub struct PartitionReplicas {
     /// The partition's number within the log.
     pub partition: PartitionId,
-    /// The Raft group that chooses the partition's leader.
+    /// The partition's copyset.
     pub group: u32,
     /// The current epoch.
     pub epoch: Epoch,
@@ -410,7 +418,7 @@ pub struct DescribePartition {
 pub struct PartitionDescription {
     /// The log id.
     pub log: LogId,
-    /// The Raft group that chooses the partition's leader, or 0 if the log is not replicated.
+    /// The partition's copyset, or 0 if the log is not replicated.
     pub group: u32,
     /// The current epoch.
     pub epoch: Epoch,

@@ -223,17 +223,16 @@ impl FailoverModel {
             (*node, if is_alive { Health::Alive { life: replica.life } } else { Health::Silent })
         };
         let view = CoordinatorView {
-            epochs: &coordinator.epochs,
-            desired: &self.wanted,
+            count_leaders: &BTreeMap::new,
             health: &self.replicas.iter().map(health).collect(),
             is_last_resort: &|_, _| false,
             has_handed_over: &|_, _| false,
             removed: &BTreeSet::new(),
-            is_deleted: &|_| false,
             balances_leaders: true,
         };
         let mut commands = Vec::new();
-        coordinator.failover.plan(self.now, &view, &mut commands);
+        let partitions = coordinator.epochs.with_desired(&self.wanted);
+        coordinator.failover.plan(self.now, &view, partitions, &mut commands);
         for command in commands {
             match command {
                 Command::Propose(command) => self.proposals.push(command.encode()),
@@ -258,9 +257,9 @@ impl FailoverModel {
         let sealed = SealResponse { rank: replica.history().rank(), has_all_acked, low };
         let failover = &mut self.coordinators[at].failover;
         if seals {
-            failover.sealed(node, &[(KEY, epoch, sealed)]);
+            failover.record_seal(self.now, node, (KEY, epoch), Some(sealed));
         } else {
-            failover.refused(self.now, node, &[(KEY, epoch)]);
+            failover.record_seal(self.now, node, (KEY, epoch), None);
         }
     }
 

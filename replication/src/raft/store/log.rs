@@ -32,13 +32,18 @@ use pyralog_runtime::{spawn_durable, time, yield_if_needed};
 
 use super::StoreError;
 use super::group_state::{Change, GroupState, apply};
-use crate::ids::GroupId;
+use super::partitions::{self, PartitionRecord, PartitionStates};
+use crate::ids::{GroupId, PartitionKey};
 use crate::limits::{RAFT_LOG_GROWTH_BYTES, RAFT_SEGMENT_BYTES};
-use crate::raft::encoding::{decode, encode};
+use crate::multiraft::DurableState;
+use crate::raft::encoding::{Encoded, Malformed, decode, encode};
 use crate::raft::type_config::Types;
 
 /// The log id in the segments of the Raft log. No user log has this id.
 const RAFT_LOG: LogId = LogId::new(u64::MAX);
+
+/// The group id in the records of partition groups. No group that openraft runs has this id.
+const PARTITION_GROUPS: GroupId = GroupId::new(u32::MAX);
 
 /// The number of bytes per read when the log is replayed.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -67,6 +72,7 @@ pub(super) struct Log {
     appended: Rc<LastAppend>,
     growth_bytes: u64,
     groups: RefCell<BTreeMap<GroupId, GroupState>>,
+    partitions: RefCell<PartitionStates>,
     queue: RefCell<Queue>,
     /// Wakes the writer task.
     work: Event,
@@ -74,6 +80,34 @@ pub(super) struct Log {
     open: Gate,
     /// The error that stopped all writes, if any.
     failed: Cell<Option<AppendError>>,
+}
+
+/// The value of a record in the log.
+pub(super) enum LogRecord {
+    Group(GroupId, Change),
+    Partition(PartitionRecord),
+}
+
+impl Encoded for LogRecord {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        match self {
+            Self::Group(group, change) => {
+                group.put(bytes);
+                change.put(bytes);
+            }
+            Self::Partition(record) => {
+                PARTITION_GROUPS.put(bytes);
+                record.put(bytes);
+            }
+        }
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        match GroupId::read(bytes)? {
+            PARTITION_GROUPS => PartitionRecord::read(bytes).map(Self::Partition),
+            group => Ok(Self::Group(group, Change::read(bytes)?)),
+        }
+    }
 }
 
 /// Changes that are waiting to be written.
@@ -104,7 +138,7 @@ impl Queue {
         Self { builder: RowsBuilder::new(config), full: Vec::new(), waiting: Vec::new() }
     }
 
-    fn push(&mut self, change: &(GroupId, Change)) -> Result<(), PushError> {
+    fn push(&mut self, change: &LogRecord) -> Result<(), PushError> {
         let value = encode(change);
         let record = Record { value: Some(&value), ..Record::default() };
         match self.builder.push(&record) {
@@ -113,6 +147,12 @@ impl Queue {
                 self.builder.push(&record)
             }
             pushed => pushed,
+        }
+    }
+
+    fn push_partition(&mut self, records: Vec<PartitionRecord>) {
+        for record in records {
+            self.push(&LogRecord::Partition(record)).expect("a piece or a state fits in a record");
         }
     }
 
@@ -148,13 +188,14 @@ impl Log {
         if let Some(damage) = report.corrupt_ranges.first() {
             return Err(StoreError::damaged(dir, damage));
         }
-        let groups = replay(&partition, dir).await?;
+        let (groups, partitions) = replay(&partition, dir).await?;
         let log = Rc::new(Self {
             partition,
             recycle: recycle.to_owned(),
             appended,
             growth_bytes: sizes.growth_bytes,
             groups: RefCell::new(groups),
+            partitions: RefCell::new(partitions),
             queue: RefCell::new(Queue::new(sizes.batch_bytes_max)),
             work: Event::new(),
             open: Gate::new(),
@@ -192,9 +233,26 @@ impl Log {
         if let Some(error) = self.failed.get() {
             return Err(io::Error::other(error));
         }
-        let change = (group, change);
-        self.queue.borrow_mut().push(&change).map_err(io::Error::other)?;
-        apply(&mut self.groups.borrow_mut(), change);
+        let record = LogRecord::Group(group, change.clone());
+        self.queue.borrow_mut().push(&record).map_err(io::Error::other)?;
+        apply(&mut self.groups.borrow_mut(), (group, change));
+        Ok(())
+    }
+
+    pub(super) fn partitions(&self) -> Vec<(PartitionKey, DurableState)> {
+        self.partitions.borrow().states.iter().map(|(key, state)| (*key, state.clone())).collect()
+    }
+
+    /// Like [`Self::change`], for a partition group.
+    pub(super) fn save_partition(
+        &self,
+        key: PartitionKey,
+        state: Option<DurableState>,
+    ) -> io::Result<()> {
+        if let Some(error) = self.failed.get() {
+            return Err(io::Error::other(error));
+        }
+        self.queue.borrow_mut().push_partition(self.partitions.borrow_mut().save(key, state));
         Ok(())
     }
 
@@ -270,8 +328,17 @@ impl Log {
             if let Some(group) = self.groups.borrow().get(&id) {
                 let mut queue = self.queue.borrow_mut();
                 for change in group.changes() {
-                    queue.push(&(id, change)).expect("the change fit in a record before");
+                    let record = LogRecord::Group(id, change);
+                    queue.push(&record).expect("the change fit in a record before");
                 }
+            }
+            yield_if_needed().await;
+        }
+        let keys: Vec<PartitionKey> = self.partitions.borrow().states.keys().copied().collect();
+        for key in keys {
+            if let Some(state) = self.partitions.borrow().states.get(&key) {
+                let records = partitions::records(key, state, &DurableState::default());
+                self.queue.borrow_mut().push_partition(records);
             }
             yield_if_needed().await;
         }
@@ -334,8 +401,8 @@ impl Log {
 async fn replay(
     partition: &Partition,
     dir: &Path,
-) -> Result<BTreeMap<GroupId, GroupState>, StoreError> {
-    let mut groups = BTreeMap::new();
+) -> Result<(BTreeMap<GroupId, GroupState>, PartitionStates), StoreError> {
+    let (mut groups, mut partitions) = (BTreeMap::new(), PartitionStates::default());
     let mut decoder = Decoder::default();
     let marks = partition.watermarks();
     let mut next = marks.low;
@@ -348,12 +415,14 @@ async fn replay(
             let rows = decoder.rows(&batch).map_err(|error| StoreError::damaged(dir, &error))?;
             for record in rows.iter() {
                 let change = decode(record.value.unwrap_or_default());
-                let change = change.map_err(|error| StoreError::malformed(dir, error))?;
-                apply(&mut groups, change);
+                match change.map_err(|error| StoreError::malformed(dir, error))? {
+                    LogRecord::Group(group, change) => apply(&mut groups, (group, change)),
+                    LogRecord::Partition(record) => partitions.replay(record),
+                }
             }
         }
         assert!(read.next_offset > next, "a read at offset {next} must make progress");
         next = read.next_offset;
     }
-    Ok(groups)
+    Ok((groups, partitions))
 }

@@ -2,6 +2,7 @@
 
 mod corruption;
 mod crashes;
+mod partitions;
 mod suite;
 
 use std::cell::Cell;

@@ -261,6 +261,7 @@ impl PermissionChecker<'_> {
             | Request::FollowLeader(_)
             | Request::Replicate(_)
             | Request::CommitRecords(_)
+            | Request::RaftBatch(_)
             | Request::ReportEpochs(_)
             | Request::HandOverKey(_)
             | Request::DescribeEndpoints(_)

@@ -1,7 +1,7 @@
 //! Each core's view of the cluster: the members, the placement of partitions, and their leaders.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
@@ -117,9 +117,20 @@ impl Directory {
         self.leaders.borrow().get(&key).cloned()
     }
 
+    /// Returns the number of partitions that each node leads, in this node's copysets.
+    pub(super) fn count_leaders(&self) -> BTreeMap<NodeId, usize> {
+        let mut counts = BTreeMap::new();
+        self.leaders.borrow().values().for_each(|it| *counts.entry(it.leader).or_default() += 1);
+        counts
+    }
+
     pub(crate) fn set_leader(&self, key: PartitionKey, leadership: Option<Leadership>) {
         if let Some(leadership) = leadership {
-            self.leaders.borrow_mut().insert(key, leadership);
+            // During an upgrade, the last update of a copyset's group may arrive after one of the partition's group.
+            let mut leaders = self.leaders.borrow_mut();
+            if leaders.get(&key).is_none_or(|known| known.epoch <= leadership.epoch) {
+                leaders.insert(key, leadership);
+            }
         } else {
             self.leaders.borrow_mut().remove(&key);
             self.objects.borrow_mut().remove(&key);
@@ -166,10 +177,25 @@ impl Directory {
         self.view().has_handed_over(&self.members(), key, node)
     }
 
+    /// Returns whether other nodes may have elected a leader for a partition without this node. If this node reaches the
+    /// global quorum, it would have learned of such a leader.
     fn is_cut_off(&self, key: PartitionKey) -> bool {
         let cut_off = &self.view().without_quorum;
-        let group = || self.members().partition(key).map(|place| place.group);
-        !cut_off.is_empty() && group().is_some_and(|group| cut_off.contains(&group))
+        if cut_off.is_empty() {
+            return false;
+        }
+        if self.members().has_partition_groups() {
+            return !self.view().has_quorum() && self.lacks_majority(key);
+        }
+        self.members().partition(key).is_some_and(|place| cut_off.contains(&place.group))
+    }
+
+    /// Returns whether this node cannot reach a majority of a partition's replicas.
+    pub(super) fn lacks_majority(&self, key: PartitionKey) -> bool {
+        self.members().partition(key).is_some_and(|place| {
+            let unreachable = place.order.iter().filter(|node| self.is_unreachable(**node));
+            2 * unreachable.count() >= place.order.len()
+        })
     }
 
     /// Returns the node that executes the requests for a partition.

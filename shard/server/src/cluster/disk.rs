@@ -150,7 +150,9 @@ impl Cluster {
             self.clocks.borrow_mut().stored(me, &next);
         }
         match written {
-            _ if self.host.store.has_failed() => Some(NodeProblem::DiskFailing),
+            _ if self.host.store.has_failed() || self.has_failed_log.get() => {
+                Some(NodeProblem::DiskFailing)
+            }
             Ok(()) => disk_space::is_exhausted(&self.shard).await.then_some(NodeProblem::DiskFull),
             Err(error) => Some(match error.kind() {
                 IoErrorKind::NoSpace | IoErrorKind::TooManyFiles => NodeProblem::DiskFull,

@@ -61,12 +61,23 @@ impl Cluster {
         }
     }
 
+    /// Returns the known health of a node's process.
+    pub(super) fn health(&self, node: NodeId) -> Health {
+        let directory = self.shard.directory();
+        if node == directory.local_node {
+            return Health::Alive { life: directory.incarnation };
+        }
+        self.links.health(node)
+    }
+
     fn assess(&self) -> HealthView {
         let (me, voters) = (self.host.node, self.global.status().voters);
         let problem = self.find_problem(&voters);
         let mut view =
             HealthView { is_confirmed: self.check_clocks(&voters), ..HealthView::default() };
+        view.health.insert(me, self.health(me));
         for node in self.peers() {
+            view.health.insert(node, self.health(node));
             let condition = self.condition_of(node);
             let is_alive = matches!(self.health(node), Health::Alive { .. });
             view.unreachable.extend(condition.is_unreachable.then_some(node));
@@ -342,6 +353,10 @@ impl Shard {
                 links.set_relay(*node, view.relays.get(node).copied());
             }
         }
+        if before.health != directory.view().health {
+            self.note_disruption();
+        }
+        self.check_all_groups();
         let is_concerned = directory.is_standby() || before.standby.contains(&directory.local_node);
         for owned in self.partitions.all() {
             if is_concerned {

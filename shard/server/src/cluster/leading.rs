@@ -17,6 +17,7 @@ use pyralog_replication::epochs::Leadership;
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, PartitionKey};
 use pyralog_replication::leader::{EpochState, LeaderHandle, Position};
+use pyralog_replication::multiraft::Proposal;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Class, Task, spawn, spawn_into, time};
 use pyralog_wire::message::{
@@ -64,6 +65,16 @@ impl LeaderEpoch {
 }
 
 impl Shard {
+    /// Applies committed leadership changes on all cores.
+    pub(super) fn broadcast_leaders(self: &Rc<Self>, led: LeadershipUpdates) {
+        if !led.is_empty() {
+            for to in (0..self.shards).filter(|to| *to != self.index) {
+                drop(self.call_shard_reliably(to, ShardRequest::LeadersChanged(led.clone())));
+            }
+            self.apply_leadership_updates(led);
+        }
+    }
+
     /// Applies leadership changes to this core's directory and partitions.
     pub(crate) fn apply_leadership_updates(self: &Rc<Self>, led: LeadershipUpdates) {
         for (key, leadership) in led {
@@ -76,6 +87,7 @@ impl Shard {
                 self.open_unassigned_replica(key);
             }
         }
+        self.cluster().iter().for_each(|cluster| cluster.changed.notify_all());
         // Wake the requests that are waiting for a leader.
         self.notify_capacity_released();
     }
@@ -133,7 +145,14 @@ impl Shard {
     }
 
     fn report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
-        drop(self.call_shard_reliably(CATALOG_SHARD, ShardRequest::Report { key, epoch, is_led }));
+        let report =
+            if is_led { Proposal::Established { epoch } } else { Proposal::GivenUp { epoch } };
+        // The report is repeated until it has taken effect, even if the partition's group has not started yet.
+        self.propose(key, report).ok();
+        if !self.has_partition_groups() {
+            let report = ShardRequest::Report { key, epoch, is_led };
+            drop(self.call_shard_reliably(CATALOG_SHARD, report));
+        }
     }
 }
 
@@ -199,7 +218,13 @@ impl Shard {
     /// Returns this core's replication metrics, or `None` on a standalone node.
     pub(crate) fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
         let directory = self.directory.as_ref()?;
-        let mut found = ClusterSnapshot::default();
+        let groups = self.partition_groups.counts();
+        let mut found = ClusterSnapshot {
+            raft_groups: groups.all as u64,
+            raft_groups_led: groups.led as u64,
+            raft_groups_active: groups.active as u64,
+            ..ClusterSnapshot::default()
+        };
         for owned in self.partitions.all() {
             let (log, number) = (owned.log(), owned.number());
             if !directory.is_replicated(log) {
@@ -272,7 +297,7 @@ async fn watch(
     }
 }
 
-/// The epoch reports from this node's partition leaders that the Raft groups have not committed yet.
+/// The epoch reports from this node's partition leaders that the Raft groups of copysets have not committed yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingEpochReports {
     waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,
@@ -311,7 +336,8 @@ impl Cluster {
         self.reports.waiting.borrow_mut().retain(|key, (epoch, is_led)| {
             let group = directory.members().partition(*key).map(|place| place.group);
             let current = directory.leadership(*key).filter(|current| current.epoch == *epoch);
-            let is_open = current.is_some_and(|it| !*is_led || it.quorums.len() > 1);
+            let is_open = current.is_some_and(|it| !*is_led || it.quorums.len() > 1)
+                && !self.shard.has_partition_groups();
             if let Some(group) = group.filter(|_| is_open) {
                 let PartitionKey { log, partition } = *key;
                 let report = EpochReport { log, partition, epoch: *epoch, is_led: *is_led };

@@ -9,7 +9,7 @@ use futures_util::future::select_all;
 use pyralog_links::{LinkError, LinkReply, NodeAddress};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::failover::Health;
-use pyralog_replication::ids::NodeId;
+use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::limits::MEMBERS_MAX;
 use pyralog_replication::members::{Command, LogPlacement, Member, Members, NodeInfo, NodeLimits};
 use pyralog_replication::placement;
@@ -215,7 +215,7 @@ impl Cluster {
             address: listening.node_address.clone(),
             shards: listening.for_clients.iter().map(reachable).collect(),
             key: self.links.identity().public().0,
-            level: membership::FEATURE_LEVEL,
+            level: shard.config.cluster.feature_level,
         }
     }
 
@@ -428,8 +428,10 @@ impl Cluster {
         drop(turn);
         if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
             let directory = self.shard.directory();
-            let is_led =
-                |partition| directory.serving_node(entry.id, partition) != ServingNode::NoLeader;
+            let is_led = |partition| {
+                directory.serving_node(entry.id, partition) != ServingNode::NoLeader
+                    || directory.lacks_majority(PartitionKey { log: entry.id, partition })
+            };
             self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
         }
         if let Applied::Altered(entry) = &applied {

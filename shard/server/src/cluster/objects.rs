@@ -1,5 +1,4 @@
-//! Each partition's list of objects in the object store. The copyset's Raft group commits the list, which is then sent
-//! to the core that owns the partition.
+//! Each partition's list of objects in the object store. The partition's Raft group commits the list.
 
 use std::rc::Rc;
 
@@ -7,10 +6,11 @@ use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::epochs;
 use pyralog_replication::ids::PartitionKey;
+use pyralog_replication::multiraft::Proposal;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig};
 
 use super::Cluster;
-use crate::ownership;
+use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::OwnedPartition;
 use crate::shard::Shard;
 use crate::shard::message::ShardRequest;
@@ -33,8 +33,7 @@ pub(super) fn cannot_be_shared() -> ErrorReply {
 }
 
 impl Cluster {
-    /// Commits a change to a partition's object list, after the partition's leader on this node has uploaded or dropped
-    /// objects.
+    /// Commits a change to a partition's object list in the Raft group of its copyset.
     pub(crate) async fn commit_objects(&self, partition: PartitionKey, wanted: ObjectListProposal) {
         let group = self.shard.directory().members().partition(partition).map(|place| place.group);
         let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());
@@ -48,6 +47,17 @@ impl Cluster {
 }
 
 impl Shard {
+    /// Proposes a change to a partition's object list, after the partition's leader on this core has uploaded or dropped
+    /// objects. The proposal may be lost, so the caller repeats it until the list has changed.
+    pub(crate) async fn propose_objects(&self, key: PartitionKey, wanted: ObjectListProposal) {
+        if self.has_partition_groups() {
+            let ObjectListProposal { epoch, low, objects } = wanted;
+            self.propose(key, Proposal::SetObjects { epoch, low, objects }).ok();
+        } else {
+            drop(self.call_shard(CATALOG_SHARD, ShardRequest::AgreeOnObjects(key, wanted)).await);
+        }
+    }
+
     /// Sends a partition's committed objects to the core that owns the partition. Called on shard 0.
     pub(super) fn send_objects_to_owner(
         self: &Rc<Self>,
@@ -56,16 +66,16 @@ impl Shard {
     ) {
         let owner = ownership::owner(partition.log, partition.partition, self.shards);
         if owner == self.index {
-            self.apply_committed_objects(partition, agreed.clone());
+            self.apply_committed_objects(partition, Rc::new(agreed.clone()));
         } else {
             drop(self.call_shard_reliably(owner, ShardRequest::Objects(partition, agreed.clone())));
         }
     }
 
     /// Applies the committed list of objects for one of this core's partitions.
-    pub(crate) fn apply_committed_objects(&self, key: PartitionKey, agreed: AgreedObjects) {
+    pub(crate) fn apply_committed_objects(&self, key: PartitionKey, agreed: Rc<AgreedObjects>) {
         let has_objects = !agreed.objects.is_empty();
-        let before = self.directory().set_objects(key, Rc::new(agreed));
+        let before = self.directory().set_objects(key, agreed);
         let Some(owned) = self.partitions.get(key.log, key.partition) else { return };
         if has_objects && before.is_none() && self.tier.is_none() {
             tracing::error!(log = owned.name(), partition = %key.partition,

@@ -9,6 +9,7 @@ use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::{Command, Member, MemberState};
+use pyralog_replication::multiraft::Proposal;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember, ClusterNode,
@@ -19,13 +20,14 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
 
 use super::members::can_have_replicas;
-use super::{Cluster, ServingNode};
+use super::{Cluster, ServingNode, no_coordinator};
 use crate::catalog::LogEntry;
 use crate::catalog::changes::part::ChangePart;
 use crate::data_dir::membership;
 use crate::limits::CALL_WAIT;
+use crate::ownership;
 use crate::request::errors::{unknown_log, unknown_partition};
-use crate::service::{CoreReply, Outcome, Payload, busy, forwarding_error};
+use crate::service::{CoreReply, Outcome, Payload, busy};
 use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
@@ -128,10 +130,14 @@ impl Cluster {
             partitions: 0,
         };
         let copysets = members.copysets().map(|(group, nodes)| {
-            let copyset = self.copysets.borrow().get(&group).cloned();
+            // A copyset without a Raft group of its own is managed by the global group.
+            let leader = match self.copysets.borrow().get(&group) {
+                _ if members.has_partition_groups() => self.leader(),
+                copyset => copyset.and_then(|it| it.group.status().leader),
+            };
             ClusterGroup {
                 group: group.get(),
-                leader: copyset.and_then(|it| it.group.status().leader).map(NodeId::get),
+                leader: leader.map(NodeId::get),
                 nodes: nodes.iter().map(|node| node.get()).collect(),
                 partitions: u32::try_from(members.desired_replication(group).len())
                     .unwrap_or(u32::MAX),
@@ -320,27 +326,25 @@ impl Cluster {
                 let text = "the node has no replica of the partition: `pyralog partition list` shows the nodes that have one";
                 return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
             }
+            if !members.copyset(place.group).is_some_and(|it| it.contains(&self.host.node)) {
+                return Err(ErrorCode::NotOwner.into());
+            }
             place.group
         };
-        let copyset = self.copysets.borrow().get(&group).cloned();
-        let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
         let current = self.shard.directory().leadership(key).map(|it| (it.leader, it.epoch));
         if to.is_some() && to == current.map(|(leader, _)| leader) {
             return self.replicas(&moving.name, is_from_node).await;
         }
         let before = current.map(|(_, epoch)| epoch);
-        match copyset.group.status().leader {
-            Some(leader) if leader == self.host.node => {
-                copyset.failover.borrow_mut().move_leader(key, to);
-                self.changed.notify_all();
+        if self.shard.has_partition_groups() {
+            let owner = ownership::owner(key.log, key.partition, self.shard.shards);
+            let proposal = ShardRequest::Propose(key, Proposal::MoveLeader { to });
+            match self.shard.call_shard(owner, proposal).await {
+                Some(ShardResponse::Proposed(proposed)) => proposed?,
+                _ => return Err(no_coordinator()),
             }
-            Some(leader) if !is_from_node => {
-                self.links
-                    .call(leader, moving.clone().into(), Vec::new())
-                    .await
-                    .map_err(forwarding_error)?;
-            }
-            _ => return Err(busy("the partition has no coordinator at the moment")),
+        } else {
+            self.move_leader_in_copyset(group, key, &moving, is_from_node).await?;
         }
         let directory = self.shard.directory();
         self.until(|| directory.leadership(key).map(|it| it.epoch) != before).await;

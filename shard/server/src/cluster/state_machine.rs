@@ -1,25 +1,20 @@
-//! The state machines of a node's Raft groups. Committed changes take effect on all cores.
+//! The state machine of the global Raft group. Committed changes take effect on all cores.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
 use pyralog_replication::counters::{Counters, Outcome};
-use pyralog_replication::epochs::Epochs;
-use pyralog_replication::failover::Failover;
-use pyralog_replication::ids::GroupId;
-use pyralog_replication::raft::{Group, StateMachine};
+use pyralog_replication::raft::StateMachine;
 use pyralog_runtime::channel::Event;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::GlobalState;
-use super::directory::LeadershipUpdates;
 use crate::catalog::changes::apply::{CatalogReplicas, record};
 use crate::catalog::changes::part::{self, ChangePart};
 use crate::catalog::{Applied, Command};
 use crate::request::errors::refusal;
 use crate::sequencers::counters::superseded;
-use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
 /// The state machine of the global Raft group: logs, members, partition placement and the reserved numbers of counters.
@@ -130,78 +125,5 @@ impl StateMachine for GlobalStateMachine {
             self.changed.notify_all();
             Ok(())
         })
-    }
-}
-
-/// A copyset that this node belongs to, with the failover work in progress if this node is its coordinator.
-pub(crate) struct Copyset {
-    pub(super) id: GroupId,
-    pub(super) group: Group<CopysetStateMachine>,
-    pub(super) machine: Rc<CopysetStateMachine>,
-    pub(super) failover: RefCell<Failover>,
-}
-
-/// The state machine of a copyset's Raft group: the leaders of its partitions.
-pub(crate) struct CopysetStateMachine {
-    shard: Rc<Shard>,
-    pub(super) epochs: RefCell<Epochs>,
-    changed: Event,
-}
-
-impl CopysetStateMachine {
-    pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
-        let (shard, changed) = (Rc::clone(shard), changed.clone());
-        Self { shard, epochs: RefCell::default(), changed }
-    }
-
-    /// Notifies all cores of the leaders of these partitions.
-    fn broadcast_leaders(&self, led: LeadershipUpdates) {
-        if !led.is_empty() {
-            let shard = &self.shard;
-            for to in (0..shard.shards).filter(|to| *to != shard.index) {
-                drop(shard.call_shard_reliably(to, ShardRequest::LeadersChanged(led.clone())));
-            }
-            shard.apply_leadership_updates(led);
-        }
-        self.changed.notify_all();
-    }
-}
-
-impl StateMachine for CopysetStateMachine {
-    type Outcome = ();
-
-    /// # Panics
-    /// Panics if this release does not support the command. The node must not continue, because the other nodes have
-    /// applied it.
-    fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, ()> {
-        let mut epochs = self.epochs.borrow_mut();
-        let changed = epochs
-            .apply(command)
-            .expect("cannot apply an epoch change: run the same release as the other nodes");
-        let led = changed.leaders.into_iter().map(|key| (key, epochs.get(key).cloned())).collect();
-        if let Some((key, agreed)) =
-            changed.objects.and_then(|key| Some((key, epochs.objects(key)?)))
-        {
-            self.shard.send_objects_to_owner(key, agreed);
-        }
-        drop(epochs);
-        self.broadcast_leaders(led);
-        Box::pin(async {})
-    }
-
-    fn save(&self) -> Vec<u8> {
-        self.epochs.borrow().save()
-    }
-
-    fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
-        let restored = Epochs::restore(state).map_err(|error| error.to_string());
-        let restored = restored.map(|epochs| {
-            // Send the object lists first, because a partition leader needs its list when its epoch starts.
-            epochs.stored().for_each(|(key, agreed)| self.shard.send_objects_to_owner(key, agreed));
-            let led = epochs.iter().map(|(key, it)| (key, Some(it.clone()))).collect();
-            self.epochs.replace(epochs);
-            self.broadcast_leaders(led);
-        });
-        Box::pin(async move { restored })
     }
 }

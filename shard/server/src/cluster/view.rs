@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, NodeId, PartitionKey};
 use pyralog_replication::members::Members;
 
@@ -11,6 +12,8 @@ pub(crate) struct HealthView {
     /// Whether other members have confirmed that the data directory is [not an old copy](super::rollback). The node
     /// does not vote until they have.
     pub(crate) is_confirmed: bool,
+    /// The state of each member's process, this one included.
+    pub(super) health: BTreeMap<NodeId, Health>,
     /// Members whose heartbeats fail.
     pub(super) unreachable: BTreeSet<NodeId>,
     /// Members that respond and report no problem.

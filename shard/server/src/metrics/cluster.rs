@@ -14,6 +14,12 @@ pub struct ClusterSnapshot {
     pub missing_records: u64,
     /// The partitions that this core leads and whose replicas are changing.
     pub moving: u64,
+    /// The Raft groups of this core's partitions in which this node is a voter or a learner.
+    pub raft_groups: u64,
+    /// The Raft groups that this core leads.
+    pub raft_groups_led: u64,
+    /// The Raft groups that have something to decide.
+    pub raft_groups_active: u64,
     /// The members that this node can reach, including itself.
     pub nodes_reached: u64,
     /// The members that this node cannot reach.

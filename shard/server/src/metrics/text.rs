@@ -361,6 +361,12 @@ fn encode_cluster(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> E
     }
     let help = "Partitions that this node leads and whose replicas are moving to other nodes";
     gauge(encoder, "partitions_moving", help, shards().map(|it| it.moving).sum())?;
+    let help = "Raft groups of partitions in which this node is a voter or a learner";
+    gauge(encoder, "raft_groups", help, shards().map(|it| it.raft_groups).sum())?;
+    let help = "Raft groups of partitions that this node leads";
+    gauge(encoder, "raft_groups_led", help, shards().map(|it| it.raft_groups_led).sum())?;
+    let help = "Raft groups of partitions that wait for an election or a response";
+    gauge(encoder, "raft_groups_active", help, shards().map(|it| it.raft_groups_active).sum())?;
     let missing = shards().map(|it| it.missing_records).sum();
     let help = "Records that followers are missing in the partitions that this node leads";
     gauge(encoder, "replicas_missing_records", help, missing)

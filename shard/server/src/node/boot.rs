@@ -245,6 +245,7 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: BootInfo) -> Result<Boo
     if let (Some(directory), Some(members)) = (&shard.directory, order.members) {
         directory.replace_members(members);
     }
+    shard.open_partition_groups().await?;
     let recovery = shard.open_logs(&logs).await;
     tracing::info!(shard = shard.index, %address, partitions = shard.partitions.len(), "ready");
     Ok(BootResult {

@@ -102,6 +102,7 @@ pub(crate) async fn drain(shard: &Rc<Shard>) {
     shard.close_partitions().await;
     shard.close_counters().await;
     shard.close_ids().await;
+    shard.close_partition_groups().await;
 }
 
 /// Closes this shard's connections and ends the shard.

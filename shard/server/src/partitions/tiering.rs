@@ -12,13 +12,11 @@ use pyralog_runtime::{Class, spawn_into, time};
 
 use crate::cluster;
 use crate::limits::TIER_ROUNDS_MAX;
-use crate::ownership::CATALOG_SHARD;
 use crate::partitions::OwnedPartition;
-use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
-/// The time to wait for this core to learn that the replicas have agreed on an object. It covers a few heartbeats of
-/// the Raft leader.
+/// The time to wait for this core to learn that the replicas have agreed on an object. It covers a few repetitions of
+/// a lost Raft message.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts the tiering task, if the server has an object store. The task ends when the core is quiesced.
@@ -77,9 +75,7 @@ async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let (deadline, key) = (time::now() + AGREEMENT_TIMEOUT, cluster::key_of(owned));
-    let question = ShardRequest::AgreeOnObjects(key, wanted.clone());
-    // Ignore the result. `None` only means that the proposal is still in progress, or must be repeated.
-    drop(shard.call_shard(CATALOG_SHARD, question).await);
+    shard.propose_objects(key, wanted.clone()).await;
     loop {
         let stepped = partition.stepped();
         if partition.objects_to_agree().as_ref() != Some(&wanted) {

@@ -25,6 +25,8 @@ pub(crate) enum RequestTarget<'r> {
     Catalog,
     /// The cluster. Shard 0 executes the request.
     Cluster,
+    /// The Raft groups of the core with this index.
+    Core(usize),
     /// The node. Any core can execute the request.
     Node,
 }
@@ -80,6 +82,7 @@ impl<'r> RequestTarget<'r> {
             | Request::DeleteLog(_)
             | Request::ExportCatalog(_)
             | Request::ChangeAccount(_) => Self::Catalog,
+            Request::RaftBatch(batch) => Self::Core(batch.core.into()),
             Request::Consensus(_)
             | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
@@ -125,6 +128,7 @@ impl<'r> RequestTarget<'r> {
         match self {
             Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
             Self::Counter(name) => Some(ownership::counter_owner(name, shards)),
+            Self::Core(core) => Some(core % shards),
             Self::Catalog | Self::Cluster => Some(CATALOG_SHARD),
             Self::Node | Self::Coordinator => None,
         }

@@ -93,7 +93,13 @@ pub(crate) async fn handle_shard_request(
             return ShardResponse::Applied(adopt(shard, catalog, members).await);
         }
         ShardRequest::LeadersChanged(led) => shard.apply_leadership_updates(led),
-        ShardRequest::Objects(key, agreed) => shard.apply_committed_objects(key, agreed),
+        ShardRequest::RaftBatch(batch) => shard.deliver_raft_batch(batch),
+        ShardRequest::Propose(key, it) => return ShardResponse::Proposed(shard.propose(key, it)),
+        ShardRequest::ImportGroups(states) => {
+            return ShardResponse::Imported(shard.import_groups(states).await);
+        }
+        ShardRequest::RaftLogFailed => shard.cluster().iter().for_each(|it| it.note_log_failure()),
+        ShardRequest::Objects(key, agreed) => shard.apply_committed_objects(key, Rc::new(agreed)),
         ShardRequest::AgreeOnObjects(key, wanted) => {
             if let Some(cluster) = shard.cluster() {
                 cluster.commit_objects(key, wanted).await;

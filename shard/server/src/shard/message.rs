@@ -18,6 +18,7 @@ use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::counters::{Command as CounterChange, CounterReservation};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
+use pyralog_replication::multiraft::{Batch, Proposal};
 use pyralog_replication::raft::LeaderLease;
 use pyralog_runtime::net::Accepted;
 use pyralog_wire::message::{
@@ -30,7 +31,7 @@ use crate::access::quota::Usage;
 use crate::catalog::Catalog;
 use crate::catalog::changes::part::ChangePart;
 use crate::cluster::endpoints::Endpoints;
-use crate::cluster::{HealthView, LeadershipUpdates};
+use crate::cluster::{HealthView, ImportedPartition, LeadershipUpdates};
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
 
@@ -112,6 +113,14 @@ pub(crate) enum ShardRequest {
     ReplaceCatalog(Catalog, Members),
     /// Announces new partition leaders.
     LeadersChanged(LeadershipUpdates),
+    /// Delivers messages to the Raft groups of the receiver's partitions.
+    RaftBatch(Batch),
+    /// Passes a proposal to the coordinator of one of the receiver's partitions.
+    Propose(PartitionKey, Proposal),
+    /// Tells the core to store the first states of its Raft groups.
+    ImportGroups(Vec<ImportedPartition>),
+    /// Reports to shard 0 that the sender cannot write its Raft log.
+    RaftLogFailed,
     /// Announces the objects in the object store that a partition's replicas have agreed on.
     Objects(PartitionKey, AgreedObjects),
     /// Asks shard 0 to propose objects to the replicas of a partition that the sender leads.
@@ -216,6 +225,10 @@ pub(crate) enum ShardResponse {
     Booted(Result<BootResult, String>),
     /// The response to [`ShardRequest::Apply`], with one sentence for each problem.
     Applied(Vec<String>),
+    /// The response to [`ShardRequest::Propose`].
+    Proposed(Result<(), ErrorReply>),
+    /// The response to [`ShardRequest::ImportGroups`]: whether the states are on stable storage.
+    Imported(bool),
     /// The response to [`ShardRequest::Seal`], in request order.
     Sealed(Vec<Result<SealedReplica, ErrorReply>>),
     /// The response to [`ShardRequest::Describe`].

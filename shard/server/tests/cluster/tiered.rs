@@ -11,7 +11,7 @@ use pyralog_client::{
     ConsumerConfig, LogConfig, Offset, ProducerConfig, Record, Retention, StartFrom, Stop,
 };
 
-use super::{client, start, start_with, three, until};
+use super::{client, start, start_with, three, three_with, until};
 
 /// Writes one record of 1,000 bytes for each number.
 fn write(client: &Client, numbers: Range<u32>) {
@@ -87,7 +87,31 @@ fn replicas_share_the_objects_of_a_log_from_before_there_was_a_cluster() {
     servers.remove(0).shutdown().unwrap();
     write(&client, 15_000..20_000);
     uploaded(&client, segments);
+    assert_has_records(&client, 20_000);
+}
 
+#[test]
+fn the_groups_of_partitions_take_over_the_objects_of_an_earlier_release() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir(folder.path().join("store")).unwrap();
+    let mut servers = three_with(folder.path(), |_, config| config.cluster.feature_level = 5);
+    let retention = Retention { local_bytes: 1, ..Retention::default() };
+    let config =
+        LogConfig { segment_bytes: 1 << 20, is_tiered: true, retention, ..LogConfig::default() };
+    client(&servers[0]).create_log("a", config).unwrap();
+    write(&client(&servers[0]), 0..5000);
+    let segments = uploaded(&client(&servers[0]), 0);
+    for node in 0..3 {
+        servers.remove(0).shutdown().unwrap();
+        servers.push(start(&folder.path().join(node.to_string())));
+    }
+    write(&client(&servers[2]), 5000..10_000);
+    uploaded(&client(&servers[2]), segments);
+    servers.remove(0).shutdown().unwrap();
+    assert_has_records(&client(&servers[1]), 10_000);
+}
+
+fn assert_has_records(client: &Client, count: u32) {
     let (from, stop) = (StartFrom::Earliest, Stop::AtEnd);
     let mut consumer =
         client.consumer("a", ConsumerConfig { from, stop, ..ConsumerConfig::default() }).unwrap();
@@ -96,7 +120,7 @@ fn replicas_share_the_objects_of_a_log_from_before_there_was_a_cluster() {
         let numbers = batch.records().map(|it| it.value.unwrap()[..4].try_into().unwrap());
         found.extend(numbers.map(u32::from_le_bytes));
     }
-    assert!(found.into_iter().eq(0..20_000));
+    assert!(found.into_iter().eq(0..count));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pyralog_shard::data_dir::membership::FEATURE_LEVEL;
 use pyralog_shard::{
     ClusterConfig, DataConfig, HousekeepingConfig, IdsConfig, MemoryConfig, ServerConfig,
     ServerLimits, TierConfig,
@@ -16,6 +17,8 @@ use super::{DATA, PORT, Server};
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The shared port for connections between the nodes of a cluster.
 const NODES_PORT: u16 = 7500;
+/// The last feature level with one Raft group per copyset.
+const COPYSET_GROUPS_LEVEL: u32 = 7;
 /// The maximum bytes of records that a memory-only server may hold.
 const MAX_MEMORY: u64 = 256 << 20;
 
@@ -51,6 +54,11 @@ impl Server {
                 ),
                 beat: self.failure_timeout / 10,
                 silence: self.failure_timeout,
+                feature_level: if self.is_old_release {
+                    COPYSET_GROUPS_LEVEL
+                } else {
+                    FEATURE_LEVEL
+                },
                 ..ClusterConfig::default()
             },
             tier: self.store.is_some().then(|| TierConfig::new("memory:///")),

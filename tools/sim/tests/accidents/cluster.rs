@@ -30,6 +30,10 @@ pub(crate) struct Cluster {
     pub(crate) machines: Vec<NodeId>,
     /// The nodes' member ids in the cluster.
     pub(crate) ids: Vec<u64>,
+    /// The feature level with which the next node starts.
+    pub(crate) level: u32,
+    /// The number of cores with which the next node starts.
+    pub(crate) shards: usize,
     nodes: Vec<Option<(Node, Jobs)>>,
     token: String,
 }
@@ -37,11 +41,17 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a cluster of `count` nodes with two cores each.
     pub(crate) fn start(seed: u64, count: usize) -> Self {
+        Self::start_at_level(seed, count, membership::FEATURE_LEVEL)
+    }
+
+    /// Starts a cluster whose nodes act like the release with this feature level.
+    pub(crate) fn start_at_level(seed: u64, count: usize, level: u32) -> Self {
         let sim = Simulation::new(seed);
         let first = sim.add_node("n0");
         let founded = sim.on_node(first, || membership::found(Path::new(DATA))).unwrap();
         let (ids, token) = (vec![founded.identity.node_id], founded.token);
-        let mut cluster = Self { sim, machines: vec![first], ids, nodes: vec![None], token };
+        let mut cluster =
+            Self { sim, machines: vec![first], ids, level, shards: 2, nodes: vec![None], token };
         cluster.boot(0);
         cluster.grow_to(count);
         cluster
@@ -75,17 +85,29 @@ impl Cluster {
     }
 
     pub(crate) fn boot(&mut self, at: usize) {
+        self.begin_boot(at);
+        let (node, _) = self.nodes[at].as_mut().unwrap();
+        let has_started = || node.try_started().map(Result::unwrap).is_some();
+        assert!(self.sim.run_until(DEADLINE, has_started), "node {at} starts");
+    }
+
+    /// Starts a node's process, without running the simulation.
+    pub(crate) fn begin_boot(&mut self, at: usize) {
         let machine = self.machines[at];
         let listen = |port| SocketAddr::new(self.sim.address(machine), port);
         let config = ServerConfig {
             node_name: format!("n{at}"),
             listen: ([0, 0, 0, 0], 7400).into(),
-            shards: 2,
+            shards: self.shards,
             pin: false,
             data: DataConfig::Dir(DATA.into()),
             http: None,
             spin: Duration::ZERO,
-            cluster: ClusterConfig { listen: listen(7500), ..ClusterConfig::default() },
+            cluster: ClusterConfig {
+                listen: listen(7500),
+                feature_level: self.level,
+                ..ClusterConfig::default()
+            },
             ..ServerConfig::default()
         };
         let mut node = self.sim.on_node(machine, || Node::open(config)).unwrap();
@@ -103,8 +125,6 @@ impl Cluster {
                 main(core).await;
             }
         });
-        let has_started = || node.try_started().map(Result::unwrap).is_some();
-        assert!(self.sim.run_until(DEADLINE, has_started), "node {at} starts");
         self.nodes[at] = Some((node, jobs));
     }
 

@@ -4,6 +4,7 @@
 mod cluster;
 mod conditional;
 mod fencing;
+mod groups;
 mod leases;
 mod moves;
 mod transactions;
@@ -36,8 +37,8 @@ fn counter() -> CounterConfig {
     CounterConfig { mode: CounterMode::Always, ..CounterConfig::default() }
 }
 
-/// Starts three nodes with the log `a`, the key-value space `s` and the counter `c`. Node 0 leads both Raft groups and
-/// some partitions.
+/// Starts three nodes with the log `a`, the key-value space `s` and the counter `c`. Node 0 leads the global Raft
+/// group and some partitions.
 fn serving(seed: u64) -> Cluster {
     let cluster = Cluster::start(seed, 3);
     let created = cluster.run_client(0, async |client| {

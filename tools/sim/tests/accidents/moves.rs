@@ -21,8 +21,8 @@ use pyralog_sim::record;
 use crate::cluster::Cluster;
 
 /// A cluster whose first log, `a`, has one partition and a producer.
-struct Loaded {
-    cluster: Cluster,
+pub(crate) struct Loaded {
+    pub(crate) cluster: Cluster,
     /// The sequence numbers of the acknowledged records.
     acknowledged: Rc<RefCell<Vec<u64>>>,
     stops: Rc<Cell<bool>>,
@@ -30,8 +30,12 @@ struct Loaded {
 
 impl Loaded {
     /// Places the log on the first `replicas` nodes, and then adds nodes until there are `nodes`.
-    fn start(seed: u64, replicas: usize, nodes: usize) -> Self {
-        let mut cluster = Cluster::start(seed, replicas);
+    pub(crate) fn start(seed: u64, replicas: usize, nodes: usize) -> Self {
+        Self::on(Cluster::start(seed, replicas), seed, nodes)
+    }
+
+    /// Places the log on a cluster, and then adds nodes until there are `nodes`.
+    pub(crate) fn on(mut cluster: Cluster, seed: u64, nodes: usize) -> Self {
         cluster.run_client(0, async |client| client.create_log("a", crate::log(1)).await).unwrap();
         cluster.grow_to(nodes);
         let loaded = Self { cluster, acknowledged: Rc::default(), stops: Rc::default() };
@@ -49,7 +53,7 @@ impl Loaded {
         loaded
     }
 
-    fn start_move(&self, to: &[usize]) -> Result<(), ClientError> {
+    pub(crate) fn start_move(&self, to: &[usize]) -> Result<(), ClientError> {
         let ids: Vec<_> = to.iter().map(|at| self.cluster.ids[*at]).collect();
         self.cluster
             .run_client(self.running(), async move |it| it.move_partition("a", 0, &ids).await)
@@ -59,14 +63,14 @@ impl Loaded {
         self.cluster.run_client(self.running(), async move |it| it.list_moves(selection).await)
     }
 
-    fn change(&self, at: usize, change: MemberChange) -> Result<(), ClientError> {
+    pub(crate) fn change(&self, at: usize, change: MemberChange) -> Result<(), ClientError> {
         let node = self.cluster.ids[at];
         self.cluster.run_client(self.running(), async move |it| {
             it.change_member(node, change).await.map(drop)
         })
     }
 
-    fn running(&self) -> usize {
+    pub(crate) fn running(&self) -> usize {
         self.cluster.machines.iter().rposition(|it| self.cluster.sim.is_running(*it)).unwrap()
     }
 
@@ -82,7 +86,7 @@ impl Loaded {
     }
 
     /// Waits until no partition is moving, and only the nodes `to` have files.
-    fn finish_move(&self, to: &[usize]) {
+    pub(crate) fn finish_move(&self, to: &[usize]) {
         let is_done = |_| {
             self.cluster.wait(1);
             self.list(MoveSelection::InProgress).is_ok_and(|it| it.is_empty())
@@ -96,14 +100,14 @@ impl Loaded {
         );
     }
 
-    fn assert_progress(&self) {
+    pub(crate) fn assert_progress(&self) {
         let count = self.acknowledged.borrow().len();
         let has_grown = || self.acknowledged.borrow().len() > count + 2;
         assert!(self.cluster.sim.run_until(Duration::from_secs(10), has_grown));
     }
 
     /// Checks that the log has exactly the acknowledged records.
-    fn check(self) {
+    pub(crate) fn check(self) {
         self.assert_progress();
         self.stops.set(true);
         self.cluster.wait(1);

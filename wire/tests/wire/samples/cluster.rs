@@ -73,6 +73,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
             ReportEpochs { group: 2, node: NODE, life: LIFE, partitions: vec![report] }.into(),
             0,
         ),
+        ("raft-batch", RaftBatch { core: 3 }.into(), 64),
         ("hand-over-key", HandOverKey {}.into(), 0),
         (
             "keep-checkpoint",
@@ -137,6 +138,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("replicated", Response::Replicate(position), 0),
         ("records-committed", Response::CommitRecords(RecordsCommitted {}), 0),
         ("epochs-reported", Response::ReportEpochs(EpochsReported {}), 0),
+        ("raft-batch-received", Response::RaftBatch(ConsensusAnswered {}), 0),
         ("key-handed-over", Response::HandOverKey(KeyHandedOver { file: vec![5; 80] }), 0),
         (
             "checkpoint-kept",

@@ -204,10 +204,14 @@ pub(crate) async fn apply_here(
     let mut problems = Vec::new();
     for applied in &applied {
         problems.extend(apply_to_partitions(shard, applied).await);
+        if let Applied::Created(entry) | Applied::Altered(entry) = applied {
+            shard.check_groups_of(entry.id, entry.config.partitions);
+        }
     }
     if has_moved {
         let logs: Vec<_> = shard.catalog.borrow().iter().cloned().collect();
         problems.extend(shard.open_logs(&logs).await);
+        shard.check_all_groups();
     }
     (Ok(applied.pop()), problems)
 }
@@ -233,6 +237,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
         }
     }
     problems.extend(shard.open_logs(&logs).await);
+    shard.check_all_groups();
     problems
 }
 

@@ -1,7 +1,9 @@
 //! Turns the last node of a cluster into a single-node cluster after the other nodes were lost permanently.
 //!
-//! Recovery replays each of the node's Raft groups, removes all other nodes from the group's state, and stores the
-//! result as a snapshot with a single voter. The partition replicas are not modified. The other nodes count as removed,
+//! Recovery replays the global Raft group, removes all other nodes from its state, and stores the result as a snapshot
+//! with a single voter. It does the same for any Raft groups of copysets. The groups of the partitions recover by
+//! themselves at the next start, because their other voters were removed. The partition replicas are not modified.
+//! The other nodes count as removed,
 //! so if one of them does come back, it stops when it contacts this node.
 
 use std::collections::BTreeSet;
@@ -112,7 +114,8 @@ async fn recover_groups(
     let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
     // The global Raft group is rewritten last, so that a recovery that is interrupted and then repeated produces the
     // same report.
-    for group in groups.into_iter().filter(|group| *group != GroupId::GLOBAL) {
+    let is_in_use = global.members.has_copyset_groups();
+    for group in groups.into_iter().filter(|group| is_in_use && *group != GroupId::GLOBAL) {
         let snapshot = store.snapshot(group).map(|it| Epochs::restore(&it.state));
         let mut epochs = snapshot.transpose().map_err(text)?.unwrap_or_default();
         for command in store.commands_after_snapshot(group) {

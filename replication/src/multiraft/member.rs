@@ -1,0 +1,268 @@
+//! One node's member of a partition's Raft group: its state, and its behaviour as a follower.
+//!
+//! A member sends messages to itself like to any other member. Replies wait for stable storage, so its own vote and its
+//! own copy of an entry count only once they are durable.
+
+mod election;
+mod leader;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use pyralog_runtime::time::Monotonic;
+
+use self::election::Election;
+use self::leader::Leader;
+use super::entry::{DurableState, Entry, EntryId, IncomingObjects, ObjectPiece};
+use super::message::{Envelope, Message, Proposal, Sender};
+use super::voters::Voters;
+use super::{ClusterView, Effects};
+use crate::epochs::Leadership;
+use crate::failover::Health;
+use crate::ids::{NodeId, PartitionKey};
+
+/// The interval at which a report about an epoch is repeated, because it may have been lost.
+const REPORT_RETRY: Duration = Duration::from_millis(500);
+
+/// The surroundings of a member during one call.
+pub(super) struct Context<'a> {
+    view: &'a ClusterView<'a>,
+    key: PartitionKey,
+    out: &'a mut Effects,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Member {
+    state: DurableState,
+    /// Whether `state` has changed since it was last saved.
+    is_dirty: bool,
+    /// The leader of the current term.
+    leader: Option<Sender>,
+    /// Present while this member is the leader.
+    leading: Option<Leader>,
+    election: Election,
+    incoming: IncomingObjects,
+    /// The last leadership that is known to be committed.
+    committed: Option<Leadership>,
+    /// The version of the last list of objects that is known to be committed.
+    committed_objects: EntryId,
+    /// The report of this node's partition leader, until it has taken effect.
+    report: Option<Report>,
+    /// The proposals that the next step sends to the leader.
+    proposals: Vec<Proposal>,
+}
+
+#[derive(Debug)]
+struct Report {
+    proposal: Proposal,
+    /// The term in which the report was last sent, and the time at which to repeat it.
+    sent: Option<(u64, Monotonic)>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) const fn new(
+        view: &'a ClusterView<'a>,
+        key: PartitionKey,
+        out: &'a mut Effects,
+    ) -> Self {
+        Self { view, key, out }
+    }
+
+    fn request(&mut self, to: NodeId, term: u64, message: Message) {
+        self.out.requests.push((to, Envelope { key: self.key, term, message }));
+    }
+
+    fn reply(&mut self, to: NodeId, term: u64, message: Message) {
+        self.out.replies.push((to, Envelope { key: self.key, term, message }));
+    }
+}
+
+impl Member {
+    pub(super) fn new(state: DurableState) -> Self {
+        Self { state, ..Self::default() }
+    }
+
+    pub(super) fn import(&mut self, key: PartitionKey, state: DurableState, out: &mut Effects) {
+        self.state.merge(state);
+        out.saves.push((key, Some(self.state.clone())));
+    }
+
+    pub(super) const fn is_leader(&self) -> bool {
+        self.leading.is_some()
+    }
+
+    pub(super) const fn leadership(&self) -> Option<&Leadership> {
+        self.committed.as_ref()
+    }
+
+    /// Returns whether this member may seal the partition's epoch and propose the next one. The epoch must be committed,
+    /// because a seal of an epoch that never starts would also fence all earlier epochs.
+    pub(super) fn can_coordinate(&self) -> bool {
+        self.is_leader() && self.state.entry.leadership == self.committed
+    }
+
+    /// Queues a proposal for the leader, and returns the leader.
+    pub(super) fn propose(&mut self, proposal: Proposal) -> Option<NodeId> {
+        match proposal {
+            Proposal::Established { .. } | Proposal::GivenUp { .. } => {
+                self.report = Some(Report { proposal, sent: None });
+            }
+            _ => self.proposals.push(proposal),
+        }
+        self.leader.map(|leader| leader.node)
+    }
+
+    /// Saves the state if it has changed, and reports what was committed.
+    pub(super) fn save(&mut self, key: PartitionKey, out: &mut Effects) {
+        if std::mem::take(&mut self.is_dirty) {
+            out.saves.push((key, Some(self.state.clone())));
+            self.publish(key, out);
+        }
+    }
+
+    pub(super) fn publish(&mut self, key: PartitionKey, out: &mut Effects) {
+        let DurableState { entry, is_committed: true, objects, .. } = &self.state else { return };
+        if self.committed_objects != entry.objects.id {
+            self.committed_objects = entry.objects.id;
+            out.objects.push((key, Rc::clone(objects)));
+        }
+        if self.committed != entry.leadership {
+            self.committed.clone_from(&entry.leadership);
+            out.leaders.push((key, self.committed.clone()));
+        }
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: Sender,
+        term: u64,
+        message: Message,
+    ) {
+        if term > self.state.term {
+            self.enter_term(term);
+        }
+        match message {
+            Message::RequestPreVote { .. }
+            | Message::RequestVote { .. }
+            | Message::Append { .. }
+                if term < self.state.term =>
+            {
+                cx.reply(from.node, self.state.term, Message::Outdated {});
+            }
+            _ if term < self.state.term => {}
+            Message::RequestPreVote { last, has_leader_exited } => {
+                if self.leader.is_some_and(|it| it.node == from.node || has_leader_exited)
+                    && !self.is_leader()
+                {
+                    self.leader = None;
+                }
+                self.consider_pre_vote(cx, from.node, last);
+            }
+            Message::PreVote {} => self.count_pre_vote(cx, from.node),
+            Message::RequestVote { last } => self.consider_vote(cx, from.node, last),
+            Message::Vote { last } => self.count_vote(cx, from.node, last),
+            Message::Append { entry, is_committed, piece } => {
+                if from.node != cx.view.node {
+                    self.follow(cx, from);
+                }
+                let missing = self.accept(entry, is_committed, piece).err();
+                let (last, is_committed) = (self.state.entry.id, self.state.is_committed);
+                cx.reply(from.node, term, Message::Appended { last, is_committed, missing });
+            }
+            Message::Appended { last, is_committed, missing } => {
+                self.count_append(from, (last, is_committed), missing);
+            }
+            Message::Outdated {} | Message::Propose { .. } => {}
+        }
+    }
+
+    fn enter_term(&mut self, term: u64) {
+        (self.state.term, self.state.vote, self.is_dirty) = (term, None, true);
+        (self.leader, self.leading) = (None, None);
+        self.election.cancel();
+    }
+
+    fn follow(&mut self, cx: &Context<'_>, leader: Sender) {
+        self.leader = Some(leader);
+        self.election = Election::default();
+        // The failure detector may not have noticed yet that the leader has returned.
+        if self.voters(cx).is_some_and(|voters| !self.has_live_leader(cx, &voters)) {
+            self.election.postpone_until(cx.view.now + cx.view.failure_timeout);
+        }
+    }
+
+    /// Replaces the entry with the leader's, unless that is older. Fails with the number of the first missing object.
+    fn accept(
+        &mut self,
+        entry: Entry,
+        is_committed: bool,
+        piece: Option<ObjectPiece>,
+    ) -> Result<(), u64> {
+        if (entry.id, is_committed) > (self.state.entry.id, self.state.is_committed) {
+            piece.into_iter().for_each(|piece| self.incoming.add(piece));
+            self.state.objects = self.incoming.list_of(&entry, &self.state)?;
+            (self.state.entry, self.state.is_committed, self.is_dirty) =
+                (entry, is_committed, true);
+        }
+        Ok(())
+    }
+
+    fn voters<'a>(&self, cx: &Context<'a>) -> Option<Voters<'a>> {
+        Voters::new(cx.view, cx.key, &self.state.entry)
+    }
+
+    /// Returns whether the leader's process seems to run, and should continue to lead.
+    fn has_live_leader(&self, cx: &Context<'_>, voters: &Voters<'_>) -> bool {
+        self.leader.is_some_and(|Sender { node, life }| {
+            [Health::Alive { life }, Health::Unknown].contains(&cx.view.health(node))
+                && voters.contains(node)
+                && !voters.excludes(node)
+        })
+    }
+
+    /// Starts an election, steps down, commits, or changes the voters, as the state of the cluster requires.
+    pub(super) fn decide(&mut self, cx: &mut Context<'_>) {
+        let Some(voters) = self.voters(cx) else { return self.election.cancel() };
+        if self.is_leader() && voters.excludes(cx.view.node) {
+            (self.leader, self.leading) = (None, None);
+        }
+        if self.is_leader() {
+            self.commit(cx, &voters);
+            self.reconfigure(cx, &voters);
+        } else if self.has_live_leader(cx, &voters) {
+            self.election = Election::default();
+        } else {
+            self.campaign_when_due(cx, &voters);
+        }
+    }
+
+    /// Sends the messages that are due. Returns the time of the next step, or `None` if the member is idle.
+    pub(super) fn send(&mut self, cx: &mut Context<'_>) -> Option<Monotonic> {
+        let timers = [self.election.deadline(), self.replicate(cx), self.send_proposals(cx)];
+        timers.into_iter().flatten().min()
+    }
+
+    fn send_proposals(&mut self, cx: &mut Context<'_>) -> Option<Monotonic> {
+        let is_open = |report: &Report| match (&report.proposal, &self.committed) {
+            (Proposal::GivenUp { epoch }, Some(it)) => it.epoch == *epoch,
+            (Proposal::Established { epoch }, Some(it)) => {
+                it.epoch == *epoch && it.quorums.len() > 1
+            }
+            _ => false,
+        };
+        self.report = self.report.take().filter(is_open);
+        let mut proposals = std::mem::take(&mut self.proposals);
+        let (leader, term, now) = (self.leader?.node, self.state.term, cx.view.now);
+        if let Some(report) = &mut self.report
+            && report.sent.is_none_or(|(sent_in, retry)| sent_in != term || retry <= now)
+        {
+            report.sent = Some((term, now + REPORT_RETRY));
+            proposals.push(report.proposal.clone());
+        }
+        for proposal in proposals {
+            cx.request(leader, term, Message::Propose { proposal });
+        }
+        Some(self.report.as_ref()?.sent?.1)
+    }
+}

@@ -1,0 +1,320 @@
+//! Runs the Raft groups of a core's partitions. [`MultiRaft`] makes the decisions, and this module does their I/O.
+//!
+//! Two tasks serve all groups of the core. One steps the groups and sends their requests, in one batch per remote core.
+//! The other syncs the core's Raft log and then sends the replies that waited for that sync.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_replication::ids::{NodeId, PartitionKey};
+use pyralog_replication::multiraft::{
+    Batch, ClusterView, DurableState, Effects, Envelope, GroupCounts, MultiRaft, Proposal, Sender,
+};
+use pyralog_replication::raft::RaftStore;
+use pyralog_runtime::buffer::Slice;
+use pyralog_runtime::channel::Event;
+use pyralog_runtime::time::{self, Monotonic};
+use pyralog_runtime::{Class, spawn_into, yield_if_needed};
+use pyralog_wire::message::{ConsensusAnswered, RaftBatch};
+use pyralog_wire::{ErrorCode, ErrorReply, Response};
+
+use super::raft_logs;
+use crate::ownership::{self, CATALOG_SHARD};
+use crate::shard::message::ShardRequest;
+use crate::shard::{Phase, Shard, shard_number};
+
+/// The Raft groups of one core.
+#[derive(Debug, Default)]
+pub(crate) struct PartitionGroups {
+    store: OnceCell<RaftStore>,
+    raft: RefCell<MultiRaft>,
+    effects: RefCell<Effects>,
+    step_due: Event,
+    /// The replies that wait for the next sync. Keeping only the latest reply per group and receiver bounds the queue
+    /// while the disk is stalled.
+    replies: RefCell<BTreeMap<(NodeId, PartitionKey), Envelope>>,
+    needs_sync: Cell<bool>,
+    sync_due: Event,
+}
+
+impl PartitionGroups {
+    pub(super) fn counts(&self) -> GroupCounts {
+        self.raft.borrow().counts()
+    }
+
+    fn store(&self) -> &RaftStore {
+        self.store.get().expect("a core opens its Raft log before it serves requests")
+    }
+
+    /// Calls the state machine, and schedules a step.
+    fn update<T>(&self, call: impl FnOnce(&mut MultiRaft, &mut Effects) -> T) -> T {
+        self.step_due.notify_all();
+        call(&mut self.raft.borrow_mut(), &mut self.effects.borrow_mut())
+    }
+}
+
+fn owner(key: PartitionKey, shards: usize) -> usize {
+    ownership::owner(key.log, key.partition, shards)
+}
+
+impl Shard {
+    /// Opens this core's Raft log and starts its groups. Afterwards the core knows the committed leaders of its
+    /// partitions. Does nothing on a standalone node.
+    pub(crate) async fn open_partition_groups(self: &Rc<Self>) -> Result<(), String> {
+        let Some(data) = self.config.data.path().filter(|_| self.links.is_some()) else {
+            return Ok(());
+        };
+        let store = match self.cluster() {
+            Some(cluster) => cluster.host.store.clone(),
+            None => raft_logs::open(data, self.index).await?,
+        };
+        let (own, moved): (Vec<_>, Vec<_>) =
+            store.partitions().into_iter().partition(|it| owner(it.0, self.shards) == self.index);
+        self.partition_groups.store.get_or_init(|| store);
+        self.partition_groups.update(|raft, out| {
+            *raft = MultiRaft::new(own);
+            out.saves.extend(moved.into_iter().map(|(key, _)| (key, None)));
+        });
+        self.check_all_groups();
+        self.execute_effects();
+        spawn_into(Class::Replication, Rc::clone(self).step_groups()).detach(); // Ends with the core.
+        spawn_into(Class::Replication, Rc::clone(self).sync_groups()).detach(); // Ends with the core.
+        Ok(())
+    }
+
+    /// Closes this core's Raft log. Shard 0 closes its log together with the global Raft group.
+    pub(crate) async fn close_partition_groups(&self) {
+        if let Some(store) =
+            self.partition_groups.store.get().filter(|_| self.index != CATALOG_SHARD)
+        {
+            store.close().await;
+        }
+    }
+
+    /// Returns whether the Raft groups of the partitions choose their leaders, as opposed to those of the copysets.
+    pub(crate) fn has_partition_groups(&self) -> bool {
+        self.directory.as_ref().is_some_and(|it| it.members().is_in_partition_groups(it.local_node))
+    }
+
+    fn may_vote(&self) -> bool {
+        self.has_partition_groups()
+            && self.phase() == Phase::Serving
+            && self.directory().view().is_confirmed
+            && !self.partition_groups.store().has_failed()
+    }
+
+    /// Makes all groups react to a change of the members or their health.
+    pub(crate) fn check_all_groups(&self) {
+        if self.has_partition_groups() {
+            self.partition_groups.update(|raft, out| {
+                raft.publish(out);
+                raft.check_all();
+            });
+            self.check_groups(self.directory().members().partitions().map(|(key, _)| key));
+        }
+    }
+
+    /// Makes the groups of a log react to its creation or to a change of its settings.
+    pub(crate) fn check_groups_of(&self, log: LogId, partitions: u32) {
+        if self.has_partition_groups() && self.directory().is_replicated(log) {
+            let key = |number| PartitionKey { log, partition: PartitionId::new(number) };
+            self.check_groups((0..partitions).map(key));
+        }
+    }
+
+    fn check_groups(&self, keys: impl Iterator<Item = PartitionKey>) {
+        let is_own = |key: &PartitionKey| {
+            self.directory().keeps(key.log, key.partition) && owner(*key, self.shards) == self.index
+        };
+        self.partition_groups.update(|raft, _| raft.check(keys.filter(is_own)));
+    }
+
+    /// Tells the groups that a node has failed or returned.
+    pub(super) fn note_disruption(&self) {
+        self.partition_groups.raft.borrow_mut().health_changed(time::now());
+    }
+
+    /// Passes a proposal to the coordinator of one of this core's partitions.
+    ///
+    /// # Errors
+    /// Fails if no coordinator responds at the moment. A report about an epoch is still sent later.
+    pub(crate) fn propose(&self, key: PartitionKey, proposal: Proposal) -> Result<(), ErrorReply> {
+        let coordinator = self.partition_groups.update(|raft, _| raft.propose(key, proposal));
+        match coordinator.filter(|node| !self.directory().is_unreachable(*node)) {
+            Some(_) => Ok(()),
+            None => Err(super::no_coordinator()),
+        }
+    }
+
+    /// Stores the first states of this core's groups. Returns whether they are on stable storage.
+    pub(crate) async fn import_groups(
+        self: &Rc<Self>,
+        states: Vec<super::ImportedPartition>,
+    ) -> bool {
+        let state = |it: super::ImportedPartition| {
+            (it.key, DurableState::imported(it.voters, it.leadership, it.objects))
+        };
+        self.partition_groups
+            .update(|raft, out| raft.import(states.into_iter().map(state).collect(), out));
+        self.execute_effects();
+        self.partition_groups.store().flushed().await.is_ok()
+    }
+
+    /// Handles the payload of a [`RaftBatch`].
+    pub(crate) fn receive_raft_batch(
+        self: &Rc<Self>,
+        payload: &[u8],
+    ) -> Result<Response, ErrorReply> {
+        let malformed = |error| ErrorReply::new(ErrorCode::InvalidRequest, format!("{error}"));
+        let Batch { from, messages } = Batch::decode(payload).map_err(malformed)?;
+        // The sender may not know this node's number of cores yet.
+        for (core, messages) in by_core(messages, self.shards) {
+            let batch = Batch { from, messages };
+            if core == self.index {
+                self.deliver_raft_batch(batch);
+            } else if !self.has_full_lane() {
+                drop(self.call_shard_reliably(core, ShardRequest::RaftBatch(batch)));
+            }
+        }
+        Ok(Response::RaftBatch(ConsensusAnswered {}))
+    }
+
+    /// Passes messages to this core's groups, or drops them if the node must not vote.
+    pub(crate) fn deliver_raft_batch(&self, batch: Batch) {
+        if self.may_vote() {
+            self.with_cluster_view(|view| {
+                self.partition_groups.update(|raft, out| raft.receive(view, batch, out));
+            });
+        }
+    }
+
+    fn with_cluster_view<T>(&self, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        let directory = self.directory();
+        let has_objects = |key| directory.objects(key).is_some_and(|it| !it.objects.is_empty());
+        self.with_coordinator_view(&has_objects, |coordinator| {
+            let health = directory.view();
+            call(&ClusterView {
+                now: time::now(),
+                node: directory.local_node,
+                members: &directory.members(),
+                coordinator,
+                healthy: &health.healthy,
+                standby: &health.standby,
+                is_deleted: &|log| self.is_deleted(log),
+                failure_timeout: self.config.cluster.silence,
+            })
+        })
+    }
+
+    async fn step_groups(self: Rc<Self>) {
+        let groups = &self.partition_groups;
+        self.reached(Phase::Serving).await;
+        while self.phase() == Phase::Serving {
+            let due = groups.step_due.listen();
+            let step = |view: &ClusterView<'_>| {
+                groups.raft.borrow_mut().step(view, &mut groups.effects.borrow_mut())
+            };
+            let next = if self.may_vote() { self.with_cluster_view(step) } else { Monotonic::MAX };
+            self.execute_effects();
+            yield_if_needed().await;
+            if next == Monotonic::MAX {
+                due.await;
+            } else {
+                time::timeout_at(next, due).await.ok(); // On timeout, the next step is due.
+            }
+        }
+    }
+
+    fn execute_effects(self: &Rc<Self>) {
+        let groups = &self.partition_groups;
+        let effects = groups.effects.take();
+        if let partitions @ 1.. = effects.elections_won {
+            tracing::info!(shard = self.index, partitions, "chooses the leaders of partitions");
+        }
+        if let partitions @ 1.. = effects.epochs_started {
+            tracing::info!(shard = self.index, partitions, "partitions have new leaders");
+        }
+        let Effects { saves, objects, leaders, requests, replies, seals, .. } = effects;
+        if !saves.is_empty() || !replies.is_empty() {
+            groups.needs_sync.set(true);
+            groups.sync_due.notify_all();
+        }
+        for (key, state) in saves {
+            // After an error, the next sync fails too, and no reply is sent.
+            groups.store().save_partition(key, state).ok();
+        }
+        groups.replies.borrow_mut().extend(replies.into_iter().map(|it| ((it.0, it.1.key), it.1)));
+        for (key, agreed) in objects {
+            self.apply_committed_objects(key, agreed);
+        }
+        self.broadcast_leaders(leaders);
+        self.send_raft_messages(requests);
+        for (node, partitions) in seals {
+            let shard = Rc::clone(self);
+            let sealing = async move {
+                let record = |partition, response| {
+                    let groups = &shard.partition_groups;
+                    groups.update(|raft, _| raft.sealed(time::now(), node, partition, response));
+                };
+                shard.seal_on(node, &partitions, record).await;
+            };
+            spawn_into(Class::Replication, sealing).detach(); // Ends when the node has responded or failed.
+        }
+    }
+
+    async fn sync_groups(self: Rc<Self>) {
+        let groups = &self.partition_groups;
+        let error = loop {
+            let due = groups.sync_due.listen();
+            if !groups.needs_sync.take() {
+                due.await;
+                continue;
+            }
+            let replies = groups.replies.take();
+            if let Err(error) = groups.store().flushed().await {
+                break error;
+            }
+            self.send_raft_messages(replies.into_iter().map(|((to, _), reply)| (to, reply)));
+        };
+        if self.phase() < Phase::Draining {
+            tracing::error!(shard = self.index, %error, "cannot write the Raft log; this core does not vote until the node restarts");
+            drop(self.call_shard_reliably(CATALOG_SHARD, ShardRequest::RaftLogFailed));
+        }
+    }
+
+    fn send_raft_messages(&self, messages: impl IntoIterator<Item = (NodeId, Envelope)>) {
+        let (Some(directory), Some(links)) = (&self.directory, &self.links) else { return };
+        let from = Sender { node: directory.local_node, life: directory.incarnation };
+        let mut by_node = BTreeMap::<NodeId, Vec<Envelope>>::new();
+        for (to, message) in messages {
+            by_node.entry(to).or_default().push(message);
+        }
+        if let Some(messages) = by_node.remove(&from.node) {
+            self.deliver_raft_batch(Batch { from, messages });
+        }
+        for (to, messages) in by_node {
+            for (core, messages) in by_core(messages, links.shards_of(to).max(1)) {
+                for bytes in (Batch { from, messages }).encode() {
+                    let (links, timeout) = (links.clone(), self.config.cluster.silence);
+                    let (range, request) = (0..bytes.len(), RaftBatch { core: shard_number(core) });
+                    let payload = vec![Slice::of_shared(Rc::new(bytes), range)];
+                    let sending = async move {
+                        // Raft repeats the messages that it still needs.
+                        drop(time::timeout(timeout, links.call(to, request.into(), payload)).await);
+                    };
+                    spawn_into(Class::Replication, sending).detach(); // Ends at the timeout.
+                }
+            }
+        }
+    }
+}
+
+fn by_core(messages: Vec<Envelope>, shards: usize) -> BTreeMap<usize, Vec<Envelope>> {
+    let mut by_core = BTreeMap::<_, Vec<_>>::new();
+    for message in messages {
+        by_core.entry(owner(message.key, shards)).or_default().push(message);
+    }
+    by_core
+}
