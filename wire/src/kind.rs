@@ -193,6 +193,8 @@ kinds! {
     MovePartition = 120,
     /// Returns a page of the moves that are in progress, or of a plan.
     ListMoves = 121,
+    /// Between nodes: returns the end offset of a replica, for a quorum read.
+    ProbeReplica = 122,
     /// Returns the health of each member, as the responding node sees it.
     DescribeHealth = 124,
 }
@@ -248,6 +250,7 @@ impl Kind {
     #[must_use]
     pub const fn is_for_nodes(self) -> bool {
         self.is_about_cluster() && self.number() < Self::DescribeCluster.number()
+            || matches!(self, Self::ProbeReplica)
     }
 }
 

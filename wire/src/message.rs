@@ -38,9 +38,10 @@ pub use cluster::{
     ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
     EpochBegan, EpochReport, EpochsReported, FollowLeader, JoinCluster, ListReplicas, LogReplicas,
     MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription,
-    PartitionEpoch, PartitionReplicas, PartitionsSealed, ReadReplica, RecordsCommitted, RenewToken,
-    ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaRead, ReplicaStatus, Replicate,
-    ReportEpochs, SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
+    PartitionEpoch, PartitionReplicas, PartitionsSealed, ProbeReplica, ReadReplica,
+    RecordsCommitted, RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaProbed,
+    ReplicaRead, ReplicaStatus, Replicate, ReportEpochs, SealPartitions, SealedReplica,
+    SetReplicas, TokenRenewed,
 };
 pub use counters::{
     CounterConfig, CounterInfo, CounterMode, CounterPage, CreateCounter, DescribeCounter,
@@ -269,6 +270,7 @@ messages! {
     DescribePartition => DescribePartition, PartitionDescription;
     MovePartition => MovePartition, MoveStarted;
     ListMoves => ListMoves, MovePage;
+    ProbeReplica => ProbeReplica, ReplicaProbed;
     DescribeHealth => DescribeHealth, ClusterHealth;
 }
 

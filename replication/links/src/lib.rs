@@ -139,7 +139,7 @@ impl LinkPurpose {
             | Kind::CommitRecords
             | Kind::KeepCheckpoint
             | Kind::CopyTree => Self::Replicas,
-            Kind::ReadReplica => Self::Clients,
+            Kind::ReadReplica | Kind::ProbeReplica => Self::Clients,
             kind if kind.is_for_nodes() || matches!(kind, Kind::Ping | Kind::DescribeHealth) => {
                 Self::Control
             }

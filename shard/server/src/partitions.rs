@@ -45,6 +45,7 @@ use crate::metrics::{Counter, PartitionSnapshot};
 use crate::ownership;
 use crate::partitions::disk_space::DiskSpaceMonitor;
 use crate::partitions::growth::{GrowthRate, GrowthSample};
+use crate::request::replica_reads::ConfirmedWatermark;
 use crate::service::leader_wait::LeaderWaitQueue;
 use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
@@ -85,6 +86,8 @@ pub(crate) struct OwnedPartition {
     reopen_after: Cell<Monotonic>,
     /// The earliest time of the next attempt to repair the partition.
     pub(crate) repair_after: Cell<Monotonic>,
+    /// The newest high watermark that the leader has confirmed to this replica, for bounded reads.
+    pub(crate) confirmed: Cell<Option<ConfirmedWatermark>>,
 }
 
 #[derive(Debug, Clone)]
@@ -430,6 +433,7 @@ impl Shard {
             opening: FairLock::default(),
             reopen_after: Cell::default(),
             repair_after: Cell::default(),
+            confirmed: Cell::default(),
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {
             self.update_leadership(&owned);

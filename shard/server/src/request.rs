@@ -26,6 +26,7 @@ mod logs;
 mod node;
 mod proofs;
 pub(crate) mod read_level;
+pub(crate) mod replica_reads;
 pub(crate) mod replicas;
 mod scrub;
 mod sequence;
@@ -70,6 +71,9 @@ pub(crate) async fn execute_partition_request(
         Request::ProveConsistency(prove) => proofs::prove_consistency(pending, owned, prove).await,
         Request::Scrub(_) => scrub::scrub(pending.shard(), owned).await,
         Request::ReadReplica(read) => return replicas::read(pending, owned, read).await,
+        Request::ProbeReplica(probe) => {
+            replica_reads::probe(pending.shard(), owned, probe.epoch).map(Response::ProbeReplica)
+        }
         Request::FollowLeader(leader) => replicas::follow(pending.shard(), owned, leader).await,
         Request::CommitRecords(commit) => replicas::commit(owned, commit).await,
         Request::KeepCheckpoint(keep) => {

@@ -32,7 +32,7 @@ use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
-use pyralog_wire::message::{Append, CopyTree, Fetch, FetchEncrypted, ReadTree};
+use pyralog_wire::message::{Append, CopyTree, Fetch, FetchEncrypted, ReadLevel, ReadTree};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
 use crate::access::{self, Principal};
@@ -435,6 +435,9 @@ impl Shard {
         // Check this before routing, so that an older node never receives these requests.
         let permitted = permitted.and_then(|()| match kind {
             Kind::MovePartition | Kind::ListMoves => self.directory().require_moves(),
+            _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
+                request::replica_reads::require_support(self)
+            }
             _ => Ok(()),
         });
         if let Err(error) = permitted {

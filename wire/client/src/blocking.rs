@@ -170,6 +170,8 @@ waits! { Client(&self) {
     list_replicas(log: &str) -> LogReplicas;
     describe_partition(log: &str, partition: impl Into<PartitionId>) -> PartitionDescription;
     set_replicas(log: &str, replicas: u32, quorum: u32) -> LogReplicas;
+    quorums(log: &str) -> crate::Quorums;
+    set_quorums(log: &str, quorums: crate::Quorums) -> ();
     move_leader(log: &str, partition: impl Into<PartitionId>, to: Option<u64>) -> LogReplicas;
     move_partition(log: &str, partition: impl Into<PartitionId>, to: &[u64]) -> ();
     list_moves(selection: crate::MoveSelection) -> Vec<crate::PartitionMove>;
@@ -229,6 +231,18 @@ impl Client {
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
         Self { inner: self.inner.with_bounded_reads(), engine: Arc::clone(&self.engine) }
+    }
+
+    /// See [`crate::Client::with_quorum_reads`].
+    #[must_use]
+    pub fn with_quorum_reads(&self) -> Self {
+        Self { inner: self.inner.with_quorum_reads(), engine: Arc::clone(&self.engine) }
+    }
+
+    /// See [`crate::Client::with_max_lag`].
+    #[must_use]
+    pub fn with_max_lag(&self, staleness: std::time::Duration) -> Self {
+        Self { inner: self.inner.with_max_lag(staleness), engine: Arc::clone(&self.engine) }
     }
 
     /// See [`crate::Client::with_read_level`].

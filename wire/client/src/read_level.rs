@@ -23,7 +23,7 @@ use crate::session_token::SessionToken;
 const LEADER_FALLBACK_TIME: Duration = Duration::from_secs(5);
 
 /// The consistency level of reads; see [`Client::with_read_level`]. At every level, readers receive only committed
-/// records.
+/// records. [`Client::with_quorum_reads`] and [`Client::with_max_lag`] select two further levels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
     /// Read the records that the leader of each partition considers committed. A leader that was partitioned or
@@ -45,6 +45,8 @@ pub enum ReadLevel {
 pub(crate) struct RequestOptions {
     acks: Acks,
     reads: ReadLevel,
+    /// A level that replaces `reads`. [`ReadLevel`] is exhaustive, so a new variant would break programs.
+    further_level: Option<message::ReadLevel>,
     /// See [`Client::with_bounded_reads`].
     pub(crate) has_bounded_reads: bool,
     /// The flags for batch builders; see [`Client::with_large_records`].
@@ -85,7 +87,33 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_read_level(&self, level: ReadLevel) -> Self {
-        self.with_terms(RequestOptions { reads: level, ..self.terms().clone() })
+        self.with_terms(RequestOptions {
+            reads: level,
+            further_level: None,
+            ..self.terms().clone()
+        })
+    }
+
+    /// Returns a client that reads at the level `quorum`, instead of its [read level](Client::with_read_level). The
+    /// nearest replica serves the read after it has consulted the log's [read quorum](crate::Quorums). With the default
+    /// read quorum, the result includes every record that a write quorum had acknowledged when the read started.
+    #[must_use]
+    pub fn with_quorum_reads(&self) -> Self {
+        self.with_further_level(message::ReadLevel::Quorum)
+    }
+
+    /// Returns a client that reads at the level `bounded`, instead of its [read level](Client::with_read_level). The
+    /// nearest replica serves the read. The result includes every record that a write quorum had acknowledged
+    /// `staleness` before the read started. `staleness` is rounded down to milliseconds.
+    #[must_use]
+    pub fn with_max_lag(&self, staleness: Duration) -> Self {
+        let staleness_ms = u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX);
+        self.with_further_level(message::ReadLevel::Bounded { staleness_ms })
+    }
+
+    fn with_further_level(&self, level: message::ReadLevel) -> Self {
+        let (reads, further_level) = (ReadLevel::default(), Some(level));
+        self.with_terms(RequestOptions { reads, further_level, ..self.terms().clone() })
     }
 
     /// Returns a client whose reads have a time limit. The limit applies to consumers that stop [at the
@@ -140,7 +168,7 @@ impl Client {
     /// offset.
     pub(crate) fn level(&self, token: &SessionToken, partition: PartitionId) -> message::ReadLevel {
         match self.terms().reads {
-            ReadLevel::Committed => message::ReadLevel::Committed,
+            ReadLevel::Committed => self.terms().further_level.unwrap_or_default(),
             ReadLevel::Linearizable => message::ReadLevel::Linearizable,
             ReadLevel::Session(_) => message::ReadLevel::Session { after: token.end(partition) },
             ReadLevel::Eventual => message::ReadLevel::Eventual,

@@ -93,6 +93,7 @@ impl Request {
             | Self::DescribeEndpoints(_)
             | Self::KeepCheckpoint(_)
             | Self::ReadReplica(_)
+            | Self::ProbeReplica(_)
             | Self::Relay(_)
             | Self::DescribeCluster(_)
             | Self::DescribeHealth(_)

@@ -216,6 +216,25 @@ pub struct ReplicaRead {
     pub next: Offset,
 }
 
+/// Requests the end offset of a replica. A replica rejects the request unless it is in `epoch`, has not sealed that
+/// epoch, and has every record that it has acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ProbeReplica {
+    /// The log id.
+    pub log: LogId,
+    /// The partition within the log.
+    pub partition: PartitionId,
+    /// The newest epoch that the sender knows.
+    pub epoch: Epoch,
+}
+
+/// The response to a [`ProbeReplica`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReplicaProbed {
+    /// The offset after the last record, which may be uncommitted.
+    pub end: Offset,
+}
+
 /// The information that a node advertises about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterNode {

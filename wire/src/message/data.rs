@@ -72,13 +72,22 @@ pub enum ReadLevel {
     /// Reads the records that any one replica considers committed. The replica may lack the newest records for as long
     /// as it is partitioned from the others.
     Eventual,
+    /// Reads at least every committed record that a [read quorum](crate::Quorums) of the replicas stores. Any replica can
+    /// respond.
+    Quorum,
+    /// Reads at least every record that was committed `staleness_ms` before the server starts to execute the request.
+    /// Any replica can respond.
+    Bounded {
+        /// The maximum staleness, in milliseconds.
+        staleness_ms: u64,
+    },
 }
 
 impl ReadLevel {
     /// Returns whether replicas other than the leader may respond.
     #[must_use]
     pub const fn is_for_replicas(self) -> bool {
-        matches!(self, Self::Session { .. } | Self::Eventual)
+        matches!(self, Self::Session { .. } | Self::Eventual | Self::Quorum | Self::Bounded { .. })
     }
 }
 

@@ -13,7 +13,7 @@ use crate::access::MalformedBody;
 use crate::kind::Kind;
 use crate::message::{Append, Fetch, FetchKey, FindOffset, ReadLevel, Request};
 
-/// The encoded size of a read level: its code, and the offset for the session level.
+/// The encoded size of a read level: its code, and the offset of a session read or the staleness of a bounded read.
 const LEVEL_BYTES: usize = 9;
 
 /// The encoded version 2 field. It is empty in version 1.
@@ -46,15 +46,17 @@ impl From<Acks> for Version2Field {
 
 impl From<ReadLevel> for Version2Field {
     fn from(level: ReadLevel) -> Self {
-        let (code, after) = match level {
-            ReadLevel::Committed => (0, Offset::ZERO),
-            ReadLevel::Linearizable => (1, Offset::ZERO),
-            ReadLevel::Session { after } => (2, after),
-            ReadLevel::Eventual => (3, Offset::ZERO),
+        let (code, argument) = match level {
+            ReadLevel::Committed => (0, 0),
+            ReadLevel::Linearizable => (1, 0),
+            ReadLevel::Session { after } => (2, after.get()),
+            ReadLevel::Eventual => (3, 0),
+            ReadLevel::Quorum => (4, 0),
+            ReadLevel::Bounded { staleness_ms } => (5, staleness_ms),
         };
         let mut added = Self { len: 9, ..Self::NONE };
         added.bytes[0] = code;
-        added.bytes[1..].copy_from_slice(&after.get().to_le_bytes());
+        added.bytes[1..].copy_from_slice(&argument.to_le_bytes());
         added
     }
 }
@@ -76,14 +78,16 @@ fn acks(bytes: [u8; 1]) -> Result<Acks, InvalidVersion2Field> {
         .ok_or(InvalidVersion2Field("its acks code (0 leader, 1 quorum, 2 all)"))
 }
 
-fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, InvalidVersion2Field> {
+fn level([code, argument @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, InvalidVersion2Field> {
     match code {
         0 => Ok(ReadLevel::Committed),
         1 => Ok(ReadLevel::Linearizable),
-        2 => Ok(ReadLevel::Session { after: Offset::new(u64::from_le_bytes(after)) }),
+        2 => Ok(ReadLevel::Session { after: Offset::new(u64::from_le_bytes(argument)) }),
         3 => Ok(ReadLevel::Eventual),
+        4 => Ok(ReadLevel::Quorum),
+        5 => Ok(ReadLevel::Bounded { staleness_ms: u64::from_le_bytes(argument) }),
         _ => Err(InvalidVersion2Field(
-            "its read level (0 committed, 1 linearizable, 2 session, 3 eventual)",
+            "its read level (0 committed, 1 linearizable, 2 session, 3 eventual, 4 quorum, 5 bounded)",
         )),
     }
 }

@@ -136,13 +136,15 @@ pub(crate) fn requests() -> Vec<(&'static str, Request, u32)> {
 }
 
 /// Returns sample requests that use the field added in protocol version 2.
-fn of_version_2() -> [(&'static str, Request, u32); 5] {
+fn of_version_2() -> [(&'static str, Request, u32); 7] {
     let offset = Offset::new(1000);
     let at = |level| Fetch { level, ..fetch(FetchFrom::Offset(offset), 500) };
     [
         ("append-all", Append { acks: Acks::All, ..APPEND }.into(), 192),
         ("fetch-session", at(ReadLevel::Session { after: offset }).into(), 0),
         ("fetch-linearizable", at(ReadLevel::Linearizable).into(), 0),
+        ("fetch-quorum", at(ReadLevel::Quorum).into(), 0),
+        ("fetch-bounded", at(ReadLevel::Bounded { staleness_ms: 5000 }).into(), 0),
         ("fetch-key-eventual", fetch_key(ReadLevel::Eventual).into(), 0),
         ("find-offset-eventual", find(ReadLevel::Eventual).into(), 0),
     ]

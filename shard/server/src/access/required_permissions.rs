@@ -267,6 +267,7 @@ impl PermissionChecker<'_> {
             | Request::KeepCheckpoint(_)
             | Request::CopyTree(_)
             | Request::CountReplicas(_)
+            | Request::ProbeReplica(_)
             | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),
         }
     }

@@ -8,13 +8,14 @@ use pyralog_wire::message::ReadLevel;
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity};
 
+use super::replica_reads::wait_until_fresh;
 use crate::cluster::LeaderEpoch;
 use crate::partitions::OwnedPartition;
 use crate::service::{PendingRequest, busy};
 
 /// The time that a replica waits for missing records before it redirects the reader to the leader. It is ten times the
 /// longest delay until a follower learns that a record is committed.
-const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
+pub(super) const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 
 /// Resolves when this replica may serve a read at `level`. `position` is the read's start offset, if it specifies one.
 ///
@@ -37,6 +38,9 @@ pub(super) async fn wait_for_read_level(
         ReadLevel::Linearizable => confirm(pending, owned).await,
         ReadLevel::Session { after } => catch_up(pending, owned, after, position).await,
         ReadLevel::Eventual => catch_up(pending, owned, Offset::ZERO, position).await,
+        ReadLevel::Quorum | ReadLevel::Bounded { .. } => {
+            Box::pin(wait_until_fresh(pending, owned, level, position)).await
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use pyralog_wire::message::{
     Append, AppendFenced, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords,
     CopyTree, CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey,
     FindFile, FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint,
-    ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub,
-    TakeNumbers, TruncateLog,
+    ProbeReplica, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
+    Scrub, TakeNumbers, TruncateLog,
 };
 
 use crate::ownership::{self, CATALOG_SHARD};
@@ -57,6 +57,7 @@ impl<'r> RequestTarget<'r> {
             | Request::KeepCheckpoint(KeepCheckpoint { log, partition, .. })
             | Request::CopyTree(CopyTree { log, partition, .. })
             | Request::ReadReplica(ReadReplica { log, partition, .. })
+            | Request::ProbeReplica(ProbeReplica { log, partition, .. })
             | Request::Scrub(Scrub { log, partition }) => Self::Partition(*log, *partition),
             Request::GroupHeartbeat(_)
             | Request::CountMembers(_)

@@ -1,6 +1,9 @@
 //! Tests read levels: the records that each node's response must include.
 
-use pyralog_client::{ConsumerConfig, LogConfig, ProducerConfig, ReadLevel, Record, Stop};
+use pyralog_client::{
+    ConsumerConfig, Durability, LogConfig, ProducerConfig, Quorums, ReadLevel, Record, Stop,
+    TransactionConfig,
+};
 use pyralog_log::batch::{self, BuilderConfig, RowsBuilder};
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::Response;
@@ -11,6 +14,20 @@ use crate::{client, three};
 
 #[test]
 fn a_linearizable_read_sees_what_was_acknowledged_before_through_any_node() {
+    sees_acknowledged_records(message::ReadLevel::Linearizable);
+}
+
+#[test]
+fn a_quorum_read_sees_what_was_acknowledged_before_on_any_node() {
+    sees_acknowledged_records(message::ReadLevel::Quorum);
+}
+
+#[test]
+fn a_read_without_staleness_sees_what_was_acknowledged_before_on_any_node() {
+    sees_acknowledged_records(message::ReadLevel::Bounded { staleness_ms: 0 });
+}
+
+fn sees_acknowledged_records(level: message::ReadLevel) {
     let folder = tempfile::tempdir().unwrap();
     let servers = three(folder.path());
     let log: LogId = client(&servers[0]).create_log("a", LogConfig::default()).unwrap().id;
@@ -25,14 +42,48 @@ fn a_linearizable_read_sees_what_was_acknowledged_before_through_any_node() {
             else {
                 panic!()
             };
-            let (at, level) = (FetchFrom::Latest, message::ReadLevel::Linearizable);
-            let find = FindOffset { log, partition, at, level };
+            let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
             let Response::FindOffset(found) = call_until_ok(reader, find, &[]).response else {
                 panic!()
             };
             assert_eq!(found.offset, appended.next_offset);
         }
     }
+}
+
+#[test]
+fn a_quorum_read_sees_a_committed_transaction_and_does_not_wait_for_an_open_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = three(folder.path());
+    let writer = client(&servers[0]);
+    let config = LogConfig { durability: Durability::Written, ..LogConfig::default() };
+    let log = writer.create_log("a", config).unwrap().id;
+    let highs = || {
+        let (at, level) = (FetchFrom::Latest, message::ReadLevel::Quorum);
+        let find = FindOffset { log, partition: PartitionId::ZERO, at, level };
+        let high = |server| match call_until_ok(server, find, &[]).response {
+            Response::FindOffset(found) => found.high.get(),
+            other => panic!("{other:?}"),
+        };
+        servers.iter().map(high).collect::<Vec<_>>()
+    };
+    let mut producer = writer.transactional_producer("t", TransactionConfig::default()).unwrap();
+    producer.begin().unwrap();
+    producer.send("a", Record::new(b"one")).unwrap();
+    producer.flush().unwrap();
+    assert_eq!(highs(), [0; 3]);
+    producer.commit().unwrap();
+    assert_eq!(highs(), [2; 3], "the record and the commit marker");
+}
+
+#[test]
+fn an_invalid_read_quorum_is_rejected() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = crate::start(folder.path());
+    let client = client(&server);
+    client.create_log("a", LogConfig::default()).unwrap();
+    let refused = client.set_log_property("a", Quorums::PROPERTY, Some("3/2/4")).unwrap_err();
+    assert!(refused.to_string().contains("must be N/W/R"), "{refused}");
 }
 
 #[test]

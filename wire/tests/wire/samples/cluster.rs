@@ -101,6 +101,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
             0,
         ),
         ("count-replicas", CountReplicas { except: vec![log] }.into(), 0),
+        ("probe-replica", ProbeReplica { log, partition, epoch: EPOCH }.into(), 0),
         ("renew-token", RenewToken {}.into(), 0),
         ("describe-partition", DescribePartition { name: name(), partition }.into(), 0),
     ]
@@ -157,6 +158,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("move-started", Response::MovePartition(MoveStarted {}), 0),
         ("move-page", Response::ListMoves(MovePage { moves: vec![moving] }), 0),
         ("replicas-counted", Response::CountReplicas(ReplicasCounted { replicas: 3 }), 0),
+        ("replica-probed", Response::ProbeReplica(ReplicaProbed { end: offset(1500) }), 0),
         ("token-renewed", Response::RenewToken(TokenRenewed {}), 0),
         ("partition-described", Response::DescribePartition(partition()), 0),
     ]

@@ -7,9 +7,9 @@
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
-use pyralog_wire::message::{AddPartitions, ConfigureLog, CreateSpace};
+use pyralog_wire::message::{AddPartitions, ConfigureLog, CreateSpace, LogProperty};
 use pyralog_wire::name;
-use pyralog_wire::{ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Request};
+use pyralog_wire::{ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, Request};
 
 use crate::catalog::{Command, LogEntry, is_new_name};
 use crate::cluster::Directory;
@@ -163,6 +163,14 @@ async fn create_command(
 async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Command, ErrorReply> {
     let ConfigureLog { name, options, properties, previous } = request;
     require_level(shard, PROPERTIES_FEATURE_LEVEL, "this setting", ErrorCode::InvalidConfig)?;
+    let is_new = |it: &&LogProperty| previous.as_ref().is_none_or(|before| !before.contains(it));
+    for property in properties.iter().filter(|it| it.name == Quorums::PROPERTY).filter(is_new) {
+        require_level(shard, Quorums::FEATURE_LEVEL, "read quorums", ErrorCode::InvalidConfig)?;
+        if Quorums::from_property(&property.value).is_none() {
+            let text = format!("{} must be N/W/R, with W and R from 1 to N", Quorums::PROPERTY);
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+        }
+    }
     let Some(previous) = previous else {
         let config = options.over(shard.config.log_defaults);
         return Ok(create_command(shard, name, config, None).await?.with_properties(properties));
@@ -290,7 +298,12 @@ fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
 }
 
 /// Rejects a feature, such as accounts or encryption, if any node of the cluster does not support it.
-fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
+pub(crate) fn require_level(
+    shard: &Shard,
+    least: u32,
+    what: &str,
+    code: ErrorCode,
+) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
         return Ok(());
