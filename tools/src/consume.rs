@@ -54,7 +54,7 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     if args.verify != Verify::Off && keys.is_empty() {
         warn_of_first_use(session.output, &connected.client, &args)?;
     }
-    let client = connected.client.with_read_level(args.newness.clone().into());
+    let client = args.newness.apply_to(&connected.client)?;
     let (consumer, member) = open(session.output, &client, &args, keys)?;
     let interrupted = Arc::default();
     if args.group.is_some() {

@@ -4,6 +4,7 @@ mod alter;
 mod create;
 mod get;
 mod lifecycle;
+mod quorums;
 mod scrub;
 mod truncate;
 mod usage;
@@ -11,7 +12,7 @@ mod usage;
 use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty, LogStorage,
-    PartitionInfo,
+    PartitionInfo, Quorums,
 };
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_formats::time_spec::rfc3339;
@@ -25,6 +26,7 @@ use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
 use crate::connect::{connect, explain};
 use crate::output::{Output, TextStyle};
 use crate::session::Session;
+use quorums::QuorumReport;
 use usage::Usage;
 
 /// Runs one of the `log` commands.
@@ -107,7 +109,63 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     let usages = usage::of_partitions(&connected.client, &log)?;
     let key = connected.client.wrapped_key(name, log.id).map_err(|error| explain(&error))?;
     let properties = connected.client.log_properties(name).map_err(|error| explain(&error))?;
-    print(session.output, &log, &usages, key.map(|key| key.master), &properties)
+    let quorums = match connected.client.quorums(name) {
+        Ok(quorums) => Some(quorums),
+        Err(error)
+            if error.code() == Some(ErrorCode::NotClustered) || is_unknown_to_server(&error) =>
+        {
+            None
+        }
+        Err(error) => return Err(explain(&error)),
+    };
+    let (output, master) = (session.output, key.map(|key| key.master));
+    if output.json() {
+        let mut document = log_json(&log, Some(&usages));
+        if let Some(master) = master {
+            document["master_key"] = master.into();
+        }
+        if LogProperty::allow_large_records(&properties) {
+            document["large_records"] = true.into();
+        }
+        return print_json(output, document, &log, quorums);
+    }
+    print(output, &log, &usages, master, &properties)?;
+    print_quorums(output, &log, quorums.filter(|it| *it != Quorums::majority(it.replicas)));
+    Ok(())
+}
+
+/// Prints the result of a command that has created or changed a log. `quorums` is present if the command has set them.
+fn print_change(
+    output: Output,
+    verb: &str,
+    log: &LogDescription,
+    quorums: Option<Quorums>,
+) -> Result<(), Failure> {
+    if output.json() {
+        return print_json(output, log_json(log, None), log, quorums);
+    }
+    let done = output.paint(TextStyle::Good, verb);
+    output.line(&format!("{done} {} ({})", log.name, summary(log)))?;
+    print_quorums(output, log, quorums);
+    Ok(())
+}
+
+fn print_json(
+    output: Output,
+    mut document: Value,
+    log: &LogDescription,
+    quorums: Option<Quorums>,
+) -> Result<(), Failure> {
+    if let Some(quorums) = quorums {
+        document["quorums"] = QuorumReport { quorums, durability: log.config.durability }.json();
+    }
+    output.document(&document)
+}
+
+fn print_quorums(output: Output, log: &LogDescription, quorums: Option<Quorums>) {
+    if let Some(quorums) = quorums {
+        QuorumReport { quorums, durability: log.config.durability }.print(output);
+    }
 }
 
 /// Describes a log. If some partitions are unavailable, returns a description without partition details instead of
@@ -129,9 +187,12 @@ pub(crate) fn describe_available(
 
 /// Rejects a replica configuration that the server would reject, before the command changes anything.
 fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
-    let Some(replicas) = args.replicas else { return Ok(()) };
-    let set = SetReplicas { name: "log".into(), replicas, quorum: args.quorum.unwrap_or(0) };
+    let Some(Quorums { replicas, writes, reads }) = args.quorums() else { return Ok(()) };
+    let set = SetReplicas { name: "log".into(), replicas, quorum: writes };
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
+    if reads > replicas {
+        return Err(Failure::usage(format!("--read-quorum must be from 1 to {replicas}")));
+    }
     let nodes = match client.describe_cluster() {
         Ok(cluster) => cluster.members.len(),
         // Skip the check of the node count. An account that may not describe the cluster may still be allowed to set
@@ -162,13 +223,10 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
     if replicas > 1 { Err(Failure::usage(problem)) } else { Ok(()) }
 }
 
-/// Sets the replica count of the log, if the flags specify one.
+/// Sets the replica count and the quorums of the log, if the flags specify them.
 fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), Failure> {
-    let Some(replicas) = args.replicas else { return Ok(()) };
-    client
-        .set_replicas(name, replicas, args.quorum.unwrap_or(0))
-        .map(drop)
-        .map_err(|it| explain(&it))
+    let Some(quorums) = args.quorums() else { return Ok(()) };
+    client.set_quorums(name, quorums).map_err(|it| explain(&it))
 }
 
 /// Rejects changes to an internal log, before any prompt or request.
@@ -240,17 +298,6 @@ fn print(
     master: Option<String>,
     properties: &[LogProperty],
 ) -> Result<(), Failure> {
-    let allows_large_records = LogProperty::allow_large_records(properties);
-    if output.json() {
-        let mut document = log_json(log, Some(usages));
-        if let Some(master) = master {
-            document["master_key"] = master.into();
-        }
-        if allows_large_records {
-            document["large_records"] = true.into();
-        }
-        return output.document(&document);
-    }
     output.line(&format!("{}  {}", output.paint(TextStyle::Strong, &log.name), summary(log)))?;
     let created = rfc3339(log.created.get())[..19].replace('T', " ");
     output
@@ -258,7 +305,7 @@ fn print(
     if let Some(master) = master {
         output.line(&format!("encrypted at rest, under the master key {master}"))?;
     }
-    if allows_large_records {
+    if LogProperty::allow_large_records(properties) {
         output.line("accepts large records")?;
     }
     let rows: Vec<Vec<String>> = log

@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use pyralog_client::blocking::Client;
 use pyralog_client::limits::SAMPLED_ONE_OF_MAX;
 use pyralog_client::{ReadLevel, SessionToken, Verify};
 use pyralog_formats::quantity::parse_duration;
 use pyralog_http::start::Start;
+use pyralog_text::exit::Failure;
 
 use super::ClientArgs;
 use crate::consume::Template;
@@ -37,6 +39,9 @@ pub(crate) struct ReadConsistencyArgs {
     /// token
     #[arg(long, value_name = "TOKEN", conflicts_with = "read_level")]
     after: Option<SessionToken>,
+    /// Time by which a read at the level bounded may lag behind acknowledged writes [default: 1s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    max_lag: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -46,18 +51,30 @@ enum ReadLevelArg {
     Committed,
     /// Every record that was acknowledged before the read started
     Linearizable,
+    /// The records on the nearest replica, after it has caught up with the log's read quorum
+    Quorum,
+    /// The records on the nearest replica, which lags by at most --max-lag
+    Bounded,
     /// The records on the nearest replica, which may lack the newest ones
     Eventual,
 }
 
-impl From<ReadConsistencyArgs> for ReadLevel {
-    fn from(args: ReadConsistencyArgs) -> Self {
-        match (args.after, args.read_level) {
-            (Some(token), _) => Self::Session(token),
-            (None, ReadLevelArg::Committed) => Self::Committed,
-            (None, ReadLevelArg::Linearizable) => Self::Linearizable,
-            (None, ReadLevelArg::Eventual) => Self::Eventual,
+impl ReadConsistencyArgs {
+    /// Returns a client that reads at the selected level.
+    pub(crate) fn apply_to(&self, client: &Client) -> Result<Client, Failure> {
+        if self.max_lag.is_some() && self.read_level != ReadLevelArg::Bounded {
+            return Err(Failure::usage("--max-lag requires --read-level bounded"));
         }
+        Ok(match (&self.after, self.read_level) {
+            (Some(token), _) => client.with_read_level(ReadLevel::Session(token.clone())),
+            (None, ReadLevelArg::Committed) => client.with_read_level(ReadLevel::Committed),
+            (None, ReadLevelArg::Linearizable) => client.with_read_level(ReadLevel::Linearizable),
+            (None, ReadLevelArg::Quorum) => client.with_quorum_reads(),
+            (None, ReadLevelArg::Bounded) => {
+                client.with_max_lag(self.max_lag.unwrap_or(Duration::from_secs(1)))
+            }
+            (None, ReadLevelArg::Eventual) => client.with_read_level(ReadLevel::Eventual),
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Arguments of `pyralog log`.
 
 use clap::{Args, Subcommand, ValueEnum};
+use pyralog_client::Quorums;
 use pyralog_formats::quantity::{parse_duration, parse_size};
 
 use super::lifecycle::{IntegrityArg, LifecycleArgs};
@@ -93,7 +94,7 @@ pub(crate) struct CreateArgs {
     pub(crate) client: ClientArgs,
 }
 
-/// The replication factor and write quorum of a log.
+/// The replication factor and the quorums of a log.
 #[derive(Args, Debug)]
 pub(crate) struct ReplicaArgs {
     /// Number of replicas of each partition [default for a new log: 3, or all nodes if there are fewer]
@@ -101,7 +102,40 @@ pub(crate) struct ReplicaArgs {
     pub(crate) replicas: Option<u32>,
     /// Number of replicas that must have a record before it is acknowledged [default: a majority]
     #[arg(long, value_name = "N", requires = "replicas", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) quorum: Option<u32>,
+    quorum: Option<u32>,
+    /// Number of replicas that a read at the level quorum consults [default: the fewest that are always current]
+    #[arg(long, value_name = "N", requires = "replicas", value_parser = clap::value_parser!(u32).range(1..))]
+    read_quorum: Option<u32>,
+    /// Named combination of a write quorum and a read quorum
+    #[arg(long, value_name = "NAME", value_enum, requires = "replicas", conflicts_with_all = ["quorum", "read_quorum"])]
+    preset: Option<QuorumPreset>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum QuorumPreset {
+    /// Write to a majority, read from a majority
+    Majority,
+    /// Write to one replica, read from all; a failover needs every replica
+    WriteHeavy,
+    /// Write to all replicas, read from one
+    ReadHeavy,
+    /// Write to all replicas, read from all
+    All,
+}
+
+impl ReplicaArgs {
+    /// Returns the quorums that the flags specify, if any. They may be invalid.
+    pub(crate) fn quorums(&self) -> Option<Quorums> {
+        let replicas = self.replicas?;
+        let (writes, reads) = match self.preset {
+            None | Some(QuorumPreset::Majority) => (self.quorum, self.read_quorum),
+            Some(QuorumPreset::WriteHeavy) => (Some(1), Some(replicas)),
+            Some(QuorumPreset::ReadHeavy) => (Some(replicas), Some(1)),
+            Some(QuorumPreset::All) => (Some(replicas), Some(replicas)),
+        };
+        let default = writes.map_or(Quorums::majority(replicas), |it| Quorums::new(replicas, it));
+        Some(Quorums { reads: reads.unwrap_or(default.reads), ..default })
+    }
 }
 
 /// Arguments of `log list`.
@@ -187,6 +221,7 @@ Examples:
   pyralog log alter access --retention 30d --retention-size none
   pyralog log alter access --partitions 8
   pyralog log alter access --replicas 3
+  pyralog log alter access --replicas 3 --preset read-heavy
 
 Adding partitions maps many keys to a different partition, so a reader may see new records of a key before its older ones. Partitions cannot be added to a log with a key index or compaction. After partitions are added, an earlier release of Pyralog cannot open the data directory."
 )]

@@ -6,12 +6,12 @@ use pyralog_formats::quantity::counted;
 use pyralog_text::exit::Failure;
 
 use super::{
-    check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
-    set_replicas, summary,
+    check_replicas, describe_available, is_unknown_to_server, print_change, refuse_internal,
+    set_replicas,
 };
 use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
-use crate::output::{Output, TextStyle};
+use crate::output::Output;
 use crate::session::Session;
 
 /// Changes a log's settings or its number of partitions.
@@ -77,11 +77,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
         made.push("the new record size limit".to_owned());
     }
     set_replicas(client, &args.name, &args.replicas).map_err(|it| report(&made, it))?;
-    if output.json() {
-        return output.document(&log_json(&log, None));
-    }
-    let done = output.paint(TextStyle::Good, "changed");
-    output.line(&format!("{done} {} ({})", log.name, summary(&log)))
+    print_change(output, "changed", &log, args.replicas.quorums())
 }
 
 fn add_partitions(

@@ -4,12 +4,11 @@ use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogStorage}
 use pyralog_text::exit::Failure;
 
 use super::{
-    check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
-    set_replicas, summary,
+    check_replicas, describe_available, is_unknown_to_server, log_json, print_change,
+    refuse_internal, set_replicas, summary,
 };
 use crate::args::CreateArgs;
 use crate::connect::{connect, explain};
-use crate::output::TextStyle;
 use crate::session::Session;
 
 /// Creates a log. If neither a flag nor a client setting specifies an option, the server's settings supply it.
@@ -45,11 +44,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
         })?;
     }
     match created {
-        Ok(log) if output.json() => output.document(&log_json(&log, None)),
-        Ok(log) => {
-            let done = output.paint(TextStyle::Good, "created");
-            output.line(&format!("{done} {} ({})", log.name, summary(&log)))
-        }
+        Ok(log) => print_change(output, "created", &log, args.replicas.quorums()),
         Err(error) if exists(&error) && args.if_not_exists => {
             let log = describe_available(client, &args.name).map_err(|error| explain(&error))?;
             let key = || client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error));

@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let GetArgs { log, key, partition, newness, .. } = args;
-    let client = connected.client.with_read_level(newness.clone().into());
+    let client = newness.apply_to(&connected.client)?;
     let found = client.keys(log).and_then(|mut keys| match *partition {
         None => keys.latest(key.as_bytes()),
         Some(partition) => keys.latest_in(PartitionId::new(partition), key.as_bytes()),

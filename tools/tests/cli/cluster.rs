@@ -178,6 +178,53 @@ fn a_refused_command_changes_nothing_and_an_unavailable_log_is_still_managed() {
 }
 
 #[test]
+fn quorums_are_explained_and_survive_a_restart_and_a_restore() {
+    let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
+    let log = |node: &RunningTestServer, line: &str| {
+        run_on_node(node, &["log"].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+    };
+    let sizes = |log: Value| {
+        ["replicas", "write_quorum", "read_quorum"].map(|it| log["quorums"][it].as_u64().unwrap())
+    };
+    let first = &cluster.nodes[0];
+    let created = log(first, "create a --partitions 1 --replicas 3 --preset write-heavy");
+    assert!(created.stderr.contains("a failover needs every replica"), "{created:?}");
+    assert_eq!(created.text().lines().count(), 1, "scripts see no new output");
+    log(first, "alter a --replicas 3 --read-quorum 4").failed(2);
+    log(first, "alter a --replicas 3 --quorum 2 --preset all").failed(2);
+    for (flags, wanted, consistency, risks) in [
+        ("--preset all", [3, 3, 3], "strong", 1),
+        ("--read-quorum 1", [3, 2, 1], "eventual", 1),
+        ("--preset majority", [3, 2, 2], "strong", 0),
+        ("--preset read-heavy", [3, 3, 1], "strong", 2),
+    ] {
+        let altered = log(first, &format!("alter a --json --replicas 3 {flags}")).json();
+        assert_eq!(altered["quorums"]["consistency"], consistency);
+        assert_eq!(altered["quorums"]["risks"].as_array().unwrap().len(), risks, "{altered}");
+        assert_eq!([altered, log(first, "describe a --json").json()].map(sizes), [wanted; 2]);
+    }
+    first.run_with(&["produce", "a"], b"1\n").text();
+    for node in &cluster.nodes {
+        assert_eq!(run_on_node(node, &["consume", "a", "--read-level", "quorum"]).text(), "1\n");
+    }
+
+    let until_read_heavy = |cluster: &Cluster| {
+        eventually(|| {
+            let described = log(&cluster.nodes[0], "describe a --json");
+            described.code == 0 && sizes(described.json()) == [3, 3, 1]
+        });
+    };
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
+    cluster.nodes = (0..3).map(|node| cluster.serve(node)).collect();
+    until_read_heavy(&cluster);
+    let [saved, data] = ["saved", "0"].map(|it| place.path().join(it).to_str().unwrap().to_owned());
+    run_on_node(&cluster.nodes[0], &["backup", &saved]).text();
+    drop(cluster);
+    run(&["restore", &saved, "--data-dir", &data]).text();
+    until_read_heavy(&Cluster::three_in(place));
+}
+
+#[test]
 fn a_space_has_its_keys_after_the_death_of_each_leader() {
     let mut cluster = Cluster::three();
     run_on_node(

@@ -18,6 +18,8 @@ fn a_single_node_gives_every_level_that_is_asked_for() {
     for newness in [
         ["--read-level", "committed"],
         ["--read-level", "linearizable"],
+        ["--read-level", "quorum"],
+        ["--read-level", "bounded"],
         ["--read-level", "eventual"],
         ["--after", token],
     ] {
@@ -28,6 +30,8 @@ fn a_single_node_gives_every_level_that_is_asked_for() {
     }
     let refused = served.run(&["consume", "others", "--after", token]).failed(2);
     assert!(refused.contains("belongs to a log other than others"), "{refused}");
+    let refused = served.run(&["consume", "users", "--max-lag", "1s"]).failed(2);
+    assert!(refused.contains("requires --read-level bounded"), "{refused}");
     let refused = served.run(&["consume", "users", "--after", "nonsense"]).failed(2);
     assert!(refused.contains("expected a token from"), "{refused}");
 }
