@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use pyralog_formats::ids::{LogId, PartitionId};
+use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_groups::transactions::Connection;
 use pyralog_groups::{Host, PartitionKey};
 pub(crate) use pyralog_groups::{ResponseFuture, ask};
@@ -100,6 +100,27 @@ pub trait Core {
     /// Returns the location of a partition's leader, relative to the broker that the client has connected to.
     fn locate(&self, _log: LogId, _partition: PartitionId) -> LeaderLocation {
         LeaderLocation::ThisBroker
+    }
+
+    /// Returns whether this node is in `rack`, and is a follower of a partition.
+    fn is_follower_in(&self, _rack: &str, _log: LogId, _partition: PartitionId) -> bool {
+        false
+    }
+
+    /// Returns the broker of a partition's leader, if this node is in `rack` and another node is the leader.
+    fn leader_from(&self, _rack: &str, _log: LogId, _partition: PartitionId) -> Option<i32> {
+        None
+    }
+
+    /// Returns the broker from which a consumer in `rack` should fetch instead of this one. That broker has a replica
+    /// with all records below `high`.
+    fn preferred_follower<'a>(
+        &'a self,
+        _rack: &'a str,
+        _partition: (LogId, PartitionId),
+        _high: Offset,
+    ) -> LocalBoxFuture<'a, Option<i32>> {
+        Box::pin(std::future::ready(None))
     }
 }
 

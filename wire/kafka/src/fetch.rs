@@ -2,13 +2,16 @@
 //!
 //! All partitions are first read concurrently, without waiting. If they return fewer bytes than the client's minimum,
 //! further reads wait for the next records of each partition.
+//!
+//! A consumer that names its rack is redirected by the leader to a follower in that rack (KIP-392). The follower serves
+//! bounded reads, so one that falls behind or loses its leader sends the consumer back.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
-use pyralog_formats::ids::{LogId, Offset};
+use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::Response;
 use pyralog_wire::message::{Fetch, FetchFrom, Fetched, FindOffset, ReadLevel};
 
@@ -24,6 +27,10 @@ use crate::records::to_kafka_batches;
 /// Minimum share of a response, in bytes, that each partition gets.
 const PART_BYTES_MIN: usize = 64 << 10;
 
+/// The read level on followers. It costs one query to the leader per partition every 5 s, which is ten idle fetches at
+/// the clients' default wait.
+const FOLLOWER_LEVEL: ReadLevel = ReadLevel::Bounded { staleness_ms: 5_000 };
+
 /// The fetch parameters for one partition.
 #[derive(Clone, Copy, Debug)]
 struct PartitionFetch {
@@ -35,6 +42,8 @@ struct PartitionFetch {
     bytes_max: u32,
     /// The client's limit for the partition. `bytes_max` may be lower, to share the response among the partitions.
     client_bytes_max: usize,
+    /// The read level, or the error if this broker does not serve the partition.
+    level: Result<ReadLevel, i16>,
 }
 
 /// A response that is being filled.
@@ -43,7 +52,7 @@ struct PartialResponse {
     bytes: usize,
     bytes_min: usize,
     bytes_max: usize,
-    /// Whether a partition has failed or has records that did not fit, so that waiting would only delay the client.
+    /// Whether a partition has failed, is redirected or has records that did not fit, so that waiting would only delay the client.
     is_final: bool,
 }
 
@@ -61,7 +70,7 @@ impl PartialResponse {
             (data.records, self.is_final) = (Pieces::default(), true);
         }
         self.bytes += data.records.len();
-        self.is_final |= has_failed;
+        self.is_final |= has_failed || data.preferred_read_replica >= 0;
         // The client learns of a failure with its next fetch, after it has processed the earlier records.
         if !(has_failed && has_records) {
             data.records.0.splice(..0, entry.records.0.drain(..));
@@ -86,7 +95,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -
     let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(ANSWER_BYTES_MAX);
     let share = (bytes / count.max(1)).max(PART_BYTES_MIN).min(bytes);
     let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
-    let mut wanted = Vec::new();
+    let (mut wanted, rack) = (Vec::new(), Some(&*request.rack_id).filter(|it| !it.is_empty()));
     for topic in request.topics {
         let log = broker.log(&topic.topic, topic.topic_id).await;
         let response_index = answer.responses.len();
@@ -94,7 +103,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -
             let FetchPartition { partition: index, fetch_offset: offset, .. } = *it;
             let client_bytes_max = usize::try_from(it.partition_max_bytes).unwrap_or(0);
             let bytes_max = u32::try_from(client_bytes_max.min(share).max(1)).unwrap_or(u32::MAX);
-            let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
+            let level = log.and_then(|log| read_level(&broker, rack, log, partition(index)?));
             PartitionFetch {
                 response_index: (response_index, at),
                 log,
@@ -102,6 +111,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -
                 offset,
                 bytes_max,
                 client_bytes_max,
+                level,
             }
         }));
         answer.responses.push(FetchableTopicResponse {
@@ -117,7 +127,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -
         bytes_max: bytes,
         is_final: false,
     };
-    let continuations = read_all(&broker, wanted, &mut partial).await;
+    let continuations = read_all(&broker, wanted, rack, &mut partial).await;
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let wait_ms = u32::try_from(wait.min(WAIT_MAX).as_millis()).unwrap_or(u32::MAX);
     if !partial.is_ready() && wait_ms > 0 {
@@ -132,10 +142,44 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest, version: i16) -
     partial.response
 }
 
+/// Returns the level at which this broker reads a partition for a consumer in `rack`. Fails if the consumer should fetch
+/// from another node.
+fn read_level(
+    broker: &Broker,
+    rack: Option<&str>,
+    log: LogId,
+    partition: PartitionId,
+) -> Result<ReadLevel, i16> {
+    if rack.is_some_and(|rack| broker.core.is_follower_in(rack, log, partition)) {
+        return Ok(FOLLOWER_LEVEL);
+    }
+    broker.check_leader(log, partition).map(|()| ReadLevel::default())
+}
+
+/// Returns the broker to which a consumer in `rack` is redirected after a read with the result `data`.
+async fn preferred_replica(
+    broker: &Broker,
+    rack: &str,
+    wanted: PartitionFetch,
+    data: &PartitionData,
+) -> Option<i32> {
+    let (log, partition) = (wanted.log.ok()?, partition(wanted.index).ok()?);
+    match data.error_code {
+        error::NONE => {
+            let high = Offset::new(data.high_watermark.cast_unsigned());
+            broker.core.preferred_follower(rack, (log, partition), high).await
+        }
+        // Name the leader instead of the error, after which librdkafka 2.0 stays with the follower for five minutes.
+        error::NOT_LEADER => broker.core.leader_from(rack, log, partition),
+        _ => None,
+    }
+}
+
 /// Reads all partitions without waiting, and returns the reads that continue where these have ended.
 async fn read_all(
     broker: &Broker,
     wanted: Vec<PartitionFetch>,
+    rack: Option<&str>,
     partial: &mut PartialResponse,
 ) -> Vec<PartitionFetch> {
     // Each partition returns at least one whole batch, so the per-partition byte limits alone do not bound the
@@ -149,7 +193,13 @@ async fn read_all(
                 let data = PartitionData { partition_index, ..Default::default() };
                 return (wanted, data, wanted);
             }
-            let (data, next) = read(broker, wanted, 0).await;
+            let (mut data, next) = read(broker, wanted, 0).await;
+            if let Some(rack) = rack
+                && let Some(replica) = preferred_replica(broker, rack, wanted, &data).await
+            {
+                (data.error_code, data.records) = (error::NONE, Pieces::default());
+                data.preferred_read_replica = replica;
+            }
             read_bytes.set(read_bytes.get() + data.records.len());
             (wanted, data, next)
         })
@@ -194,8 +244,9 @@ pub(crate) async fn read_from(
     wait_ms: u32,
 ) -> PartitionData {
     let (response_index, client_bytes_max) = ((0, 0), bytes_max as usize);
+    let (log, level) = (Ok(log), Ok(ReadLevel::default()));
     let wanted =
-        PartitionFetch { response_index, log: Ok(log), index, offset, bytes_max, client_bytes_max };
+        PartitionFetch { response_index, log, index, offset, bytes_max, client_bytes_max, level };
     read(broker, wanted, wait_ms).await.0
 }
 
@@ -219,9 +270,9 @@ async fn try_read(
     wanted: PartitionFetch,
     wait_ms: u32,
 ) -> Result<(PartitionData, i64), i16> {
-    let (log, partition) = (wanted.log?, partition(wanted.index)?);
+    let (log, partition, level) = (wanted.log?, partition(wanted.index)?, wanted.level?);
     let offset = u64::try_from(wanted.offset).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
-    let (from, level) = (FetchFrom::Offset(Offset::new(offset)), ReadLevel::default());
+    let from = FetchFrom::Offset(Offset::new(offset));
     let bytes_min = u32::from(wait_ms > 0);
     let fetch =
         Fetch { log, partition, from, bytes_min, bytes_max: wanted.bytes_max, wait_ms, level };

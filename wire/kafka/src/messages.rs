@@ -189,7 +189,7 @@ messages! {
         _session_epoch: i32 [7..] = -1,
         topics: Vec<FetchTopic> [4..],
         _forgotten_topics_data: Vec<ForgottenTopic> [7..],
-        _rack_id: String [11..],
+        rack_id: String [11..],
     }
 
     /// The partitions to fetch from one topic.

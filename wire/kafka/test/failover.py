@@ -38,7 +38,7 @@ class Cluster:
 
     def settings(self, node: str) -> list[str]:
         values = ["cluster.listen=127.0.0.1:0", f"server.node_name={node}", "server.pin=false", "server.spin=0s"]
-        values += ["memory.io_bytes=32MiB", "memory.tail_bytes=8MiB"]
+        values += ["memory.io_bytes=32MiB", "memory.tail_bytes=8MiB", f"cluster.rack={node}"]
         return ["--data-dir", str(self.folder / node), *(word for value in values for word in ("--set", value))]
 
     def found(self) -> None:

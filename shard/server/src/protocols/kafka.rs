@@ -24,7 +24,8 @@ use pyralog_kafka::{
     Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Reply, Settings,
 };
 use pyralog_links::outbox::SEND_CHUNKS;
-use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::ids::{LogId, Offset, PartitionId};
+use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{IoError, IoErrorKind, time};
@@ -140,6 +141,25 @@ impl Core for KafkaCore {
 
     fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
         self.view.as_ref().map_or(LeaderLocation::ThisBroker, |view| view.locate(log, partition))
+    }
+
+    fn is_follower_in(&self, rack: &str, log: LogId, partition: PartitionId) -> bool {
+        let key = PartitionKey { log, partition };
+        self.view.as_ref().is_some_and(|view| view.is_follower_in(rack, key))
+    }
+
+    fn leader_from(&self, rack: &str, log: LogId, partition: PartitionId) -> Option<i32> {
+        self.view.as_ref()?.leader_from(rack, PartitionKey { log, partition })
+    }
+
+    fn preferred_follower<'a>(
+        &'a self,
+        rack: &'a str,
+        (log, partition): (LogId, PartitionId),
+        high: Offset,
+    ) -> LocalBoxFuture<'a, Option<i32>> {
+        let key = PartitionKey { log, partition };
+        Box::pin(async move { self.view.as_ref()?.preferred_follower(rack, key, high).await })
     }
 }
 

@@ -6,6 +6,7 @@ mod client;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::offset_commit_request::{
@@ -17,11 +18,11 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 };
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, MetadataRequest,
-    MetadataResponse, OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
-    ProduceRequest, SyncGroupRequest,
+    FetchRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
+    MetadataRequest, MetadataResponse, OffsetCommitRequest, OffsetFetchRequest,
+    OffsetForLeaderEpochRequest, ProduceRequest, SyncGroupRequest,
 };
-use pyralog_client::LogConfig;
+use pyralog_client::{LogConfig, MoveSelection};
 use pyralog_shard::Server;
 
 use self::client::{Client, kafka, name, records, text};
@@ -130,6 +131,46 @@ fn every_node_names_all_brokers_and_sends_clients_to_the_leader() {
     let is_alone = |it: &MetadataResponse| it.topics[0].partitions[0].offline_replicas.len() == 2;
     let alone = until(|| Some(metadata(&servers[0])).filter(is_alone));
     assert_eq!(alone.brokers.len(), 3, "a node without a quorum drops no broker");
+}
+
+#[test]
+fn a_consumer_is_sent_to_the_follower_in_its_rack_while_that_follower_can_serve_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut servers = brokers(folder.path());
+    let leader = until(|| servers.iter().position(|server| produce(server, 0, 9) == 0));
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // Returns the error code, the preferred broker, and whether the response has records.
+    let fetch = |server: &Server, rack: usize| {
+        let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default().with_topic(name("orders"));
+        let request = FetchRequest::default()
+            .with_topics(vec![topic.with_partitions(vec![partition])])
+            .with_rack_id(format!("rack-{rack}").into());
+        let data = Client::connect(server).ask(&request, 11).responses[0].partitions.remove(0);
+        (
+            data.error_code,
+            *data.preferred_read_replica,
+            data.records.is_some_and(|it| !it.is_empty()),
+        )
+    };
+    let (served, broker) = ((0, -1, true), i32::try_from(follower).unwrap() + 1);
+    until(|| (fetch(&servers[leader], follower) == (0, broker, false)).then_some(()));
+    assert_eq!(fetch(&servers[follower], follower), served);
+    assert_eq!(fetch(&servers[other], follower), (NOT_LEADER, -1, false));
+    assert_eq!([leader, 7].map(|rack| fetch(&servers[leader], rack)), [served; 2]);
+
+    // A node that has lost its replica sends the consumer back.
+    let admin = crate::client(&servers[leader]);
+    let node = |at: usize| crate::client(&servers[at]).describe_cluster().unwrap().node;
+    admin.set_replicas("orders", 2, 0).unwrap();
+    until(|| admin.move_partition("orders", 0, &[node(leader), node(other)]).ok());
+    until(|| admin.list_moves(MoveSelection::InProgress).ok().filter(Vec::is_empty));
+    until(|| admin.move_leader("orders", 0, Some(node(leader))).ok());
+    let broker = i32::try_from(leader).unwrap() + 1;
+    until(|| (fetch(&servers[follower], follower) == (0, broker, false)).then_some(()));
+
+    servers.remove(other).shutdown().unwrap();
+    until(|| servers.iter().find(|server| fetch(server, other) == served));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use pyralog_kafka::{BrokerInfo, LeaderLocation, PartitionLeader};
 use pyralog_links::Health;
-use pyralog_log::ids::{Epoch, LogId, PartitionId};
+use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::limits::MEMBERS_MAX;
 use pyralog_runtime::time;
@@ -22,6 +22,7 @@ use pyralog_wire::message::{ListReplicas, ShardAddress};
 use crate::cluster::endpoints::{self, Endpoints};
 use crate::cluster::{Directory, ServingNode};
 use crate::ownership;
+use crate::request::replica_reads;
 use crate::shard::Shard;
 
 /// The timeout for looking up the partition leaders of a copyset that this node does not belong to. If it expires, the
@@ -253,6 +254,59 @@ impl BrokerView {
             }
             _ => LeaderLocation::ThisBroker,
         }
+    }
+
+    /// Returns whether this node is in `rack`, and has a replica of a partition that another node leads.
+    pub(super) fn is_follower_in(&self, rack: &str, key: PartitionKey) -> bool {
+        self.shard.directory.as_ref().is_some_and(|directory| {
+            self.replicas_in(rack, key).contains(&directory.local_node)
+                && directory.serving_node(key.log, key.partition) != ServingNode::Local
+        })
+    }
+
+    /// Returns the broker of a partition's leader, if this node is in `rack` and the client can reach the leader on
+    /// another node.
+    pub(super) fn leader_from(&self, rack: &str, key: PartitionKey) -> Option<i32> {
+        let directory =
+            self.shard.directory.as_ref().filter(|_| self.shard.config.cluster.rack == rack)?;
+        let ServingNode::Remote(node) = directory.serving_node(key.log, key.partition) else {
+            return None;
+        };
+        self.peer_addresses(directory, &directory.endpoints.borrow(), node)?;
+        self.broker_of(node.get(), key.log, key.partition)
+            .filter(|_| !directory.is_unreachable(node))
+    }
+
+    /// Returns a follower in `rack` that has the records below `high`, if this node leads the partition from another
+    /// rack. Without the probe, a consumer would alternate between the leader and a lagging follower, and read nothing.
+    pub(super) async fn preferred_follower(
+        &self,
+        rack: &str,
+        key: PartitionKey,
+        high: Offset,
+    ) -> Option<i32> {
+        let (directory, nodes) = (self.shard.directory.as_ref()?, self.replicas_in(rack, key));
+        let leadership = directory.leadership(key).filter(|it| it.leader == directory.local_node);
+        let epoch = leadership.filter(|it| !nodes.contains(&it.leader))?.epoch;
+        for node in nodes {
+            let is_listed =
+                self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some();
+            if is_listed
+                && replica_reads::probe_remote(&self.shard, node, key, epoch).await >= Some(high)
+            {
+                return self.broker_of(node.get(), key.log, key.partition);
+            }
+        }
+        None
+    }
+
+    /// Returns the nodes in `rack` that have a replica of a partition, or none until all members serve bounded reads.
+    fn replicas_in(&self, rack: &str, key: PartitionKey) -> Vec<NodeId> {
+        let is_supported = replica_reads::require_support(&self.shard).is_ok();
+        let members = self.shard.directory().members();
+        let nodes = members.partition(key).filter(|_| is_supported).into_iter();
+        let is_in_rack = |node: &NodeId| members.get(*node).is_some_and(|it| it.info.rack == rack);
+        nodes.flat_map(|it| &it.order).copied().filter(is_in_rack).collect()
     }
 
     /// Returns the addresses of another node, if this client can be redirected to it.
