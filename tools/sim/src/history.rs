@@ -353,6 +353,14 @@ pub enum Kind {
     Watermarks(Watermarks),
     /// A leader reported a partition's watermarks after a quorum had confirmed its leadership.
     Confirmed(Watermarks),
+    /// A replica reported a partition's watermarks for a quorum read or a bounded read. Only the high watermark has a
+    /// guarantee.
+    ReplicaRead {
+        /// The reported watermarks.
+        marks: Watermarks,
+        /// The permitted staleness in milliseconds, which is zero for a quorum read.
+        staleness_ms: u64,
+    },
     /// The database is a cluster. From now on, a response that no quorum has confirmed may be stale: it may describe
     /// the state up to `ns` nanoseconds before its request. The reason is that a paused or partitioned leader does not
     /// learn of its successor immediately.

@@ -249,8 +249,14 @@ impl Journal {
                 let place = place(find.log, find.partition);
                 let (low, high) = (found.low.get(), found.high.get());
                 let marks = Watermarks { begun, place, low, high, end: None };
-                let is_confirmed = find.level == ReadLevel::Linearizable;
-                self.push(if is_confirmed { Kind::Confirmed } else { Kind::Watermarks }(marks));
+                self.push(match find.level {
+                    ReadLevel::Linearizable => Kind::Confirmed(marks),
+                    ReadLevel::Quorum => Kind::ReplicaRead { marks, staleness_ms: 0 },
+                    ReadLevel::Bounded { staleness_ms } => {
+                        Kind::ReplicaRead { marks, staleness_ms }
+                    }
+                    _ => Kind::Watermarks(marks),
+                });
             }
             (Request::TruncateLog(truncate), Response::TruncateLog(truncated)) => {
                 let place = place(truncate.log, truncate.partition);

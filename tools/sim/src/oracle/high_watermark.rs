@@ -9,12 +9,12 @@
 //!
 //! In a cluster, a deposed leader may keep sending stale responses for a while. A response therefore has to be current
 //! as of its request only if a quorum has confirmed it. A linearizable read is confirmed in this way, so it is never
-//! stale.
+//! stale. A quorum read is never stale either, and a bounded read only within its bound.
 //!
 //! The check is exact. Each response is compared with the lower bound at the time of its request. At a process exit,
 //! the bound falls to the offset that recovery is certain to keep (see `evidence`).
 
-use super::evidence::{Evidence, Partition};
+use super::evidence::{Evidence, Partition, Window};
 use super::{Violation, violation};
 use crate::history::{Kind, Watermarks};
 
@@ -24,6 +24,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         too_low(evidence, partition, &mut violations);
     }
     ends(evidence, &mut violations);
+    replica_reads(evidence, &mut violations);
     violations
 }
 
@@ -61,6 +62,28 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
+/// Checks the high watermarks of quorum reads and bounded reads.
+fn replica_reads(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
+    for (event, entry) in evidence.numbered() {
+        let Kind::ReplicaRead { marks, staleness_ms } = &entry.kind else { continue };
+        let Watermarks { begun, place, high, .. } = marks;
+        // The replica measures the staleness with its own clock, which may run 1% slow.
+        let oldest = evidence.at(begun.0).saturating_sub(staleness_ms * 1_011_000);
+        let since = evidence.events().partition_point(|it| it.at < oldest);
+        let window =
+            Window { since: if *staleness_ms == 0 { begun.0 } else { since }, until: event };
+        let Some(life) = evidence.life_of(window) else { continue };
+        let Some(partition) = evidence.partitions.get(&(life, *place)) else { continue };
+        let least = partition.visible.least(window, &partition.exits);
+        if *high < least {
+            let what = format!(
+                "a replica of {place} ends at {high}, although everything below {least} was visible {staleness_ms} ms earlier"
+            );
+            violations.push(violation("high_watermark", evidence, [event], what));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, Level, ProcessExit, Watermarks};
@@ -92,6 +115,19 @@ mod tests {
         story.read(&[(append, 0)]);
         story.watermarks(0, 0);
         story.assert_violation("high_watermark", "everything below 4 was visible");
+    }
+
+    #[test]
+    fn a_replica_may_lag_only_by_the_staleness_of_the_read() {
+        let mut story = HistoryBuilder::new();
+        story.wrote(4, 0);
+        story.pass(6_000_000);
+        let (begun, place) = (story.mark(), story.place());
+        let marks = Watermarks { begun, place, low: 0, high: 0, end: None };
+        story.push(Kind::ReplicaRead { marks, staleness_ms: 10 });
+        story.assert_clean();
+        story.push(Kind::ReplicaRead { marks, staleness_ms: 5 });
+        story.assert_violation("high_watermark", "everything below 4 was visible 5 ms earlier");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{
-    ClientError, ClusterJoined, ClusterNode, MoveSelection, ReplicaStatus, StartFrom,
+    ClientError, ClusterJoined, ClusterNode, MoveSelection, Quorums, ReplicaStatus, StartFrom,
 };
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, note};
@@ -105,6 +105,8 @@ impl Run {
         }
         let moves = self.scenario.has(Fault::Moves).then(|| Rng::with_seed(self.rng.next_u64()));
         let (shared, replacement) = (Rc::clone(&self.shared[0]), Rc::clone(&self.replacement));
+        let mut quorums = Rng::with_seed(self.scenario.seed ^ 0x0071_756f_7275_6d73);
+        let quorums = (quorums.below(3) == 0 && !logs.is_empty()).then_some(quorums);
         // This task runs while clients write and faults are injected.
         self.administer(move |client| async move {
             for log in logs.iter().filter(|_| has_logs) {
@@ -115,11 +117,17 @@ impl Run {
             }
             let replacing = replace(Rc::clone(&shared), client.clone(), token, replacement);
             let replacing = spawn(replacing);
+            // With a write quorum of one, the loss of one copy may lose a record.
+            let least = if may_lose { 2 } else { 1 };
+            let changing = quorums
+                .map(|rng| spawn(change_quorums(Rc::clone(&shared), client.clone(), least, rng)));
             if let Some(rng) = moves {
                 move_leaders_and_drain(&shared, &client, rng).await;
             }
             // An error means that the task panicked, which the simulation has recorded.
-            replacing.await.ok();
+            for task in changing.into_iter().chain([replacing]) {
+                task.await.ok();
+            }
         });
     }
 
@@ -403,6 +411,32 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
     }
     while !client.list_moves(MoveSelection::InProgress).await.is_ok_and(|it| it.is_empty()) {
         time::sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Gives the logs random write quorums of at least `least`, until the run finishes. Then returns to majorities, because
+/// the final checks stop one node at a time. The read quorum is always the default, so quorum reads must be current.
+async fn change_quorums(shared: Rc<Shared>, client: SimClient, least: u32, mut rng: Rng) {
+    let set = async |log: &str, choose: &mut dyn FnMut(u32) -> Quorums| {
+        let replicas = client.quorums(log).await?.replicas;
+        client.set_quorums(log, choose(replicas)).await
+    };
+    let mut changed = BTreeSet::new();
+    while !shared.is_finishing() {
+        time::sleep(Duration::from_millis(rng.below(2_000))).await;
+        let log = &shared.logs[below(&mut rng, shared.logs.len())].name;
+        let mut draw = |replicas: u32| {
+            changed.insert(log);
+            let writes = u32::try_from(1 + rng.below(replicas.into())).expect("at most seven");
+            Quorums::new(replicas, writes.max(least))
+        };
+        set(log, &mut draw).await.ok(); // The next round tries again.
+    }
+    for log in changed {
+        while let Err(error) = set(log, &mut Quorums::majority).await {
+            note(format!("cannot reset the quorums of {log} yet: {error}"));
+            time::sleep(RETRY_BACKOFF).await;
+        }
     }
 }
 

@@ -67,14 +67,18 @@ async fn follow(mut reader: Reader, rng: &mut Rng) {
     }
 }
 
-/// Requests the end offsets of partitions with linearizable reads, until the run finishes.
+/// Requests the end offsets of partitions with linearizable, quorum and bounded reads, until the run finishes.
 pub(super) async fn confirm(shared: Rc<Shared>, client: SimClient, mut rng: Rng) {
-    let client = client.with_read_level(ReadLevel::Linearizable);
     while !shared.is_finishing() {
         time::sleep(Duration::from_millis(rng.below(100))).await;
         let plan = &shared.logs[below(&mut rng, shared.logs.len())];
         let partition = u32::try_from(rng.below(plan.config.partitions.into()));
         let partition = partition.expect("a partition");
+        let client = match rng.below(4) {
+            0 => client.with_quorum_reads(),
+            1 => client.with_max_lag(Duration::from_millis(rng.below(300))),
+            _ => client.with_read_level(ReadLevel::Linearizable),
+        };
         // An error means that no leader can currently confirm its leadership with a quorum.
         client.find_offset(&plan.name, partition, StartFrom::Latest).await.ok();
     }

@@ -6,6 +6,7 @@ mod conditional;
 mod fencing;
 mod leases;
 mod moves;
+mod read_levels;
 mod transactions;
 
 use std::time::Duration;
