@@ -124,7 +124,7 @@ mod tests {
         story.pass(6_000_000);
         let (begun, place) = (story.mark(), story.place());
         let marks = Watermarks { begun, place, low: 0, high: 0, end: None };
-        story.push(Kind::ReplicaRead { marks, staleness_ms: 10 });
+        story.push(Kind::ReplicaRead { marks: marks.clone(), staleness_ms: 10 });
         story.assert_clean();
         story.push(Kind::ReplicaRead { marks, staleness_ms: 5 });
         story.assert_violation("high_watermark", "everything below 4 was visible 5 ms earlier");
