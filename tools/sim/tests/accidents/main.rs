@@ -7,6 +7,7 @@ mod fencing;
 mod groups;
 mod leases;
 mod moves;
+mod read_levels;
 mod transactions;
 
 use std::time::Duration;
