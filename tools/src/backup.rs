@@ -95,6 +95,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
                 if source.is_isolated() || source.describe(name)?.is_some_and(|it| it.id == *id) {
                     return Err(failure);
                 }
+                require_same_cluster(&connected, cluster)?;
                 output.note(&format!("{name} was deleted during the backup"));
             }
         }
@@ -108,6 +109,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     }
     // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.
     require_grants(&connected.client, args)?;
+    require_same_cluster(&connected, cluster)?;
     let now_ms = u64::try_from(connected.client.now().get() / 1000).unwrap_or_default();
     let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
     let issued_ms = issued_ms.unwrap_or(now_ms).max(now_ms);
@@ -136,6 +138,15 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     report(output, dir, &manifest, &done)?;
     require_all_records(&logs)?;
     require_complete(&omissions)
+}
+
+/// Fails if the client has reconnected to another server. That server's missing logs must not count as deleted.
+fn require_same_cluster(connected: &Connected, cluster: u64) -> Result<(), Failure> {
+    if connected.client.server().cluster == cluster {
+        return Ok(());
+    }
+    Err(Failure::failed("an address of the server now leads to a different cluster")
+        .hint("check the server, and run the backup again"))
 }
 
 fn interrupt_hint(dir: &Path, previous: Option<&Manifest>) -> String {
