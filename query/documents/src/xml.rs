@@ -19,6 +19,8 @@ const XML_NAMESPACE: &str = "http://www.w3.org/XML/1998/namespace";
 pub(crate) struct CompiledXPath {
     path: XPath,
     prefixes: BTreeSet<String>,
+    /// Whether the path has a test that selects text nodes.
+    selects_text: bool,
 }
 
 impl CompiledXPath {
@@ -29,8 +31,10 @@ impl CompiledXPath {
             path.ok_or_else(|| invalid("XPath", "the expression is empty"))
         };
         build(text)?;
+        let compact: String = text.split_whitespace().collect();
+        let selects_text = compact.contains("text()") || compact.contains("node()");
         let MeteredPath { text, prefixes } = MeteredPath::new(text);
-        Ok(Self { path: build(&text)?, prefixes })
+        Ok(Self { path: build(&text)?, prefixes, selects_text })
     }
 
     /// Evaluates the path on the first argument, with the namespaces of the optional second argument.
@@ -39,6 +43,11 @@ impl CompiledXPath {
         arguments: &[&str],
         convert: fn(&Value) -> Result<T>,
     ) -> Result<T> {
+        if self.selects_text && has_text_beside_cdata(arguments[0]) {
+            let reason = "text() and node() cannot separate a CDATA section from the text beside it; \
+                          select the element with xpath_string";
+            return Err(invalid("XPath", reason));
+        }
         let (package, mut context) = (parse(arguments[0])?, Context::new());
         context.set_namespace("xml", XML_NAMESPACE);
         let namespaces: BTreeMap<String, String> =
@@ -94,6 +103,14 @@ fn parse(text: &str) -> Result<Package> {
         level = children.filter_map(ChildOfElement::element).collect();
     }
     Ok(package)
+}
+
+/// Returns whether a CDATA section has text beside it. `PostgreSQL` makes two nodes of these, but the parser does not tell them apart.
+fn has_text_beside_cdata(text: &str) -> bool {
+    text.match_indices("<![CDATA[").any(|(at, _)| {
+        let after = text[at..].split_once("]]>").map_or("<", |it| it.1);
+        !text[..at].ends_with('>') || !after.starts_with('<')
+    })
 }
 
 /// Joins the adjacent text nodes of an element. The parser makes a node of each reference, such as `&amp;`.

@@ -97,6 +97,9 @@ fn xpath_returns_nodes_as_xml() {
     );
     assert_eq!(call("xpath_string", &["//m:b", document, r#"{"m":"urn:n"}"#]).unwrap(), "x & y");
     assert_eq!(call("xpath", &["/a/text()", "<a>x&amp;y<b/>z</a>"]).unwrap(), "[x&amp;y, z]");
+    let cdata = "<a><b><![CDATA[<]]></b>x<![CDATA[y]]></a>";
+    assert_eq!(call("xpath_string", &["/a", cdata]).unwrap(), "<xy");
+    assert!(call("xpath", &["/a/text()", cdata]).unwrap_err().contains("CDATA"));
     for path in ["//m:b", "/none/@m:*", "m:f()", "$m:v"] {
         let error = call("xpath_exists", &[path, document]).unwrap_err();
         assert!(error.contains("prefix `m` is not defined"), "{path}: {error}");
