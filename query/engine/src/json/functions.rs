@@ -17,6 +17,7 @@ use datafusion::logical_expr::{
     ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use serde::de::IgnoredAny;
 
 use super::cursor::{Cursor, Text, text_of};
 use super::kind::Kind;
@@ -58,13 +59,15 @@ const FUNCTIONS: [(&str, Output); 12] = [
 
 pub(crate) fn all() -> impl Iterator<Item = ScalarUDF> {
     FUNCTIONS.into_iter().map(|(name, output)| {
-        JsonFunction { name, output, signature: Signature::variadic_any(Volatility::Immutable) }
-            .into()
+        let has_pointers = !name.starts_with("json_get") && name != "json_extract_path_text";
+        JsonFunction { has_pointers, ..JsonFunction::new(name, output) }.into()
     })
 }
 
 fn call(name: &str, document: Expr, step: Expr) -> Expr {
-    all().find(|it| it.name() == name).expect("the function is listed").call(vec![document, step])
+    let (name, output) =
+        FUNCTIONS.into_iter().find(|it| it.0 == name).expect("the function is listed");
+    ScalarUDF::from(JsonFunction::new(name, output)).call(vec![document, step])
 }
 
 /// A step of a path.
@@ -124,6 +127,17 @@ fn select<'v>(value: &'v [u8], step: &Step<'_>) -> Option<&'v [u8]> {
     }
 }
 
+/// Returns the JSON text at a JSON Pointer (RFC 6901), such as `/a/0`.
+fn select_pointer<'v>(value: &'v [u8], pointer: &str) -> Option<&'v [u8]> {
+    let mut tokens = pointer.split('/');
+    tokens.next().filter(|it| it.is_empty())?;
+    tokens.try_fold(value, |value, token| {
+        let name = token.replace("~1", "/").replace("~0", "~");
+        let index = token.parse::<u32>().ok().filter(|it| it.to_string() == token);
+        select(value, &Step::Name(&name)).or_else(|| select(value, &Step::Index(index?.into())))
+    })
+}
+
 impl Output {
     /// Returns the result as text, from which it is cast to [`Self::data_type`].
     fn of(self, value: Option<&[u8]>) -> Option<Cow<'_, str>> {
@@ -142,7 +156,10 @@ impl Output {
         match (self, type_name) {
             (Self::Type, name) => Some(name.into()),
             (Self::Json, _) | (Self::Boolean, "boolean") => Some(text_of(value)),
-            (Self::Length, _) => Some(elements(value)?.len().to_string().into()),
+            (Self::Length, "array") => Some(elements(value)?.len().to_string().into()),
+            (Self::Length, _) => {
+                serde_json::from_slice::<IgnoredAny>(value).ok().map(|_| "0".into())
+            }
             (_, "null") | (Self::Boolean, _) | (Self::Scalar, "object" | "array") => None,
             _ => Some(Cursor::new(value).text().map_or_else(|_| text_of(value), Text::decoded)),
         }
@@ -163,10 +180,17 @@ impl Output {
 struct JsonFunction {
     name: &'static str,
     output: Output,
+    /// Whether the only argument of a path can be a JSON Pointer. For an operator it is a name, as in `PostgreSQL`.
+    has_pointers: bool,
     signature: Signature,
 }
 
 impl JsonFunction {
+    fn new(name: &'static str, output: Output) -> Self {
+        let signature = Signature::variadic_any(Volatility::Immutable);
+        Self { name, output, has_pointers: false, signature }
+    }
+
     /// Follows one argument of the path.
     fn follow<'v>(&self, value: &'v [u8], part: &str, is_index: bool) -> Result<Option<&'v [u8]>> {
         let steps = match part.strip_prefix('$').filter(|_| self.output != Output::Field) {
@@ -232,6 +256,9 @@ impl ScalarUDFImpl for JsonFunction {
             for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
                 let Some(parent) = value else { break };
                 value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
+                if value.is_none() && self.has_pointers && columns.len() == 2 {
+                    value = select_pointer(parent, parts.value(row));
+                }
             }
             Ok(self.output.of(value))
         });
