@@ -2,6 +2,8 @@
 //!
 //! The key of an interval is its [length](interval_length), whereas Arrow compares the months first, then the days, then the
 //! time. The key of a [padded value](crate::padded) is the value without its width.
+//!
+//! A null within a list or a struct follows all values. `DataFusion` puts it first in comparisons, and lets `NULLS FIRST` move it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,16 +13,17 @@ use datafusion::arrow::array::{
     UInt64Array, new_empty_array,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::compute::take;
+use datafusion::arrow::compute::{SortOptions, take};
 use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
 use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::common::{Column, DFSchema, JoinConstraint, Result, not_impl_err};
+use datafusion::functions::encoding::expr_fn::encode;
 use datafusion::functions_aggregate::expr_fn::min;
-use datafusion::logical_expr::expr::{InSubquery, SetComparison};
+use datafusion::logical_expr::expr::{InSubquery, SetComparison, Sort};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Aggregate, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Projection, Signature,
-    Volatility, when,
+    Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Operator,
+    Projection, Signature, Volatility, lit, when,
 };
 
 use super::{
@@ -56,6 +59,48 @@ fn use_keys<'e>(operands: impl IntoIterator<Item = &'e mut Expr>, schema: &DFSch
     is_changed
 }
 
+/// Returns the type of a list or a struct. The struct around one element of a compared row has its own test for null.
+fn nested_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
+    let is_nested = |it: &DataType| {
+        matches!(it, DataType::List(_) | DataType::Struct(_))
+            && RowConverter::supports_fields(&[sort_field(it.clone())])
+    };
+    let is_element =
+        matches!(expr, Expr::ScalarFunction(it) if it.name() == "struct" && it.args.len() == 1);
+    expr.get_type(schema).ok().filter(|it| !is_element && is_nested(it))
+}
+
+/// Packs the sort keys whose nulls do not count as the greatest values.
+fn order_inner_nulls(sorts: &mut [Sort], schema: &DFSchema) {
+    for sort in sorts.iter_mut().filter(|it| it.asc == it.nulls_first) {
+        if nested_type(&sort.expr, schema).is_some() {
+            // A `RANGE` frame cannot have a binary key.
+            sort.expr = encode(pack(sort.expr.clone().unalias(), 0), lit("hex"));
+        }
+    }
+}
+
+/// Packs the lists or structs whose order an expression depends on.
+fn order_nested(expr: &mut Expr, schema: &DFSchema) {
+    use Operator::{Gt, GtEq, Lt, LtEq};
+    match expr {
+        Expr::AggregateFunction(it) if !it.params.distinct => {
+            order_inner_nulls(&mut it.params.order_by, schema);
+        }
+        Expr::Between(_) | Expr::BinaryExpr(BinaryExpr { op: Lt | LtEq | Gt | GtEq, .. }) => {
+            let operands = compared_operands(expr);
+            let Some(first) = nested_type(operands[0], schema) else { return };
+            let is_alike = |it: DataType| it.equals_datatype(&first);
+            if operands.iter().all(|it| nested_type(it, schema).is_some_and(is_alike)) {
+                for operand in operands {
+                    *operand = pack(std::mem::take(operand), 0);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Rewrites what type coercion would reject: the order of a window, and a join of a padded value with another type.
 pub(super) fn before_coercion(mut node: LogicalPlan) -> Result<LogicalPlan> {
     match &mut node {
@@ -64,6 +109,9 @@ pub(super) fn before_coercion(mut node: LogicalPlan) -> Result<LogicalPlan> {
             return rewrite_expressions(node, |mut expr| {
                 if matches!(expr, Expr::WindowFunction(_)) {
                     use_keys(compared(&mut expr), &schema);
+                }
+                if let Expr::WindowFunction(call) = &mut expr {
+                    order_inner_nulls(&mut call.params.order_by, &schema);
                 }
                 Ok(expr)
             });
@@ -101,6 +149,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     match &mut node {
         LogicalPlan::Sort(sort) => {
             use_keys(sort.expr.iter_mut().map(|it| &mut it.expr), &schema);
+            order_inner_nulls(&mut sort.expr, &schema);
         }
         LogicalPlan::Distinct(Distinct::On(it)) => {
             let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);
@@ -138,7 +187,9 @@ fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
         }
         Expr::ScalarFunction(call)
             if matches!(call.name(), "nullif" | "greatest" | "least")
-                && let Some(data_type) = keyed_type(&call.args[0], schema) =>
+                && let Some(data_type) = keyed_type(&call.args[0], schema).or_else(|| {
+                    nested_type(&call.args[0], schema).filter(|_| call.name() != "nullif")
+                }) =>
         {
             if let ("nullif", [value, other]) = (call.name(), &call.args[..]) {
                 let is_equal = key(value.clone(), &data_type).eq(key(other.clone(), &data_type));
@@ -153,6 +204,7 @@ fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
         }
         other => {
             use_keys(compared(other), schema);
+            order_nested(other, schema);
         }
     }
     Ok(expr)
@@ -265,9 +317,13 @@ fn keys(values: &ArrayRef) -> ArrayRef {
     Arc::new(lengths.with_data_type(DataType::Decimal128(38, 0)))
 }
 
+fn sort_field(data_type: DataType) -> SortField {
+    SortField::new_with_options(data_type, SortOptions::new(false, false))
+}
+
 /// Encodes rows as bytes that have their order.
 fn sortable(columns: &[ArrayRef]) -> Result<Rows> {
-    let fields = columns.iter().map(|it| SortField::new(it.data_type().clone()));
+    let fields = columns.iter().map(|it| sort_field(it.data_type().clone()));
     Ok(RowConverter::new(fields.collect())?.convert_columns(columns)?)
 }
 
@@ -284,7 +340,7 @@ fn pack(value: Expr, rank: i64) -> Expr {
 
 fn unpack(bytes: Expr, data_type: DataType) -> Expr {
     unary("unpack", bytes, data_type.clone(), move |bytes| {
-        let fields = [key_type(&data_type), DataType::Int64, data_type.clone()].map(SortField::new);
+        let fields = [key_type(&data_type), DataType::Int64, data_type.clone()].map(sort_field);
         let (converter, bytes) = (RowConverter::new(fields.into())?, bytes.as_binary::<i32>());
         let parser = converter.parser();
         let values = converter.convert_rows(bytes.iter().flatten().map(|it| parser.parse(it)))?;
