@@ -138,6 +138,7 @@ impl Scope<'_> {
     fn rewrite(&self, mut expr: Expr) -> Result<Expr> {
         sum::replace_placeholder(&mut expr);
         lists::unwrap_union(&mut expr)?;
+        text_operands::clamp_bounds(&mut expr, &self.schema);
         let operands = compared_values(&mut expr);
         let has_keys =
             |it: &Expr| matches!(self.operand(it), Operand::Text(it) if it > TextClass::Plain);

@@ -5,15 +5,16 @@
 use datafusion::arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType, TimeUnit,
 };
-use datafusion::common::DFSchema;
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{
-    Expr, ExprSchemable as _, WindowFrameBound, WindowFrameUnits, cast,
+    Expr, ExprSchemable as _, WindowFrameBound, WindowFrameUnits, cast, lit,
 };
 
 use super::literals::Exact;
 use super::quotients::wide_decimal;
 use crate::mixed::{fraction_digits, without_exponent};
+use crate::time_text::to_rfc_3339;
 
 /// The digits of a fraction of a second that microseconds hold.
 const MICROSECOND_DIGITS: usize = 6;
@@ -36,6 +37,41 @@ pub(super) fn read_compared(operands: Vec<&mut Expr>, schema: &DFSchema) {
             }
             _ => cast(text.clone(), wide_decimal(DECIMAL128_MAX_SCALE)),
         };
+    }
+}
+
+/// Replaces a literal time that nanoseconds cannot hold with their first or last time, if it is a bound for such times.
+pub(super) fn clamp_bounds(expr: &mut Expr, schema: &DFSchema) {
+    let (times, bounds) = match expr {
+        Expr::BinaryExpr(it) if it.op.supports_propagation() => match extreme(&it.left) {
+            Some(_) => (&it.right, vec![&mut it.left]),
+            None => (&it.left, vec![&mut it.right]),
+        },
+        Expr::Between(it) => (&it.expr, vec![&mut it.low, &mut it.high]),
+        _ => return,
+    };
+    for bound in bounds {
+        if let Some(time_ns) = extreme(bound).filter(|_| extreme(times).is_none())
+            && let Ok(DataType::Timestamp(TimeUnit::Nanosecond, zone)) = times.get_type(schema)
+        {
+            **bound = lit(ScalarValue::TimestampNanosecond(Some(time_ns), zone));
+        }
+    }
+}
+
+/// Returns the nearest time in nanoseconds to a literal whose year is outside their range.
+fn extreme(time: &Expr) -> Option<i64> {
+    match time {
+        Expr::Cast(it)
+            if matches!(it.field.data_type(), DataType::Date32 | DataType::Timestamp(..)) =>
+        {
+            extreme(&it.expr)
+        }
+        _ => match to_rfc_3339(time.as_literal()?.try_as_str()??)?.get(..4)?.parse::<u16>().ok()? {
+            ..1677 => Some(i64::MIN),
+            2263.. => Some(i64::MAX),
+            _ => None,
+        },
     }
 }
 
