@@ -75,4 +75,4 @@ pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};
-pub use rules::{mark_unions, unify_results, unify_unions};
+pub use rules::{mark_unions, regex_replacement, unify_results, unify_unions};

@@ -85,6 +85,7 @@ pub(crate) use numbers::sign;
 pub(crate) use order::prefer_input_columns;
 pub(crate) use overflow::{LOSSLESS, lossless};
 pub(crate) use parameters::{mixed_operands, parameter_fields};
+pub use patterns::regex_replacement;
 pub(crate) use physical::physical_rules;
 pub(crate) use qualifiers::{mark_outer_columns, unmarked_column};
 pub use row_subqueries::{ExpandRowTests, column_subqueries, distinct_names};

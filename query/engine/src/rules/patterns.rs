@@ -4,9 +4,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{AsArray as _, ListBuilder, StringArray, StringBuilder};
+use datafusion::arrow::array::{
+    ArrayRef, AsArray as _, Int64Array, ListBuilder, StringArray, StringBuilder,
+};
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, exec_err};
 use datafusion::functions::regex::compile_and_cache_regex;
 use datafusion::logical_expr::utils::merge_schema;
@@ -18,16 +20,24 @@ use datafusion::logical_expr::{
 use super::rewrite_expressions;
 use crate::function::{conversion, scalar_function};
 
+/// A reference to a group that does not exist, and is therefore replaced by nothing. It starts a translated replacement, because a
+/// plan can be analyzed twice.
+const NO_GROUP: &str = "${__no_group}";
+
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     rewrite_expressions(node, |mut expr| {
         protect_regex(&mut expr);
         correct_replacement(&mut expr);
-        if matches!(&expr, Expr::ScalarFunction(it) if it.name() == "regexp_match")
+        if matches!(&expr, Expr::ScalarFunction(it) if matches!(it.name(), "regexp_match" | "regexp_count" | "regexp_instr"))
             && let Ok(result) = expr.get_type(&schema)
             && let Expr::ScalarFunction(call) = expr
         {
-            return Ok(matched_groups(call.args, result));
+            return Ok(match call.name() {
+                "regexp_match" => matched_groups(call.args, result),
+                "regexp_count" => searched(call.args, Search::Count),
+                _ => searched(call.args, Search::Position),
+            });
         }
         Ok(match expr {
             Expr::Like(like @ Like { escape_char: Some(escape), .. }) if escape != '\\' => {
@@ -67,48 +77,94 @@ fn protect_regex(expr: &mut Expr) {
 
 /// Corrects the replacement of a call of `regexp_replace`.
 fn correct_replacement(expr: &mut Expr) {
-    let text = |it: &Expr| Some(it.as_literal()?.try_as_str()??.to_owned());
     let Expr::ScalarFunction(call) = expr else { return };
-    let ("regexp_replace", [_, pattern, replacement, ..]) = (call.func.name(), &mut call.args[..])
-    else {
+    let ("regexp_replace", [_, _, replacement, ..]) = (call.func.name(), &mut call.args[..]) else {
         return;
     };
-    let has_many_groups = text(pattern).is_none_or(|it| it.matches('(').count() > 9);
-    *replacement = match text(replacement) {
-        Some(written) if !written.contains('\\') => return,
-        Some(written) => lit(corrected_escapes(&written, has_many_groups)),
-        None => {
-            let name = if has_many_groups { "long_replacement" } else { "short_replacement" };
-            let correct = conversion(name, [DataType::Utf8, DataType::Utf8], move |all| {
-                let texts = all.as_string::<i32>().iter();
-                let texts = texts.map(|it| Some(corrected_escapes(it?, has_many_groups)));
-                Ok(Arc::new(texts.collect::<StringArray>()))
-            });
-            correct.call(vec![cast(std::mem::take(replacement), DataType::Utf8)])
-        }
-    };
+    let translate = conversion("regex_replacement", [DataType::Utf8, DataType::Utf8], |all| {
+        let texts = all.as_string::<i32>().iter().map(|it| Some(regex_replacement(it?, '0')));
+        Ok(Arc::new(texts.collect::<StringArray>()))
+    });
+    *replacement = translate.call(vec![cast(std::mem::take(replacement), DataType::Utf8)]);
 }
 
-/// Rewrites the escapes that `regexp_replace` misreads: `\&`, `\\` and a group before a digit. The result needs no correction.
-fn corrected_escapes(written: &str, has_many_groups: bool) -> String {
-    let (mut corrected, mut rest) = (String::new(), written);
-    while let Some((before, escaped)) = rest.split_once('\\') {
-        // No group is named `none`. It keeps the backslash from starting another escape.
-        let (meaning, len) = match escaped.as_bytes() {
-            [b'&', ..] => ("${0}".to_owned(), 1),
-            [b'\\', next @ ..] if !next.first().is_some_and(u8::is_ascii_digit) => {
-                ("\\${none}".to_owned(), 1)
-            }
-            [b'\\', ..] => (String::new(), 0),
-            [b'0'..=b'9', b'0'..=b'9', ..] if !has_many_groups => {
-                (format!("${{{}}}", &escaped[..1]), 1)
-            }
-            _ => ("\\".to_owned(), 0),
-        };
-        corrected.extend([before, &meaning]);
-        rest = &escaped[len..];
+/// Translates the replacement of `regexp_replace` into the syntax of the `regex` crate. A backslash makes a group of each digit
+/// from `first_group` on.
+#[must_use]
+pub fn regex_replacement(text: &str, first_group: char) -> String {
+    // `DataFusion` has a faster algorithm for `\1`.
+    if text.starts_with(NO_GROUP) || !text.contains(['\\', '$']) || text == r"\1" {
+        return text.to_owned();
     }
-    corrected + rest
+    let (mut replacement, mut letters) = (NO_GROUP.to_owned(), text.chars().peekable());
+    let is_escape = |it: &char| (first_group..='9').contains(it) || matches!(it, '&' | '\\');
+    while let Some(letter) = letters.next() {
+        match (letter, letters.next_if(|it| letter == '\\' && is_escape(it))) {
+            (_, Some('&')) => replacement.push_str("${0}"),
+            (_, Some(group @ '0'..='9')) => replacement.extend(['$', '{', group, '}']),
+            // `DataFusion` would read a digit after the backslash as a group.
+            ('\\', _) => replacement.extend(["\\", NO_GROUP]),
+            ('$', _) => replacement.push_str("$$"),
+            _ => replacement.push(letter),
+        }
+    }
+    replacement
+}
+
+/// The result of a search, whose first arguments are a text, a pattern and a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Search {
+    /// The number of matches. The flags follow the start.
+    Count,
+    /// The position of a match. The number of the match, the flags and a group follow the start.
+    Position,
+}
+
+/// Returns a call of `regexp_count` or `regexp_instr`. `DataFusion` removes the text before the start, so `^` matches there.
+fn searched(arguments: Vec<Expr>, search: Search) -> Expr {
+    let flags_at = if search == Search::Count { 3 } else { 4 };
+    let body = move |arguments: &[ArrayRef]| -> Result<ArrayRef> {
+        let mut compiled = HashMap::new();
+        let results = (0..arguments[0].len()).map(|row| {
+            if arguments.iter().any(|it| it.is_null(row)) {
+                return Ok(None);
+            }
+            let text_at = |at: usize| arguments.get(at).map(|it| it.as_string_view().value(row));
+            // Counts from 0.
+            let number_at = |at: usize, first: i64| {
+                let number = arguments.get(at).and_then(|it| it.as_primitive_opt::<Int64Type>());
+                let number = number.map_or(first, |it| it.value(row));
+                usize::try_from(number.saturating_sub(first)).or_else(|_| {
+                    exec_err!("argument {} of the search must be at least {first}", at + 1)
+                })
+            };
+            let [text, pattern] = [0, 1].map(|at| text_at(at).unwrap_or_default());
+            let regex = compile_and_cache_regex(pattern, text_at(flags_at), &mut compiled)?;
+            let mut next =
+                text.char_indices().map(|it| it.0).chain([text.len()]).nth(number_at(2, 1)?);
+            let mut starts = std::iter::from_fn(|| {
+                let found = regex.find_at(text, next?)?;
+                let after = text[found.end()..].chars().next().map(char::len_utf8);
+                next = if found.is_empty() { after } else { Some(0) }.map(|it| found.end() + it);
+                Some(found.start())
+            });
+            let result = if search == Search::Count {
+                starts.count()
+            } else {
+                let (start, group) = (starts.nth(number_at(3, 1)?), number_at(5, 0)?);
+                let found = start.and_then(|it| regex.captures_at(text, it)?.get(group));
+                found.map_or(0, |it| text[..it.start()].chars().count() + 1)
+            };
+            Ok(i64::try_from(result).ok())
+        });
+        Ok(Arc::new(results.collect::<Result<Int64Array>>()?))
+    };
+    let arguments = arguments.into_iter().enumerate().map(|(at, it)| {
+        cast(it, if at < 2 || at == flags_at { DataType::Utf8View } else { DataType::Int64 })
+    });
+    let signature = Signature::variadic_any(Volatility::Immutable);
+    scalar_function(&format!("search_{search:?}"), signature, Some(DataType::Int64), body)
+        .call(arguments.collect())
 }
 
 /// Returns a call of `regexp_match` with a null for each group that takes no part in the match. `DataFusion` omits those, and shifts the others.
@@ -124,7 +180,8 @@ fn matched_groups(arguments: Vec<Expr>, result: DataType) -> Expr {
             if flags.is_some_and(|it| it.contains('g')) {
                 return exec_err!("regexp_match does not support the flag g");
             }
-            let groups = match text.zip(pattern) {
+            let groups = match text.zip(pattern).filter(|_| flags.is_some() || arguments.len() < 3)
+            {
                 Some((text, it)) => {
                     compile_and_cache_regex(it, flags, &mut compiled)?.captures(text)
                 }

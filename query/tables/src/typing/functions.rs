@@ -11,6 +11,7 @@ use datafusion::functions_nested::expr_fn::array_element;
 use datafusion::functions_nested::remove::array_remove_all_udf;
 use datafusion::functions_nested::replace::array_replace_all_udf;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit, when};
+use pyralog_engine::regex_replacement;
 
 use super::coercion::{Operand, Typer, text};
 use super::operators::checked_double;
@@ -210,7 +211,8 @@ impl Typer<'_> {
     fn replacement(&self, text: Expr) -> Result<Expr> {
         Ok(self.call(("replacement", Text), vec![self.coerce(text, Text)?], |values| {
             let texts = cast(&values[0], &DataType::Utf8)?;
-            let texts = texts.as_string::<i32>().iter().map(|it| it.map(regex_replacement));
+            let texts =
+                texts.as_string::<i32>().iter().map(|it| it.map(|it| regex_replacement(it, '1')));
             Ok(cast(&texts.collect::<StringArray>(), values[0].data_type())?)
         }))
     }
@@ -397,23 +399,6 @@ impl Typer<'_> {
             to.of_micros(&(Arc::new(times.collect::<Result<Int64Array>>()?) as _), &session)
         }))
     }
-}
-
-/// Translates the replacement of `regexp_replace` into the syntax of the `regex` crate.
-fn regex_replacement(text: &str) -> String {
-    let (mut replacement, mut letters) = (String::new(), text.chars().peekable());
-    while let Some(letter) = letters.next() {
-        let escaped = letters.next_if(|it| letter == '\\' && matches!(it, '1'..='9' | '&' | '\\'));
-        match (letter, escaped) {
-            (_, Some('&')) => replacement.push_str("${0}"),
-            (_, Some(group @ '1'..='9')) => replacement.extend(['$', '{', group, '}']),
-            // No group has this name. It keeps the engine from reading a digit after the backslash as a group.
-            ('\\', _) => replacement.push_str("\\${none}"),
-            ('$', _) => replacement.push_str("$$"),
-            _ => replacement.push(letter),
-        }
-    }
-    replacement
 }
 
 fn logarithm(number: f64, function: fn(f64) -> f64) -> Result<f64> {

@@ -306,7 +306,7 @@ impl VisitorMut for Translator<'_> {
                 let text = escape_char.as_ref().and_then(|it| it.value.clone().into_string());
                 if let Some(escape) = text.and_then(|text| text.parse::<char>().ok()) {
                     let regex = format!(r"(?s)\x{{{:x}}}(.)|(\\)", u32::from(escape));
-                    let strings = [regex, r"\${1}${2}".to_owned(), "g".to_owned()];
+                    let strings = [regex, r"\\\1\2".to_owned(), "g".to_owned()];
                     let strings = strings.map(|text| Expr::value(Value::SingleQuotedString(text)));
                     **pattern =
                         call("regexp_replace", [&[(**pattern).clone()], &strings[..]].concat());
