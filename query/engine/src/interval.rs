@@ -1,4 +1,4 @@
-//! The length of an interval, in which a month has 30 days and a day 24 hours.
+//! The text and the length of an interval. For its length, a month has 30 days and a day 24 hours.
 
 use datafusion::arrow::datatypes::IntervalMonthDayNano;
 
@@ -25,4 +25,33 @@ pub fn canonical_interval(length: i128) -> IntervalMonthDayNano {
     let days = length.div_euclid(DAY_NS);
     let months = fit(days.div_euclid(30));
     interval_of_length(length, months, fit(days - 30 * i128::from(months)))
+}
+
+/// Formats an interval in the text format of `IntervalStyle = postgres`.
+#[must_use]
+pub fn format_interval(interval: IntervalMonthDayNano) -> String {
+    let IntervalMonthDayNano { months, days, nanoseconds } = interval;
+    let (mut words, mut plus) = (Vec::new(), "");
+    for (number, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
+        if number != 0 {
+            let (sign, plural) =
+                (if number > 0 { plus } else { "" }, if number == 1 { "" } else { "s" });
+            words.push(format!("{sign}{number} {unit}{plural}"));
+            plus = if number < 0 { "+" } else { "" };
+        }
+    }
+    if nanoseconds != 0 || words.is_empty() {
+        let sign = if nanoseconds < 0 { "-" } else { plus };
+        words.push(format!("{sign}{}", format_clock(nanoseconds)));
+    }
+    words.join(" ")
+}
+
+/// Formats the magnitude of a time as `HH:MM:SS`, with a fraction if it has one.
+#[must_use]
+pub fn format_clock(time_ns: i64) -> String {
+    let (seconds, nanos) = ((time_ns / 1_000_000_000).abs(), (time_ns % 1_000_000_000).abs());
+    let fraction = format!(".{nanos:09}");
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    format!("{:02}:{:02}:{:02}{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }

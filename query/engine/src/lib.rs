@@ -69,10 +69,13 @@ pub use file::{FileReference, ReferencedFiles, check_file_root, format_extension
 pub use found::is_log_or_file;
 pub use function::{Function, scalar_function};
 pub use guards::guard_operands;
-pub use interval::{canonical_interval, interval_length, interval_of_length};
+pub use interval::{
+    canonical_interval, format_clock, format_interval, interval_length, interval_of_length,
+};
 pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;
 pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};
 pub use rules::{mark_unions, regex_replacement, unify_results, unify_unions};
+pub use time_text::shorten_time;

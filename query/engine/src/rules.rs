@@ -1,7 +1,9 @@
 //! Analyzer rules, which rewrite a logical plan where the semantics of `DataFusion` differ from ours.
 
+mod aggregates;
 mod arguments;
 mod arithmetic;
+mod as_text;
 mod asof;
 mod calls;
 mod casts;
@@ -42,7 +44,6 @@ mod sum;
 mod table_functions;
 #[cfg(test)]
 mod tests;
-mod text;
 mod text_operands;
 mod unnest;
 mod using;
@@ -57,6 +58,7 @@ use datafusion::arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Column, Result, ScalarValue};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{
@@ -70,11 +72,14 @@ use datafusion::sql::parser::Statement;
 
 use crate::statement::{try_visit, visit};
 
+pub(crate) use aggregates::CorrectAggregates;
+pub(crate) use arguments::named_has_all;
 pub(crate) use arithmetic::{ExactArithmetic, MarkExactCasts};
 pub(crate) use asof::{ASOF_MARKER, asof_marker};
 pub(crate) use calls::separate_items;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
+pub(crate) use clauses::order_by_aggregates;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
 pub(crate) use literals::compute_exactly;
@@ -93,17 +98,17 @@ pub use rows::{ExpandRowComparisons, elements as row_elements};
 pub(crate) use sets::correct_set_operations;
 pub(crate) use sum::sum_placeholders;
 pub(crate) use table_functions::NameTableFunctions;
-pub(crate) use text::AggregateAsText;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
+pub(crate) use zones::converted_zone;
 
 /// Rewrites the syntax that the planner would misread.
 ///
 /// # Errors
 /// Fails if the statement has a clause that the planner would ignore.
-pub(crate) fn before_planning(statement: &mut Statement) -> Result<()> {
-    try_visit(statement, &mut clauses::CheckClauses::default())?;
+pub(crate) fn before_planning(statement: &mut Statement, state: &SessionState) -> Result<()> {
+    try_visit(statement, &mut clauses::CheckClauses::new(state))?;
     whole_row::count_matched_rows(statement);
     visit(statement, &mut calls::SeparateGroupKeys);
     visit(statement, &mut calls::SeparateCalls::default());
@@ -126,6 +131,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(classes::MarkOuterReferences),
         // The next rule recomputes the schemas of all nodes.
         Arc::new(Rule("nullable_subquery", simplifier::hide_subqueries)),
+        Arc::new(Rule("concatenate_as_text", as_text::rewrite)),
         // Coercion would cast a mixed column to the type of the number that it is compared with.
         Arc::new(Rule("compare_by_key", comparison::rewrite)),
         Arc::new(Rule("translate_patterns", patterns::rewrite)),

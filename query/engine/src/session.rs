@@ -185,10 +185,10 @@ impl Session {
             .with_runtime_env(runtime.map_err(|error| explain(&error))?)
             .with_default_features();
         state.expr_planners().get_or_insert_default().insert(0, Arc::new(JsonPlanner));
-        state.expr_planners().get_or_insert_default().push(Arc::new(rules::AggregateAsText));
+        state.expr_planners().get_or_insert_default().push(Arc::new(rules::CorrectAggregates));
         let functions = json_functions::all()
             .chain([rules::lossless(), rules::asof_marker(), crate::to_char::function()])
-            .chain([rules::sign()])
+            .chain([rules::sign(), rules::named_has_all()])
             .chain(crate::search::text::functions())
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));

@@ -54,6 +54,16 @@ pub(crate) fn to_rfc_3339(text: &str) -> Option<String> {
     Some(format!("{}{rest}", time.format("%Y-%m-%dT%H:%M:%S")))
 }
 
+/// Removes the zeros at the end of a time's fraction, and the minutes and seconds of its UTC offset if they are zero.
+pub fn shorten_time(text: &mut String) {
+    let offset = text.rfind(['+', '-']).filter(|at| text[..*at].contains(':'));
+    let offset = offset.unwrap_or(text.len());
+    text.truncate(offset + text[offset..].trim_end_matches(":00").len());
+    if text.contains('.') {
+        text.drain(text[..offset].trim_end_matches('0').len()..offset);
+    }
+}
+
 /// Removes separators and a number of one or two digits from the start of `rest`.
 fn field(rest: &mut &str, separators: &[char]) -> Option<u32> {
     let number = rest.strip_prefix(separators)?.trim_start_matches(' ');

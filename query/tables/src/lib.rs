@@ -76,7 +76,6 @@ pub use point::Shape;
 pub use pyralog_engine::padded::TYPE_KEY;
 pub use rdf::NOT_ACCEPTABLE;
 pub use scalar::format_float;
-pub use scalar::interval::format as format_interval;
 pub use search::EarlySearch;
 pub use shared_read::{Arrival, SharedRead};
 pub use statement::{

@@ -4,6 +4,7 @@
 //! The types that they see are [final](super::final_types).
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -24,9 +25,11 @@ use datafusion::sql::sqlparser::ast::{
     UnaryOperator, Value, VisitorMut,
 };
 
-use super::numbers::scaled_interval;
+use super::as_text;
+use super::numbers::{as_interval, scaled_interval};
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
+use super::zones::compare_local_times;
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -45,6 +48,12 @@ const ROUNDED: &str = "$rounded";
 /// The operator that marks a call of `round`, whose result has more digits before the point than its argument.
 const NARROWED: &str = "$narrowed";
 
+/// The operator that marks the operand of a cast to text.
+const AS_TEXT: &str = "$text";
+
+/// The operator that marks an operand that must be an interval if it is a difference of timestamps.
+const AS_INTERVAL: &str = "$interval";
+
 /// Keeps a literal that is cast to a decimal from becoming a double first, and marks expressions for [`ExactArithmetic`].
 pub(crate) struct MarkExactCasts;
 
@@ -55,6 +64,7 @@ impl VisitorMut for MarkExactCasts {
         use ast::DataType::{
             BigInt, Decimal, Int, Int2, Int4, Int8, Integer, Numeric, SmallInt, TinyInt,
         };
+        mark_times(expr);
         if let ast::Expr::Floor { expr: value, .. } | ast::Expr::Ceil { expr: value, .. } = expr {
             mark(value, TRUNCATED);
         }
@@ -91,6 +101,42 @@ impl VisitorMut for MarkExactCasts {
         };
         mark(expr, marker);
         ControlFlow::Continue(())
+    }
+}
+
+/// Marks the operand of a cast to text, of a negation, and of the extraction of a field other than `epoch`.
+fn mark_times(expr: &mut ast::Expr) {
+    use ast::DataType::{Char, CharVarying, Character, CharacterVarying, Text, Varchar};
+    let is_epoch = |field: &dyn Display| field.to_string().to_lowercase().contains("epoch");
+    let (value, marker) = match expr {
+        ast::Expr::Cast {
+            expr,
+            data_type:
+                Text
+                | Varchar(_)
+                | Char(_)
+                | Character(_)
+                | CharVarying(_)
+                | CharacterVarying(_)
+                | ast::DataType::String(_),
+            ..
+        } => (&mut **expr, AS_TEXT),
+        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => (&mut **expr, AS_INTERVAL),
+        ast::Expr::Extract { field, expr, .. } if !is_epoch(field) => (&mut **expr, AS_INTERVAL),
+        ast::Expr::Function(ast::Function {
+            name, args: FunctionArguments::List(list), ..
+        }) => match (&*name.to_string().to_lowercase(), &mut list.args[..]) {
+            (
+                "date_part" | "datepart",
+                [field, FunctionArg::Unnamed(FunctionArgExpr::Expr(value))],
+            ) if !is_epoch(field) => (value, AS_INTERVAL),
+            _ => return,
+        },
+        _ => return,
+    };
+    // A mark would hide a literal from the rules that keep its digits.
+    if !matches!(value, ast::Expr::Value(_)) && fraction_literal(value).is_none() {
+        mark(value, marker);
     }
 }
 
@@ -143,7 +189,15 @@ impl ExprPlanner for ExactArithmetic {
         if let Some(interval) = scaled_interval(&expr, schema) {
             return Ok(PlannerResult::Planned(interval));
         }
+        compare_local_times(&mut expr, schema);
         match &expr.op {
+            BinaryOperator::Custom(name) if name == AS_TEXT => {
+                as_text::convert(&mut expr.left, schema);
+                return Ok(PlannerResult::Planned(expr.left));
+            }
+            BinaryOperator::Custom(name) if name == AS_INTERVAL => {
+                return Ok(PlannerResult::Planned(as_interval(expr.left, schema)));
+            }
             BinaryOperator::Custom(name) if name == PLAIN_NUMERIC => {
                 return Ok(PlannerResult::Planned(exact_cast(
                     plain_numeric(expr.left, schema),
@@ -183,20 +237,20 @@ impl ExprPlanner for ExactArithmetic {
                 }
             }
             BinaryOperator::Plus | BinaryOperator::Minus => refine_time(&mut expr, schema),
-            BinaryOperator::BitwiseXor => {
-                let has_fraction = |it: &Expr| {
-                    it.get_type(schema).is_ok_and(|it| it.is_floating() || it.is_decimal())
-                };
-                if has_fraction(&expr.right) || has_fraction(&expr.left) {
-                    return plan_err!(
-                        "^ is the exclusive or of integers\nuse power(a, b) for a power"
-                    );
-                }
-            }
+            BinaryOperator::BitwiseXor => check_xor(&expr, schema)?,
             _ => {}
         }
         Ok(PlannerResult::Original(expr))
     }
+}
+
+fn check_xor(operation: &RawBinaryExpr, schema: &DFSchema) -> Result<()> {
+    let has_fraction =
+        |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_floating() || it.is_decimal());
+    if has_fraction(&operation.right) || has_fraction(&operation.left) {
+        return plan_err!("^ is the exclusive or of integers\nuse power(a, b) for a power");
+    }
+    Ok(())
 }
 
 /// Casts a date or a coarse timestamp to microseconds, unless the interval that is added is a multiple of its unit.

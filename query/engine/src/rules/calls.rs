@@ -196,7 +196,7 @@ pub(super) fn planned_name(expr: &Expr) -> String {
 }
 
 /// Returns an expression without its casts and parentheses, and with all names in quotes.
-fn bare(expr: &Expr) -> Expr {
+pub(super) fn bare(expr: &Expr) -> Expr {
     let mut expr = expr.clone();
     let _flow: ControlFlow<()> = visit_expressions_mut(&mut expr, |expr| {
         match expr {

@@ -170,6 +170,7 @@ fn rewrite(node: LogicalPlan, session_zone: Option<&str>) -> Result<LogicalPlan>
             DataType::Decimal128(..) | DataType::Decimal256(..) => {
                 ("normalize_number".into(), Box::new(number))
             }
+            DataType::Interval(_) => ("normalize_interval".into(), Box::new(interval)),
             _ => return Ok(expr),
         };
         if value.get_type(&schema).is_ok_and(|it| it.is_string())
@@ -292,6 +293,15 @@ fn wall_clock(text: &str, zone: Tz) -> Option<String> {
     // Only a time with an offset is the same instant in all zones.
     let instant = read(0).filter(|it| Some(*it) == read(3600));
     instant.map(|it| it.with_timezone(&zone).naive_local().to_string()).or(normalized)
+}
+
+/// Gives units to the time at the end of an interval, as in `1 day -02:30:00`.
+fn interval(text: &str) -> Option<String> {
+    let (before, time) = text.rsplit_once(' ').unwrap_or(("", text));
+    let sign = if time.starts_with('-') { "-" } else { "" };
+    let parts: Vec<_> = time.trim_start_matches(['+', '-']).split(':').collect();
+    let [hours, minutes, seconds] = parts[..] else { return None };
+    Some(format!("{before} {sign}{hours} hours {sign}{minutes} minutes {sign}{seconds} seconds"))
 }
 
 fn number(text: &str) -> Option<String> {

@@ -3,22 +3,62 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use datafusion::common::{DataFusionError, not_impl_datafusion_err, plan_datafusion_err};
+use datafusion::execution::SessionState;
+use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Distinct, DuplicateTreatment, Expr, Fetch, FunctionArg, FunctionArgExpr, FunctionArguments,
-    GroupByExpr, Ident, LimitClause, NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind,
-    Query, Select, SelectItem, SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType,
+    Distinct, DuplicateTreatment, Expr, Fetch, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, LimitClause,
+    NamedWindowDefinition, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
+    SetExpr, TableFactor, Value, VisitorMut, WindowSpec, WindowType, visit_expressions,
 };
+
+use super::calls::bare;
+use super::selects::each_select;
+use super::with::VOLATILE_FUNCTIONS;
+use crate::statement::arguments;
 
 type Flow = ControlFlow<DataFusionError>;
 
 /// Visits a statement before it is planned. Breaks with the error for an unsupported clause.
-#[derive(Default)]
-pub(crate) struct CheckClauses {
+pub(crate) struct CheckClauses<'a> {
+    state: &'a SessionState,
     /// The `WINDOW` clause of each enclosing query.
     windows: Vec<Vec<NamedWindowDefinition>>,
 }
 
-impl VisitorMut for CheckClauses {
+impl<'a> CheckClauses<'a> {
+    pub(crate) fn new(state: &'a SessionState) -> Self {
+        Self { state, windows: Vec::new() }
+    }
+
+    /// Rejects the clauses of an aggregate in a call that would ignore or misread them.
+    fn check_aggregate_clauses(&self, call: &Function) -> Flow {
+        let FunctionArguments::List(list) = &call.args else { return Continue(()) };
+        let name = call.name.to_string().to_lowercase();
+        let key = list.clauses.iter().find_map(|it| match it {
+            FunctionArgumentClause::OrderBy(keys) => Some(&keys.first()?.expr),
+            _ => None,
+        });
+        let has_clause = key.is_some()
+            || call.filter.is_some()
+            || call.over.is_some()
+            || list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
+        // The planner would take the sort key for the value.
+        let has_other_key = matches!((key, arguments(call).as_deref()), (Some(key), Some([value, _, ..])) if key != *value);
+        reject([
+            (
+                has_clause && self.state.scalar_functions().contains_key(&name),
+                "DISTINCT, ORDER BY, FILTER or OVER for a function that is not an aggregate",
+            ),
+            (
+                has_other_key && (name.contains("percentile_cont") || name == "quantile_cont"),
+                "a percentile that is ordered by another value\nremove ORDER BY",
+            ),
+        ])
+    }
+}
+
+impl VisitorMut for CheckClauses<'_> {
     type Break = DataFusionError;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> Flow {
@@ -116,6 +156,7 @@ impl VisitorMut for CheckClauses {
         if let Some(WindowType::WindowSpec(window)) = &mut call.over {
             inherit(window, self.windows.last().map_or(&[], Vec::as_slice))?;
         }
+        self.check_aggregate_clauses(call)?;
         reject([
             (
                 matches!(&call.args, FunctionArguments::List(list) if list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
@@ -181,6 +222,36 @@ fn order_by_position(query: &mut Query) {
             }
         }
     }
+}
+
+/// Replaces the position of an item such as `sum(n) + 1` with that expression. The planner finds its position only if it has an alias.
+pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionState) {
+    let is_aggregate = |it: &Expr| {
+        matches!(it, Expr::Function(call) if call.over.is_none()
+            && state.aggregate_functions().contains_key(&call.name.to_string().to_lowercase()))
+    };
+    // These would be evaluated a second time.
+    let is_unrepeatable = |it: &Expr| match it {
+        Expr::Function(call) => {
+            VOLATILE_FUNCTIONS.contains(&&*call.name.to_string().to_lowercase())
+        }
+        _ => matches!(it, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. }),
+    };
+    let contains = |item: &Expr, test: &dyn Fn(&Expr) -> bool| {
+        visit_expressions(item, |it| if test(it) { Break(()) } else { Continue(()) }).is_break()
+    };
+    each_select(statement, |select, order| {
+        let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else { return };
+        for key in keys {
+            if let Some(item) = position(&key.expr).and_then(|it| item_at(&select.projection, it))
+                && !is_aggregate(&bare(&item))
+                && contains(&item, &is_aggregate)
+                && !contains(&item, &is_unrepeatable)
+            {
+                key.expr = item;
+            }
+        }
+    });
 }
 
 fn number(value: usize) -> Expr {

@@ -13,9 +13,10 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
+use super::call_parts;
 use crate::function::{conversion, scalar_function};
 
-const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 pub(crate) fn sign() -> ScalarUDF {
     conversion("sign", [DataType::Float64, DataType::Int64], |values| {
@@ -29,7 +30,7 @@ pub(super) fn scaled_interval(expr: &RawBinaryExpr, schema: &DFSchema) -> Option
     // The type of a long chain of products takes long to compute, and is never an interval.
     let is_interval = |it: &Expr| match it {
         Expr::BinaryExpr(it) if !matches!(it.op, Operator::Plus | Operator::Minus) => false,
-        _ => matches!(it.get_type(schema), Ok(DataType::Interval(_))),
+        _ => matches!(it.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_))),
     };
     let (interval, number) = match expr.op {
         BinaryOperator::Multiply if is_interval(&expr.right) => (&expr.right, &expr.left),
@@ -55,7 +56,36 @@ pub(super) fn scaled_interval(expr: &RawBinaryExpr, schema: &DFSchema) -> Option
         });
         Ok(Arc::new(results.collect::<Result<IntervalMonthDayNanoArray>>()?))
     });
-    Some(function.call(vec![interval.clone(), cast(number.clone(), DataType::Float64)]))
+    Some(
+        function.call(vec![
+            as_interval(interval.clone(), schema),
+            cast(number.clone(), DataType::Float64),
+        ]),
+    )
+}
+
+/// Converts a difference of timestamps to an interval. If it is a sum of such differences, their days and times are added separately.
+pub(super) fn as_interval(mut value: Expr, schema: &DFSchema) -> Expr {
+    let is_duration = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::Duration(_)));
+    if !is_duration(&value) {
+        return value;
+    }
+    let summands = match &mut value {
+        Expr::BinaryExpr(it) if is_duration(&it.right) => vec![&mut *it.left, &mut *it.right],
+        other => match call_parts(other) {
+            Some(("sum", [summand], _)) => vec![summand],
+            _ => Vec::new(),
+        },
+    };
+    if summands.is_empty() {
+        // With only a cast, the sum would have the same name as the sum of the differences.
+        let named = conversion("interval", [INTERVAL, INTERVAL], |all| Ok(Arc::clone(all)));
+        return named.call(vec![cast(value, INTERVAL)]);
+    }
+    for summand in summands {
+        *summand = as_interval(std::mem::take(summand), schema);
+    }
+    value
 }
 
 /// Multiplies or divides each part. The fraction of a month goes to the days, and that of a day to the time, which is rounded

@@ -1,5 +1,6 @@
 //! Replaces the functions of `DataFusion` that drop digits.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Float64Array};
@@ -7,27 +8,36 @@ use datafusion::arrow::compute;
 use datafusion::arrow::compute::kernels::cast_utils::IntervalUnit as Unit;
 use datafusion::arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DataType, Float64Type, Int64Type, IntervalMonthDayNano,
-    IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
+    IntervalMonthDayNanoType, TimeUnit,
 };
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
+use datafusion::common::{
+    DFSchema, Result, ScalarValue, exec_datafusion_err, exec_err, internal_err, plan_err,
+};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
+    Accumulator, Cast, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast,
+    create_udaf, lit,
 };
 
+use super::numbers::INTERVAL;
 use super::rounding::{round_double, with_fixed_type};
 use super::{ResultConversion, call_parts, constant, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
-
-const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let node = rewrite_expressions(node, |expr| {
         check_default(&expr, &schema)?;
-        let replacements =
-            [duration_part, duration_days, interval_epoch, with_fixed_type, round_double];
+        let replacements = [
+            duration_part,
+            duration_days,
+            interval_epoch,
+            with_fixed_type,
+            round_double,
+            window_percentile,
+        ];
         Ok(replacements.iter().find_map(|it| it(&expr, &schema)).unwrap_or(expr))
     })?;
     convert_aggregates(node, |call, result| {
@@ -133,14 +143,24 @@ fn ticks_per_second(unit: TimeUnit) -> i64 {
     }
 }
 
-/// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down.
+/// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down,
+/// and from an interval, which would drop the fraction of a second.
 fn duration_part(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let ("date_part", [part, value]) = (call.name(), &call.args[..]) else { return None };
-    let DataType::Duration(unit) = value.get_type(schema).ok()? else { return None };
-    let second = ticks_per_second(unit);
-    let (ticks, double) = (cast(value.clone(), DataType::Int64), |it| cast(it, DataType::Float64));
     let part = part.as_literal()?.try_as_str()??.to_lowercase();
+    let (ticks, second) = match value.get_type(schema).ok()? {
+        DataType::Duration(unit) => (cast(value.clone(), DataType::Int64), ticks_per_second(unit)),
+        INTERVAL if part != "epoch" && !matches!(part.parse(), Ok(Unit::Hour)) => {
+            let time = conversion("interval_time", [INTERVAL, DataType::Int64], |all| {
+                let intervals = all.as_primitive::<IntervalMonthDayNanoType>();
+                Ok(Arc::new(intervals.unary::<_, Int64Type>(|it| it.nanoseconds)))
+            });
+            (time.call(vec![value.clone()]), ticks_per_second(TimeUnit::Nanosecond))
+        }
+        _ => return None,
+    };
+    let double = |it| cast(it, DataType::Float64);
     if part == "epoch" {
         return Some(double(ticks) / double(lit(second)));
     }
@@ -189,6 +209,77 @@ fn percentile(call: &mut Expr, result: &DataType) -> Option<ResultConversion> {
     let signature = Signature::exact(types, Volatility::Immutable);
     let function = scalar_function(name, signature, Some(DataType::Float64), each);
     Some(Box::new(move |values| cast(function.call(vec![values, fraction]), result)))
+}
+
+/// Replaces `percentile_cont` over a window, where a list for each row would need too much memory.
+fn window_percentile(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
+    let Expr::WindowFunction(call) = expr else { return None };
+    let ("percentile_cont", [value, fraction]) = (call.fun.name(), &call.params.args[..]) else {
+        return None;
+    };
+    let ScalarValue::Float64(Some(fraction)) = constant(fraction)? else { return None };
+    let result = expr.get_type(schema).ok().filter(|it| *it == DataType::Float64)?;
+    let create = move |call: AccumulatorArgs<'_>| -> Result<Box<dyn Accumulator>> {
+        let is_distinct = call.is_distinct;
+        Ok(Box::new(PercentileFrame { values: VecDeque::new(), fraction, is_distinct }))
+    };
+    let (name, types) = (format!("percentile_{fraction}"), vec![DataType::Float64]);
+    let function = create_udaf(
+        &name,
+        types,
+        result.into(),
+        Volatility::Immutable,
+        Arc::new(create),
+        Arc::default(),
+    );
+    let mut call = call.clone();
+    (call.fun, call.params.args) = (Arc::new(function).into(), vec![value.clone()]);
+    Some(Expr::WindowFunction(call))
+}
+
+/// The values of a window frame that are not null, from the oldest to the newest.
+#[derive(Debug)]
+struct PercentileFrame {
+    values: VecDeque<f64>,
+    fraction: f64,
+    is_distinct: bool,
+}
+
+impl Accumulator for PercentileFrame {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.values.extend(values[0].as_primitive::<Float64Type>().iter().flatten());
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.values.drain(..values[0].len() - values[0].null_count());
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let mut values = Vec::from(self.values.clone());
+        if self.is_distinct {
+            values.sort_by(f64::total_cmp);
+            values.dedup();
+        }
+        interpolate(values, self.fraction, false).map(ScalarValue::Float64)
+    }
+
+    fn size(&self) -> usize {
+        self.values.capacity() * size_of::<f64>()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a window has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        internal_err!("a window has no partial state")
+    }
 }
 
 #[expect(

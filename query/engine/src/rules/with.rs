@@ -15,7 +15,8 @@ use crate::repeated::ONCE;
 use crate::statement::visit;
 
 /// The functions that return a different value on each call.
-const VOLATILE_FUNCTIONS: [&str; 5] = ["random", "rand", "uuid", "gen_random_uuid", "nextval"];
+pub(super) const VOLATILE_FUNCTIONS: [&str; 5] =
+    ["random", "rand", "uuid", "gen_random_uuid", "nextval"];
 
 /// Returns whether a query calls a function such as `random()`.
 #[must_use]

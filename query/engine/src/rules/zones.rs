@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::Result;
+use datafusion::common::{DFSchema, Result};
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
+use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, TryCast, cast, lit,
 };
+use datafusion::sql::sqlparser::ast::BinaryOperator;
 
+use super::final_types::IMPLICIT;
 use super::rewrite_expressions;
 use crate::function::{invoke, scalar_function};
 
@@ -66,6 +69,32 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         }
         Ok(expr)
     })
+}
+
+/// Returns the zone to which an expression converts an instant, as `AT TIME ZONE` does.
+pub(crate) fn converted_zone<'e>(mut expr: &'e Expr, schema: &DFSchema) -> Option<&'e str> {
+    while let Expr::Alias(it) = expr {
+        expr = &it.expr;
+    }
+    let Expr::Cast(Cast { expr: value, field }) = expr else { return None };
+    let DataType::Timestamp(_, Some(zone)) = field.data_type() else { return None };
+    let is_instant = matches!(value.get_type(schema), Ok(DataType::Timestamp(_, Some(_))));
+    (is_instant && field.name() != IMPLICIT).then_some(&**zone)
+}
+
+/// Subtracts or compares the local times of two instants that are converted to different zones.
+pub(super) fn compare_local_times(operation: &mut RawBinaryExpr, schema: &DFSchema) {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq};
+    if matches!(operation.op, Minus | Eq | NotEq | Lt | LtEq | Gt | GtEq)
+        && let Some(left) = converted_zone(&operation.left, schema)
+        && converted_zone(&operation.right, schema).is_some_and(|right| left != right)
+    {
+        for operand in [&mut operation.left, &mut operation.right] {
+            if let Ok(DataType::Timestamp(unit, _)) = operand.get_type(schema) {
+                *operand = cast(std::mem::take(operand), DataType::Timestamp(unit, None));
+            }
+        }
+    }
 }
 
 /// Wraps a function such as `to_timestamp`, whose result for a column of text lacks the time zone of its type.

@@ -56,7 +56,10 @@ impl Session {
     ) -> Result<LogicalPlan> {
         let is_on_tables = matches!(rewrite, Some(StatementRewrite(Some(_))));
         let written = (!is_on_tables && is_query(&statement)).then(|| statement.clone());
-        rules::before_planning(&mut statement)?;
+        rules::before_planning(&mut statement, &state)?;
+        if !is_on_tables {
+            rules::order_by_aggregates(&mut statement, &state);
+        }
         if is_on_tables && state.config_options().execution.time_zone.is_none() {
             time_zone::apply(&mut state, "UTC")?;
         }

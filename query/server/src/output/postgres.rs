@@ -10,13 +10,13 @@ use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{
     ArrowPrimitiveType, DataType, Date32Type, DurationMicrosecondType, Field, Float32Type,
-    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNanoType, IntervalUnit, Schema,
-    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
+    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
+    IntervalUnit, Schema, SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::util::display::FormatOptions;
 use pyralog_engine::tensors::{self, TensorColumn};
-use pyralog_engine::{JsonEncoders, padded};
+use pyralog_engine::{JsonEncoders, format_interval, padded, shorten_time};
 use pyralog_tables::format_float;
 use pyralog_tensor::vector;
 
@@ -287,12 +287,16 @@ impl Column<'_> {
     fn text(&mut self, row: usize) -> Result<&str, ArrowError> {
         self.buffer.clear();
         match self.oid {
-            oid::INTERVAL => self.buffer = pyralog_tables::format_interval(self.interval(row)),
+            oid::INTERVAL => {
+                let (months, days, time_us) = self.interval(row);
+                self.buffer =
+                    format_interval(IntervalMonthDayNano::new(months, days, time_us * 1000));
+            }
             oid::FLOAT4 => self.buffer = format_float(self.value::<Float32Type>(row), f32::DIGITS),
             oid::FLOAT8 => self.buffer = format_float(self.value::<Float64Type>(row), f64::DIGITS),
             oid::TIME | oid::TIMESTAMP | oid::TIMESTAMPTZ => {
                 self.texts.write(row, &mut self.buffer)?;
-                shorten_time(&mut self.buffer, self.oid);
+                shorten_time(&mut self.buffer);
             }
             oid::BYTEA => {
                 self.buffer.push_str("\\x");
@@ -312,15 +316,6 @@ impl Column<'_> {
         }
         let value = self.value::<IntervalMonthDayNanoType>(row);
         (value.months, value.days, value.nanoseconds / 1000)
-    }
-}
-
-/// Removes the zeros at the end of a time's fraction, and the minutes and seconds of its UTC offset if they are zero.
-fn shorten_time(text: &mut String, oid: u32) {
-    let offset = text.rfind(['+', '-']).filter(|_| oid == oid::TIMESTAMPTZ).unwrap_or(text.len());
-    text.truncate(offset + text[offset..].trim_end_matches(":00").len());
-    if text.contains('.') {
-        text.drain(text[..offset].trim_end_matches('0').len()..offset);
     }
 }
 

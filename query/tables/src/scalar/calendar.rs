@@ -343,10 +343,7 @@ pub(crate) fn format_date(local: i64) -> Result<String> {
 
 /// Formats a time of day, or the magnitude of the time of an interval.
 pub(crate) fn format_time(time_us: i64) -> String {
-    let (seconds, micros) = ((time_us / SECOND_US).abs(), (time_us % SECOND_US).abs());
-    let fraction = format!(".{micros:06}");
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{:02}:{:02}:{:02}{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+    pyralog_engine::format_clock(time_us * 1000)
 }
 
 pub(crate) fn format_timestamp(local: i64) -> Result<String> {

@@ -363,7 +363,7 @@ fn format(source: ColumnType, values: &ArrayRef, zone: Zone) -> Result<ArrayRef>
             texts(values.as_primitive::<Float64Type>(), |it| Ok(format_float(it, f64::DIGITS)))
         }
         Interval => texts(values.as_primitive::<IntervalMonthDayNanoType>(), |it| {
-            Ok(interval::format((it.months, it.days, it.nanoseconds / 1000)))
+            Ok(pyralog_engine::format_interval(it))
         }),
         Bytea => texts(values.as_binary::<i32>(), |it| {
             Ok(format!("\\x{}", pyralog_formats::hex::to_hex(it)))

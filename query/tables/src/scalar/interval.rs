@@ -3,7 +3,7 @@
 use datafusion::arrow::datatypes::IntervalMonthDayNano as Interval;
 
 use super::calendar::{
-    DAY_US, HOUR_US, MINUTE_US, SECOND_US, clock_time, extract_from_time, format_time, out_of_range,
+    DAY_US, HOUR_US, MINUTE_US, SECOND_US, clock_time, extract_from_time, out_of_range,
 };
 use super::decimal::{Decimal, Rounding};
 use crate::column_type::ColumnType;
@@ -130,24 +130,6 @@ fn split(number: Decimal, length: Length) -> Option<[i64; 3]> {
         }
         Length::Months(months) => [times(months)?.to_integer()?, 0, 0],
     })
-}
-
-/// Formats months, days and microseconds in the text format of `IntervalStyle = postgres`.
-#[must_use]
-pub fn format((months, days, time_us): (i32, i32, i64)) -> String {
-    let (mut words, mut plus) = (Vec::new(), "");
-    for (number, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
-        if number != 0 {
-            let (sign, plural) =
-                (if number > 0 { plus } else { "" }, if number == 1 { "" } else { "s" });
-            words.push(format!("{sign}{number} {unit}{plural}"));
-            plus = if number < 0 { "+" } else { "" };
-        }
-    }
-    if time_us != 0 || words.is_empty() {
-        words.push(format!("{}{}", if time_us < 0 { "-" } else { plus }, format_time(time_us)));
-    }
-    words.join(" ")
 }
 
 /// Multiplies or divides each part. The fraction of a month goes to the days, and that of a day to the time.
