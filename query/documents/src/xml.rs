@@ -105,7 +105,7 @@ fn parse(text: &str) -> Result<Package> {
     Ok(package)
 }
 
-/// Returns whether a CDATA section has text beside it. `PostgreSQL` makes two nodes of these, but the parser does not tell them apart.
+/// Returns whether a CDATA section has text beside it. `PostgreSQL` makes two nodes of these, but the parser merges them.
 fn has_text_beside_cdata(text: &str) -> bool {
     text.match_indices("<![CDATA[").any(|(at, _)| {
         let after = text[at..].split_once("]]>").map_or("<", |it| it.1);
