@@ -192,7 +192,8 @@ impl Session {
             .chain(crate::search::text::functions())
             .chain(crate::parsers::functions());
         state.scalar_functions().get_or_insert_default().extend(functions.map(Arc::new));
-        state.aggregate_functions().get_or_insert_default().extend(rules::sum_placeholders());
+        let aggregates = rules::statistics().chain(rules::sum_placeholders());
+        state.aggregate_functions().get_or_insert_default().extend(aggregates);
         let context = SessionContext::new_with_state(with_join_estimates(state).build());
         let cache = QueryCache::default();
         Ok(Self {

@@ -1,45 +1,43 @@
-//! Corrects the results of `string_agg` and `regr_r2`, and the calls that would misread their `ORDER BY` or their position.
+//! Corrects the type of `string_agg`, and the calls that would misread their `DISTINCT`, their `ORDER BY` or their position.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::{AsArray as _, Float64Array};
-use datafusion::arrow::datatypes::{DataType, Field, Float64Type};
-use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
-use datafusion::functions_aggregate::regr::regr_sxx_udaf;
 use datafusion::logical_expr::expr::{
     AggregateFunction, NullTreatment, WindowFunction, WindowFunctionParams,
 };
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr,
 };
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, cast};
+use datafusion::logical_expr::{Expr, cast};
 
 use super::constant;
-use crate::function::Function;
+use super::sliding::plain;
 
-/// The functions whose results [`CorrectAggregates`] converts.
-const CONVERTED: [&str; 2] = ["string_agg", "regr_r2"];
+/// The starts of the names of the aggregate functions that honor `DISTINCT`, or whose results do not depend on it.
+const WITH_DISTINCT: &str = "any_value approx_distinct approx_median array_agg avg bit_ bool_ count first_value last_value max median min \
+    percentile_ stddev string_agg sum var";
 
 /// The starts of the names of the aggregate functions whose results do not depend on the order of their input.
 const UNORDERED: &str = "approx_distinct approx_median avg bit_ bool_ corr count covar_ max median min regr_ stddev sum var";
 
+/// Casts the result of `string_agg`, because its Arrow type `LargeUtf8` stands for `jsonb`.
 #[derive(Debug)]
 pub(crate) struct CorrectAggregates;
 
 impl ExprPlanner for CorrectAggregates {
     fn plan_aggregate(&self, call: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
-        if !CONVERTED.contains(&call.func.name()) {
+        if call.func.name() != "string_agg" {
             return Ok(PlannerResult::Original(call));
         }
         let RawAggregateExpr { func, args, distinct, filter, order_by, null_treatment } = call;
         let call =
             AggregateFunction::new_udf(func, args, distinct, filter, order_by, null_treatment);
-        Ok(PlannerResult::Planned(converted(Expr::AggregateFunction(call))))
+        Ok(PlannerResult::Planned(cast(Expr::AggregateFunction(call), DataType::Utf8View)))
     }
 
     fn plan_window(&self, call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
-        if !CONVERTED.contains(&call.func_def.name()) {
+        if call.func_def.name() != "string_agg" {
             return Ok(PlannerResult::Original(call));
         }
         let RawWindowExpr {
@@ -61,30 +59,14 @@ impl ExprPlanner for CorrectAggregates {
             null_treatment,
             distinct,
         };
-        Ok(PlannerResult::Planned(converted(WindowFunction { fun: func_def, params }.into())))
+        let call = WindowFunction { fun: func_def, params };
+        Ok(PlannerResult::Planned(cast(call.into(), DataType::Utf8View)))
     }
-}
-
-fn converted(call: Expr) -> Expr {
-    let mut spread = call.clone();
-    match &mut spread {
-        Expr::AggregateFunction(it) if it.func.name() == "regr_r2" => it.func = regr_sxx_udaf(),
-        Expr::WindowFunction(it) if it.fun.name() == "regr_r2" => it.fun = regr_sxx_udaf().into(),
-        // `string_agg` returns `LargeUtf8`, and that Arrow type stands for `jsonb`.
-        _ => return cast(call, DataType::Utf8View),
-    }
-    // `regr_r2` is null if either variable is constant. It must be 1 unless the independent one is.
-    let function = Function::new("r2_or_one", Field::new("", DataType::Float64, true), |call| {
-        let columns = ColumnarValue::values_to_arrays(&call.args)?;
-        let [fits, spreads] = [0, 1].map(|at| columns[at].as_primitive::<Float64Type>().iter());
-        let fits = fits.zip(spreads).map(|(fit, spread)| fit.or((spread? > 0.0).then_some(1.0)));
-        Ok(Arc::new(fits.collect::<Float64Array>()))
-    });
-    ScalarUDF::from(function.hidden()).call(vec![call, spread])
 }
 
 /// Corrects a call of an aggregate or window function, and keeps its type.
 pub(super) fn correct_arguments(expr: &mut Expr) -> Result<()> {
+    correct_distinct(expr)?;
     match expr {
         Expr::AggregateFunction(AggregateFunction { func, params })
             if !params.order_by.is_empty() =>
@@ -110,4 +92,27 @@ pub(super) fn correct_arguments(expr: &mut Expr) -> Result<()> {
         _ => {}
     }
     Ok(())
+}
+
+fn correct_distinct(call: &mut Expr) -> Result<()> {
+    let name = match call {
+        Expr::AggregateFunction(it) if it.params.distinct => {
+            // Its accumulator for groups ignores `DISTINCT`.
+            if it.func.name() == "bit_xor" {
+                it.func = plain(&it.func);
+            }
+            it.func.name()
+        }
+        Expr::WindowFunction(it) if it.params.distinct => {
+            if it.fun.name() == "count" && it.params.args.len() > 1 {
+                return not_impl_err!("count(DISTINCT …) of several values over a window");
+            }
+            it.fun.name()
+        }
+        _ => return Ok(()),
+    };
+    if WITH_DISTINCT.split(' ').any(|it| name.starts_with(it)) {
+        return Ok(());
+    }
+    not_impl_err!("{name}(DISTINCT …)\nremove the duplicates with SELECT DISTINCT in a subquery")
 }

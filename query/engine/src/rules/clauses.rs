@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::calls::bare;
-use super::selects::each_select;
+use super::selects::{each_select, quoted};
 use super::with::VOLATILE_FUNCTIONS;
 use crate::statement::arguments;
 
@@ -243,12 +243,19 @@ pub(crate) fn order_by_aggregates(statement: &mut Statement, state: &SessionStat
     each_select(statement, |select, order| {
         let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else { return };
         for key in keys {
-            if let Some(item) = position(&key.expr).and_then(|it| item_at(&select.projection, it))
+            if let Some(at) = position(&key.expr)
+                && let Some(item) = item_at(&select.projection, at)
                 && !is_aggregate(&bare(&item))
                 && contains(&item, &is_aggregate)
                 && !contains(&item, &is_unrepeatable)
             {
-                key.expr = item;
+                // With `DISTINCT`, the planner does not find the expression either.
+                if select.distinct == Some(Distinct::Distinct) {
+                    let alias = quoted(&item.to_string());
+                    select.projection[at - 1] = SelectItem::ExprWithAlias { expr: item, alias };
+                } else {
+                    key.expr = item;
+                }
             }
         }
     });

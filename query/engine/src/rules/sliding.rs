@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable as _, LogicalPlan,
     ReversedUDAF, Signature, WindowFunctionDefinition,
@@ -60,17 +60,21 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             && let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
             && matches!(function.reverse_udf(), ReversedUDAF::Reversed(_))
         {
-            *function = Arc::new(Forwards(Arc::clone(function)).into());
+            *function = plain(function);
         }
         Ok(expr)
     })
 }
 
-/// An aggregate function that cannot be reversed.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Forwards(Arc<AggregateUDF>);
+/// Returns a function that cannot be reversed, and that has a separate accumulator for each group.
+pub(super) fn plain(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+    Arc::new(Plain(Arc::clone(function)).into())
+}
 
-impl AggregateUDFImpl for Forwards {
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Plain(Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for Plain {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -85,6 +89,10 @@ impl AggregateUDFImpl for Forwards {
 
     fn accumulator(&self, call: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         self.0.accumulator(call)
+    }
+
+    fn state_fields(&self, call: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
+        self.0.state_fields(call)
     }
 
     fn create_sliding_accumulator(
