@@ -183,6 +183,7 @@ impl Export {
             _ if [SAFETENSORS, ZARR].contains(&&*format.extension) => {}
             "csv" => columns::nested_as_json(copy)?,
             "json" => columns::rows_as_json(copy)?,
+            "parquet" => columns::for_parquet(copy)?,
             _ => Form::Arrow.plan(&mut copy.input)?,
         }
         let store = state.runtime_env().object_store(&target)?;

@@ -1,8 +1,14 @@
 //! The text and the length of an interval. For its length, a month has 30 days and a day 24 hours.
 
-use datafusion::arrow::datatypes::IntervalMonthDayNano;
+use std::sync::Arc;
 
-const DAY_NS: i128 = 86_400_000_000_000;
+use datafusion::arrow::array::{ArrayRef, AsArray as _};
+use datafusion::arrow::datatypes::{
+    DurationNanosecondType, IntervalMonthDayNano, IntervalMonthDayNanoType,
+};
+use datafusion::common::{Result, exec_datafusion_err};
+
+pub(crate) const DAY_NS: i128 = 86_400_000_000_000;
 
 /// Returns the length of an interval in nanoseconds, by which SQL compares it.
 #[must_use]
@@ -25,6 +31,24 @@ pub fn canonical_interval(length: i128) -> IntervalMonthDayNano {
     let days = length.div_euclid(DAY_NS);
     let months = fit(days.div_euclid(30));
     interval_of_length(length, months, fit(days - 30 * i128::from(months)))
+}
+
+/// Converts intervals to durations, because the Parquet writer supports only those. Returns other values unchanged.
+///
+/// # Errors
+/// Fails if an interval has months, or is longer than 292 years.
+pub fn intervals_as_durations(values: &ArrayRef) -> Result<ArrayRef> {
+    let Some(intervals) = values.as_primitive_opt::<IntervalMonthDayNanoType>() else {
+        return Ok(Arc::clone(values));
+    };
+    Ok(Arc::new(intervals.try_unary::<_, DurationNanosecondType, _>(|it| {
+        interval_length(it).try_into().ok().filter(|_| it.months == 0).ok_or_else(|| {
+            exec_datafusion_err!(
+                "Parquet cannot hold the interval '{}'\ncast it to TEXT, or use extract(epoch FROM …)",
+                format_interval(it)
+            )
+        })
+    })?))
 }
 
 /// Formats an interval in the text format of `IntervalStyle = postgres`.

@@ -71,6 +71,7 @@ pub use function::{Function, scalar_function};
 pub use guards::guard_operands;
 pub use interval::{
     canonical_interval, format_clock, format_interval, interval_length, interval_of_length,
+    intervals_as_durations,
 };
 pub use json::{JsonEncoders, is_double};
 pub use mixed::is_mixed;

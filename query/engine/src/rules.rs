@@ -11,6 +11,7 @@ mod chains;
 mod classes;
 mod clauses;
 mod comparison;
+mod differences;
 mod equal_values;
 mod equivalence;
 mod final_types;
@@ -103,7 +104,6 @@ pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
-pub(crate) use zones::converted_zone;
 
 /// Rewrites the syntax that the planner would misread.
 ///

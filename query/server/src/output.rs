@@ -10,12 +10,12 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::arrow::json::writer::{LineDelimited, Writer as JsonWriter, WriterBuilder};
 use datafusion::parquet::arrow::ArrowWriter;
 use pyralog_engine::padded::Form;
-use pyralog_engine::{JsonEncoders, parquet_properties};
+use pyralog_engine::{JsonEncoders, intervals_as_durations, parquet_properties};
 
 use crate::limits::HELD_BYTES;
 use pyralog_engine::failure::{Failure, Status};
@@ -92,6 +92,16 @@ fn unwritable(error: &io::Error) -> Failure {
     Failure::new(Status::Failure, format!("cannot write the result: {error}"))
 }
 
+fn for_parquet(rows: &RecordBatch) -> Result<RecordBatch, Failure> {
+    let (schema, mut columns, _) = Form::Arrow.batch(rows)?.into_parts();
+    let mut fields = schema.fields().to_vec();
+    for (field, column) in fields.iter_mut().zip(&mut columns) {
+        *column = intervals_as_durations(column)?;
+        Arc::make_mut(field).set_data_type(column.data_type().clone());
+    }
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
+}
+
 impl<W: Write> Printer<W> {
     /// Creates a printer that rejects results with more than `rows_max` rows.
     pub fn new(out: W, format: Format, width: Option<usize>, rows_max: Option<u64>) -> Self {
@@ -147,8 +157,9 @@ impl<W: Write> Sink for Printer<W> {
                 Encoder::Json(writer.with_explicit_nulls(true).build(buffer))
             }
             Format::Parquet => {
+                let schema = for_parquet(&RecordBatch::new_empty(Arc::clone(schema)))?.schema();
                 let writer =
-                    ArrowWriter::try_new(buffer, typed()?, Some(parquet_properties().build()))?;
+                    ArrowWriter::try_new(buffer, schema, Some(parquet_properties().build()))?;
                 Encoder::Parquet(Box::new(writer))
             }
             Format::Arrow => Encoder::Arrow(Box::new(StreamWriter::try_new(buffer, &*typed()?)?)),
@@ -170,7 +181,7 @@ impl<W: Write> Sink for Printer<W> {
             Some(Encoder::Csv(writer)) => writer.write(rows)?,
             Some(Encoder::Document(document)) => document.write(rows)?,
             Some(Encoder::Postgres(messages)) => messages.write(rows)?,
-            Some(Encoder::Parquet(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
+            Some(Encoder::Parquet(writer)) => writer.write(&for_parquet(rows)?)?,
             Some(Encoder::Arrow(writer)) => writer.write(&Form::Arrow.batch(rows)?)?,
             None => {}
         }

@@ -1,8 +1,8 @@
-//! Converts columns to text, where the writers of `DataFusion` would reject them or change their values.
+//! Converts columns where the writers of `DataFusion` would reject them or change their values.
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use datafusion::common::Result;
 use datafusion::datasource::file_format::csv::CsvFormatFactory;
 use datafusion::datasource::file_format::format_as_file_type;
@@ -11,7 +11,8 @@ use datafusion::functions::regex::expr_fn::regexp_replace;
 use datafusion::logical_expr::dml::CopyTo;
 use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, cast, lit};
 
-use crate::function::scalar_function;
+use crate::function::{conversion, scalar_function};
+use crate::interval::intervals_as_durations;
 use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
@@ -98,6 +99,21 @@ pub(super) fn rows_as_json(copy: &mut CopyTo) -> Result<()> {
     let options = [("format.has_header", "false"), ("format.quote_style", "never")];
     copy.options.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
     project(copy, columns)
+}
+
+/// Converts the columns of a Parquet file.
+pub(super) fn for_parquet(copy: &mut CopyTo) -> Result<()> {
+    let types =
+        [DataType::Interval(IntervalUnit::MonthDayNano), DataType::Duration(TimeUnit::Nanosecond)];
+    let convert = conversion("duration", types.clone(), intervals_as_durations);
+    let columns = copy.input.schema().iter().map(|column @ (table, field)| {
+        if *field.data_type() != types[0] {
+            return column.into();
+        }
+        convert.call(vec![column.into()]).alias_qualified(table.cloned(), field.name())
+    });
+    project(copy, columns.collect())?;
+    Form::Arrow.plan(&mut copy.input)
 }
 
 fn project(copy: &mut CopyTo, columns: Vec<Expr>) -> Result<()> {

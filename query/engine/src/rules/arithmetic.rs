@@ -26,10 +26,10 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::as_text;
-use super::numbers::{as_interval, scaled_interval};
+use super::differences::{as_interval, convert_operands};
+use super::numbers::scaled_interval;
 use super::quotients::{decimal_scale, dividend, wide_decimal, with_scale};
 use super::rounding::check_fits_double;
-use super::zones::compare_local_times;
 use crate::limits::{FACTOR_FRACTION_DIGITS, QUOTIENT_FRACTION_DIGITS};
 use crate::mixed::{fraction_digits, without_exponent};
 
@@ -189,7 +189,7 @@ impl ExprPlanner for ExactArithmetic {
         if let Some(interval) = scaled_interval(&expr, schema) {
             return Ok(PlannerResult::Planned(interval));
         }
-        compare_local_times(&mut expr, schema);
+        convert_operands(&mut expr, schema);
         match &expr.op {
             BinaryOperator::Custom(name) if name == AS_TEXT => {
                 as_text::convert(&mut expr.left, schema);

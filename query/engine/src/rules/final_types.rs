@@ -22,8 +22,10 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Query, Value, VisitorMut};
 
 use super::arithmetic::mark;
+use super::differences;
 use super::literals::{Size, Stage, element, exact_column, with_element};
 use super::operands::align_results;
+use super::zones::at_time_zone;
 use crate::statement::visit;
 pub(crate) use relations::UnifyUnions;
 pub use relations::{mark_unions, unify_unions};
@@ -39,12 +41,12 @@ pub(super) const CHOICES: [&str; 7] =
 /// of a number, and reads a local time in the session's zone.
 pub(super) const IMPLICIT: &str = "$implicit";
 
-/// Marks and plans `CASE`, choices, parameters and `AT TIME ZONE`.
+/// Marks and plans `CASE`, choices, parameters, sums and `AT TIME ZONE`.
 #[derive(Clone, Debug)]
 pub(crate) struct FinalTypes {
     /// The type of each parameter's value.
     parameters: Vec<DataType>,
-    /// The time zone that the session has set.
+    /// The time zone of the session. A statement with `AT TIME ZONE` always has one.
     zone: Option<Arc<str>>,
     /// The columns of doubles in choices, each with the size of its exact values if it has them everywhere.
     columns: HashMap<Column, Option<Size>>,
@@ -130,11 +132,16 @@ impl VisitorMut for FinalTypes {
             }
             ast::Expr::Function(it) => {
                 let name = it.name.to_string().to_lowercase();
-                CHOICES.contains(&&*name) || name.starts_with("array_") || name.starts_with("list_")
+                CHOICES.contains(&&*name)
+                    || matches!(&*name, "sum" | "avg" | "mean")
+                    || name.starts_with("array_")
+                    || name.starts_with("list_")
             }
             ast::Expr::BinaryOp { op, .. } => *op == BinaryOperator::StringConcat,
-            ast::Expr::AtTimeZone { .. } => self.zone.is_some(),
-            other => matches!(other, ast::Expr::Case { .. } | ast::Expr::Array(_)),
+            other => matches!(
+                other,
+                ast::Expr::AtTimeZone { .. } | ast::Expr::Case { .. } | ast::Expr::Array(_)
+            ),
         };
         if is_provisional {
             mark(expr, FINAL);
@@ -182,12 +189,12 @@ impl ExprPlanner for FinalTypes {
                 align_results(operands.iter_mut().collect(), schema);
                 unify_decimals(operands, schema);
             }
-            // A local time becomes an instant, which the session shows in its own zone.
-            Expr::Cast(it) => {
-                if let DataType::Timestamp(unit, _) = *it.field.data_type()
-                    && matches!(it.expr.get_type(schema), Ok(DataType::Timestamp(_, None)))
-                {
-                    expr.left = cast(expr.left, DataType::Timestamp(unit, self.zone.clone()));
+            Expr::Cast(it) if let DataType::Timestamp(_, Some(name)) = it.field.data_type() => {
+                expr.left = at_time_zone((*it.expr).clone(), name, self.zone.clone(), schema)?;
+            }
+            Expr::AggregateFunction(_) | Expr::WindowFunction(_) => {
+                if let Some(total) = differences::total(planned, schema)? {
+                    expr.left = total;
                 }
             }
             Expr::Placeholder(it) => {

@@ -185,8 +185,12 @@ fn convert_local(value: &Expr, to: &DataType, schema: &DFSchema) -> Option<Expr>
 fn add_interval(BinaryExpr { left, op, right }: &BinaryExpr, schema: &DFSchema) -> Option<Expr> {
     // The type of a long sum takes long to compute, so the last operand is examined first.
     let (time, interval) = match right.get_type(schema).ok()? {
-        INTERVAL => (left, right),
-        DataType::Timestamp(..) if left.get_type(schema).ok()? == INTERVAL => (right, left),
+        INTERVAL | DataType::Duration(_) => (left, right),
+        DataType::Timestamp(..)
+            if matches!(left.get_type(schema), Ok(INTERVAL | DataType::Duration(_))) =>
+        {
+            (right, left)
+        }
         _ => return None,
     };
     let result = time.get_type(schema).ok()?;
@@ -201,7 +205,7 @@ fn add_interval(BinaryExpr { left, op, right }: &BinaryExpr, schema: &DFSchema) 
             add(time, if is_sum { interval } else { interval.checked_neg()? }, zone)
         })
     });
-    Some(function.call(vec![(**time).clone(), (**interval).clone()]))
+    Some(function.call(vec![(**time).clone(), cast((**interval).clone(), INTERVAL)]))
 }
 
 /// Adds months and days on the wall clock, and then the time.
@@ -221,7 +225,7 @@ fn add(mut time: DateTime<Utc>, interval: IntervalMonthDayNano, zone: Tz) -> Opt
 }
 
 /// Applies `convert` to each row's number and time. The result has the type `to`, with the unit of `times`.
-fn map_times(
+pub(super) fn map_times(
     times: &ArrayRef,
     to: &DataType,
     convert: impl Fn(usize, DateTime<Utc>) -> Option<DateTime<Utc>>,

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-use super::call_parts;
+use super::differences::as_interval;
 use crate::function::{conversion, scalar_function};
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -62,30 +62,6 @@ pub(super) fn scaled_interval(expr: &RawBinaryExpr, schema: &DFSchema) -> Option
             cast(number.clone(), DataType::Float64),
         ]),
     )
-}
-
-/// Converts a difference of timestamps to an interval. If it is a sum of such differences, their days and times are added separately.
-pub(super) fn as_interval(mut value: Expr, schema: &DFSchema) -> Expr {
-    let is_duration = |it: &Expr| matches!(it.get_type(schema), Ok(DataType::Duration(_)));
-    if !is_duration(&value) {
-        return value;
-    }
-    let summands = match &mut value {
-        Expr::BinaryExpr(it) if is_duration(&it.right) => vec![&mut *it.left, &mut *it.right],
-        other => match call_parts(other) {
-            Some(("sum", [summand], _)) => vec![summand],
-            _ => Vec::new(),
-        },
-    };
-    if summands.is_empty() {
-        // With only a cast, the sum would have the same name as the sum of the differences.
-        let named = conversion("interval", [INTERVAL, INTERVAL], |all| Ok(Arc::clone(all)));
-        return named.call(vec![cast(value, INTERVAL)]);
-    }
-    for summand in summands {
-        *summand = as_interval(std::mem::take(summand), schema);
-    }
-    value
 }
 
 /// Multiplies or divides each part. The fraction of a month goes to the days, and that of a day to the time, which is rounded

@@ -134,7 +134,7 @@ fn duration_days(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     Some(split.call(vec![(**value).clone()]))
 }
 
-fn ticks_per_second(unit: TimeUnit) -> i64 {
+pub(super) fn ticks_per_second(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1,
         TimeUnit::Millisecond => 1000,

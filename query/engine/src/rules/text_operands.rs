@@ -12,6 +12,7 @@ use datafusion::logical_expr::{
 };
 
 use super::literals::Exact;
+use super::numbers::INTERVAL;
 use super::quotients::wide_decimal;
 use crate::mixed::{fraction_digits, without_exponent};
 use crate::time_text::to_rfc_3339;
@@ -20,7 +21,8 @@ use crate::time_text::to_rfc_3339;
 const MICROSECOND_DIGITS: usize = 6;
 
 /// Casts the text among the operands of a comparison. None of them may be mixed.
-pub(super) fn read_compared(operands: Vec<&mut Expr>, schema: &DFSchema) {
+pub(super) fn read_compared(mut operands: Vec<&mut Expr>, schema: &DFSchema) {
+    read_intervals(&mut operands, schema);
     let types: Vec<_> =
         operands.iter().map(|it| it.get_type(schema).unwrap_or(DataType::Null)).collect();
     let other = types.iter().find(|it| it.is_decimal() || matches!(it, DataType::Timestamp(..)));
@@ -37,6 +39,18 @@ pub(super) fn read_compared(operands: Vec<&mut Expr>, schema: &DFSchema) {
             }
             _ => cast(text.clone(), wide_decimal(DECIMAL128_MAX_SCALE)),
         };
+    }
+}
+
+/// Makes all operands intervals, if they include both text and an interval or a difference of timestamps.
+pub(super) fn read_intervals(operands: &mut [&mut Expr], schema: &DFSchema) {
+    let types: Vec<_> = operands.iter().flat_map(|it| it.get_type(schema)).collect();
+    if types.iter().any(DataType::is_string)
+        && types.iter().any(|it| matches!(it, DataType::Interval(_) | DataType::Duration(_)))
+    {
+        for operand in operands {
+            **operand = cast(std::mem::take(*operand), INTERVAL);
+        }
     }
 }
 
@@ -66,6 +80,9 @@ fn extreme(time: &Expr) -> Option<i64> {
             if matches!(it.field.data_type(), DataType::Date32 | DataType::Timestamp(..)) =>
         {
             extreme(&it.expr)
+        }
+        Expr::Literal(it @ (ScalarValue::Date32(_) | ScalarValue::TimestampMicrosecond(..)), _) => {
+            extreme(&lit(it.cast_to(&DataType::Utf8).ok()?))
         }
         _ => match to_rfc_3339(time.as_literal()?.try_as_str()??)?.get(..4)?.parse::<u16>().ok()? {
             ..1677 => Some(i64::MIN),

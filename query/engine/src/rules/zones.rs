@@ -2,21 +2,27 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, exec_err, plan_err};
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
-use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, TryCast, cast, lit,
+    Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, TryCast, Volatility, cast,
+    lit,
 };
-use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-use super::final_types::IMPLICIT;
+use super::local_times::map_times;
 use super::rewrite_expressions;
-use crate::function::{invoke, scalar_function};
+use crate::function::{conversion, invoke, scalar_function};
+use crate::mixed::parse_timestamp;
+use crate::time_text::instant;
+
+/// The name of the function that checks that strings have an offset.
+const WITH_OFFSET: &str = "with_offset";
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -71,30 +77,79 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     })
 }
 
-/// Returns the zone to which an expression converts an instant, as `AT TIME ZONE` does.
-pub(crate) fn converted_zone<'e>(mut expr: &'e Expr, schema: &DFSchema) -> Option<&'e str> {
-    while let Expr::Alias(it) = expr {
-        expr = &it.expr;
+/// Plans `value AT TIME ZONE name`. A local time becomes an instant in the zone `session`, and any other value a local time.
+pub(super) fn at_time_zone(
+    mut value: Expr,
+    name: &str,
+    session: Option<Arc<str>>,
+    schema: &DFSchema,
+) -> Result<Expr> {
+    let Ok(zone) = name.parse::<Tz>() else {
+        return plan_err!("unknown time zone `{name}`\nuse a name such as 'Europe/Berlin'");
+    };
+    if name.starts_with(['+', '-']) && name.contains(|it| ('1'..='9').contains(&it)) {
+        return plan_err!(
+            "the sign of `{name}` is ambiguous, because PostgreSQL reverses it in AT TIME ZONE\nuse a name such as 'Europe/Berlin'"
+        );
     }
-    let Expr::Cast(Cast { expr: value, field }) = expr else { return None };
-    let DataType::Timestamp(_, Some(zone)) = field.data_type() else { return None };
-    let is_instant = matches!(value.get_type(schema), Ok(DataType::Timestamp(_, Some(_))));
-    (is_instant && field.name() != IMPLICIT).then_some(&**zone)
+    value = read_in_first_zone(&value).unwrap_or(value);
+    let own = value.get_type(schema)?;
+    if own.is_string() && value.as_literal().is_none() {
+        value = checked_text(value, WITH_OFFSET);
+    }
+    let is_local = matches!(own, DataType::Timestamp(_, None) | DataType::Date32);
+    let unit = if let DataType::Timestamp(TimeUnit::Nanosecond, _)
+    | DataType::Utf8
+    | DataType::Utf8View = own
+    {
+        TimeUnit::Nanosecond
+    } else {
+        TimeUnit::Microsecond
+    };
+    let (local, zoned) = (DataType::Timestamp(unit, None), DataType::Timestamp(unit, session));
+    let (from, to) = if is_local { (local, zoned) } else { (zoned, local) };
+    let signature = Signature::exact(vec![DataType::Utf8, from.clone()], Volatility::Immutable);
+    let function = scalar_function("timezone", signature, Some(to.clone()), move |arguments| {
+        map_times(&arguments[1], &to, |_, time| {
+            if is_local {
+                instant(time.naive_utc(), zone)
+            } else {
+                Some(time.with_timezone(&zone).naive_local().and_utc())
+            }
+        })
+    });
+    Ok(function.call(vec![lit(name), cast(value, from)]))
 }
 
-/// Subtracts or compares the local times of two instants that are converted to different zones.
-pub(super) fn compare_local_times(operation: &mut RawBinaryExpr, schema: &DFSchema) {
-    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq};
-    if matches!(operation.op, Minus | Eq | NotEq | Lt | LtEq | Gt | GtEq)
-        && let Some(left) = converted_zone(&operation.left, schema)
-        && converted_zone(&operation.right, schema).is_some_and(|right| left != right)
-    {
-        for operand in [&mut operation.left, &mut operation.right] {
-            if let Ok(DataType::Timestamp(unit, _)) = operand.get_type(schema) {
-                *operand = cast(std::mem::take(operand), DataType::Timestamp(unit, None));
-            }
+/// Returns the instants of `text AT TIME ZONE first`, which another conversion follows. The strings are local times of that zone.
+fn read_in_first_zone(value: &Expr) -> Option<Expr> {
+    let Expr::ScalarFunction(call) = value else { return None };
+    let ("timezone", [first, Expr::Cast(read)]) = (call.name(), &call.args[..]) else {
+        return None;
+    };
+    let Expr::ScalarFunction(check) = &*read.expr else { return None };
+    let text = check.args.first().filter(|_| check.name() == WITH_OFFSET)?.clone();
+    let first = first.as_literal()?.try_as_str()??;
+    let text = if first == "UTC" { text } else { checked_text(text, "without_offset") };
+    Some(cast(text, DataType::Timestamp(TimeUnit::Nanosecond, Some(first.into()))))
+}
+
+/// Rejects the strings that would need the opposite conversion, whose result has another type.
+fn checked_text(text: Expr, name: &'static str) -> Expr {
+    let check = conversion(name, [DataType::Utf8View, DataType::Utf8View], move |texts| {
+        let [utc, other]: [Tz; 2] = ["+00:00".parse()?, "+01:00".parse()?];
+        let has_offset =
+            |it: &str| it.ends_with('Z') || parse_timestamp(it, utc) == parse_timestamp(it, other);
+        let mut all = texts.as_string_view().iter().flatten();
+        if let Some(text) = all.find(|it| has_offset(it) != (name == WITH_OFFSET)) {
+            return exec_err!(
+                "AT TIME ZONE is ambiguous for the text '{text}'\n\
+                 cast it to TIMESTAMP if it is a local time of that zone, or else to TIMESTAMPTZ"
+            );
         }
-    }
+        Ok(Arc::clone(texts))
+    });
+    check.call(vec![cast(text, DataType::Utf8View)])
 }
 
 /// Wraps a function such as `to_timestamp`, whose result for a column of text lacks the time zone of its type.

@@ -16,14 +16,11 @@ use datafusion::sql::sqlparser::ast::{self, BinaryOperator, Value, VisitorMut, v
 
 use crate::limits::TRACED_COLUMNS_MAX;
 use crate::padded;
-use crate::rules::converted_zone;
 use crate::statement::visit;
 
 const CARET: &str = "`^` is the exclusive or in a query on logs and files: write power(a, b) for a power, or a XOR b";
 const DIVISION: &str = "`/` drops the remainder, because this sum, extract or round is an integer: cast it to DOUBLE for a fraction, or to BIGINT";
 const FIRST_MATCH: &str = "array_remove and array_replace change only the first match: append _all to the name, or _n and give a count";
-const LOCAL_TIME: &str = "AT TIME ZONE keeps the instant, so the zone does not affect this difference or comparison: cast its result to TIMESTAMP to use the local time";
-const WHOLE_DAYS: &str = "this sum of differences of timestamps has a day for every 24 hours: cast each difference to INTERVAL to add days and hours separately";
 const SPACESHIP: &str = "`<=>` without a vector is IS NOT DISTINCT FROM";
 const SPACESHIP_HINT: &str = "for the cosine distance, write embedding::vector <=> '[1,0]'";
 
@@ -128,15 +125,6 @@ impl<'a> Pitfalls<'a> {
                     && is_integer())
                 .then_some(DIVISION)
             }
-            Expr::BinaryExpr(it) if it.op == Operator::Minus || it.op.supports_propagation() => {
-                has_ignored_zone(it, node).then_some(LOCAL_TIME)
-            }
-            Expr::ScalarFunction(it)
-                if let ("date_part", [field, value]) = (it.name(), &it.args[..]) =>
-            {
-                let is_epoch = field.to_string().to_lowercase().contains("epoch");
-                (!is_epoch && comes_from(value, node, &is_sum_of_durations)).then_some(WHOLE_DAYS)
-            }
             Expr::ScalarFunction(it) => {
                 matches!(it.name(), "array_remove" | "array_replace").then_some(FIRST_MATCH)
             }
@@ -177,37 +165,6 @@ impl<'a> Pitfalls<'a> {
             }
             _ => false,
         }
-    }
-}
-
-/// Returns whether an operand has been converted to another zone than that of the other operand.
-fn has_ignored_zone(operation: &BinaryExpr, node: &LogicalPlan) -> bool {
-    let is_converted = |it: &Expr, node: &LogicalPlan| {
-        matches!(it, Expr::Cast(_)) && converted_zone(it, &merge_schema(&node.inputs())).is_some()
-    };
-    let zone = |it: &Expr| match it.get_type(&merge_schema(&node.inputs())) {
-        Ok(DataType::Timestamp(_, zone)) => {
-            Some(zone.filter(|it| !matches!(&**it, "UTC" | "+00:00")))
-        }
-        _ => None,
-    };
-    [&operation.left, &operation.right].iter().any(|it| comes_from(it, node, &is_converted))
-        && zone(&operation.left).zip(zone(&operation.right)).is_some_and(|(a, b)| a != b)
-}
-
-fn is_sum_of_durations(expr: &Expr, node: &LogicalPlan) -> bool {
-    let is_duration =
-        |it: &Expr| matches!(it.get_type(&merge_schema(&node.inputs())), Ok(DataType::Duration(_)));
-    match expr {
-        Expr::BinaryExpr(it) => is_duration(&it.left) && is_duration(&it.right),
-        Expr::AggregateFunction(it) => it.func.name() == "sum" && is_duration(expr),
-        Expr::WindowFunction(it) => it.fun.name() == "sum" && is_duration(expr),
-        // The extraction has converted the sum.
-        Expr::ScalarFunction(it) if it.name() == "interval" => {
-            is_sum_of_durations(&it.args[0], node)
-        }
-        Expr::Cast(it) => comes_from(&it.expr, node, &is_sum_of_durations),
-        _ => false,
     }
 }
 

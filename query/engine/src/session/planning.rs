@@ -63,19 +63,12 @@ impl Session {
         if is_on_tables && state.config_options().execution.time_zone.is_none() {
             time_zone::apply(&mut state, "UTC")?;
         }
+        let state = time_zone::implied_for(&state, &mut statement)?.unwrap_or(state);
         let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
         rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
         let is_rewritten = written.as_ref() != Some(&statement);
-        let plan = 'plan: {
-            if let Some(state) = time_zone::implied_for(&state, &mut statement)? {
-                let zoned = Box::pin(self.plan_names(state, statement.clone(), rewrite)).await?;
-                if time_zone::converts_implied_zone(&zoned)? {
-                    break 'plan zoned;
-                }
-            }
-            Box::pin(self.plan_names(state.clone(), statement, rewrite)).await?
-        };
+        let plan = plan(statement).await?;
         let has_computed_name =
             plan.schema().fields().iter().any(|it| it.name().contains([' ', '(']));
         if let Some(written) = written.filter(|_| is_rewritten || has_computed_name)
@@ -115,11 +108,7 @@ impl Session {
             return (rewrites.plan)(Box::pin(resolve_names(&state, statement, true)).await?);
         }
         let zone = state.config_options().execution.time_zone.as_deref();
-        let mut planner = rules::FinalTypes::mark(
-            &mut statement,
-            &self.parameters,
-            zone.filter(|it| *it != IMPLIED_ZONE),
-        );
+        let mut planner = rules::FinalTypes::mark(&mut statement, &self.parameters, zone);
         let mut plan = Box::pin(with_final_types(&state, &statement, &planner)).await?;
         // The marks of the second plan can keep an output from matching its group key.
         if planner.find_exact_columns(&plan)?

@@ -4,12 +4,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr as SqlExpr, Set, Statement as SqlStatement, VisitorMut,
@@ -61,7 +57,11 @@ pub(super) fn implied_for(
     state: &SessionState,
     statement: &mut Statement,
 ) -> Result<Option<SessionState>> {
-    if state.config_options().execution.time_zone.is_some() || !has_conversion(statement) {
+    // A later statement may convert the columns of a table.
+    let is_table = matches!(statement, Statement::Statement(it) if matches!(**it, SqlStatement::CreateTable(_)));
+    if state.config_options().execution.time_zone.is_some()
+        || !(is_table || has_conversion(statement))
+    {
         return Ok(None);
     }
     let mut state = state.clone();
@@ -84,28 +84,6 @@ fn has_conversion(statement: &mut Statement) -> bool {
         }
     }
     try_visit(statement, &mut Search).is_err()
-}
-
-/// Returns whether a plan converts a time in [`IMPLIED_ZONE`] to a zone other than UTC.
-pub(super) fn converts_implied_zone(plan: &LogicalPlan) -> Result<bool> {
-    let mut converts = false;
-    plan.apply_with_subqueries(|node| {
-        let schema = merge_schema(&node.inputs());
-        node.apply_expressions(|expr| {
-            converts |= expr.exists(|expr| {
-                let Expr::Cast(cast) = expr else { return Ok(false) };
-                let DataType::Timestamp(_, Some(to)) = cast.field.data_type() else {
-                    return Ok(false);
-                };
-                let Ok(DataType::Timestamp(_, Some(from))) = cast.expr.get_type(&schema) else {
-                    return Ok(false);
-                };
-                Ok(&*from == IMPLIED_ZONE && ![IMPLIED_ZONE, "UTC"].contains(&&**to))
-            })?;
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
-    Ok(converts)
 }
 
 /// Returns the time zone that a statement sets.

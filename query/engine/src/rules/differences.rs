@@ -1,0 +1,119 @@
+//! Computes with differences of timestamps as with intervals.
+//!
+//! `DataFusion` gives a difference the type `Duration`, which stands for whole days and a time of less than a day. Sums and averages
+//! treat these two parts separately, so their results are intervals.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray};
+use datafusion::arrow::compute;
+use datafusion::arrow::datatypes::{
+    DataType, Decimal128Type, Field, Int64Type, IntervalMonthDayNano,
+};
+use datafusion::common::{DFSchema, Result, exec_datafusion_err, not_impl_err};
+use datafusion::functions_aggregate::count::count_udaf;
+use datafusion::functions_aggregate::sum::sum_udaf;
+use datafusion::logical_expr::planner::RawBinaryExpr;
+use datafusion::logical_expr::{
+    AggregateUDF, ColumnarValue, Expr, ExprSchemable as _, ScalarUDF, cast, lit,
+};
+use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq, Plus};
+
+use super::numbers::INTERVAL;
+use super::precision::ticks_per_second;
+use super::{call_parts, text_operands};
+use crate::function::{Function, conversion};
+use crate::interval::DAY_NS;
+
+/// Converts a value to an interval, if it is a difference of timestamps.
+pub(super) fn as_interval(value: Expr, schema: &DFSchema) -> Expr {
+    if is_difference(&value, schema) { cast(value, INTERVAL) } else { value }
+}
+
+fn is_difference(value: &Expr, schema: &DFSchema) -> bool {
+    matches!(value.get_type(schema), Ok(DataType::Duration(_)))
+}
+
+/// Converts two differences that are added, and a text literal that is compared with a difference or an interval.
+pub(super) fn convert_operands(
+    RawBinaryExpr { op, left, right }: &mut RawBinaryExpr,
+    schema: &DFSchema,
+) {
+    let is_text = |it: &Expr| it.as_literal().is_some_and(|it| it.data_type().is_string());
+    match op {
+        Plus | Minus if is_difference(right, schema) && is_difference(left, schema) => {
+            for operand in [left, right] {
+                *operand = cast(std::mem::take(operand), INTERVAL);
+            }
+        }
+        Eq | NotEq | Lt | LtEq | Gt | GtEq if is_text(left) || is_text(right) => {
+            text_operands::read_intervals(&mut [left, right], schema);
+        }
+        _ => {}
+    }
+}
+
+/// Replaces `sum` or `avg` of differences. The days and the times are added as decimals, which cannot overflow.
+pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Result<Option<Expr>> {
+    const WIDE: DataType = DataType::Decimal128(20, 0);
+    let Some((name @ ("sum" | "avg"), [value], _)) = call_parts(call) else { return Ok(None) };
+    let Ok(from @ DataType::Duration(unit)) = value.get_type(schema) else { return Ok(None) };
+    let (name, value, day) = (name.to_owned(), value.clone(), 86_400 * ticks_per_second(unit));
+    let aggregate = |function: Arc<AggregateUDF>, argument: Expr| {
+        let mut call = call.clone();
+        match &mut call {
+            Expr::AggregateFunction(it) if !it.params.distinct => {
+                (it.func, it.params.args) = (function, vec![argument]);
+            }
+            Expr::WindowFunction(it) if !it.params.distinct => {
+                (it.fun, it.params.args) = (function.into(), vec![argument]);
+            }
+            _ => return not_impl_err!("{name}(DISTINCT …) of intervals"),
+        }
+        Ok(call)
+    };
+    let sum = |part: &str, of: fn(i64, i64) -> i128| {
+        let part = conversion(part, [from.clone(), WIDE], move |all| {
+            let ticks = compute::cast(all, &DataType::Int64)?;
+            let parts =
+                ticks.as_primitive::<Int64Type>().unary::<_, Decimal128Type>(|it| of(it, day));
+            Ok(Arc::new(parts.with_data_type(WIDE)))
+        });
+        aggregate(sum_udaf(), part.call(vec![value.clone()]))
+    };
+    let arguments = vec![
+        // The planner finds a position in `ORDER BY` only if it has the name of an aggregate.
+        call.clone(),
+        sum("whole_days", |ticks, day| (ticks / day).into())?,
+        sum("time_ns", |ticks, day| i128::from(ticks % day) * (DAY_NS / i128::from(day)))?,
+        // The name differs from that of a count of the same value in the query.
+        if name == "avg" {
+            aggregate(count_udaf(), cast(value, DataType::Int64) / lit(day))?
+        } else {
+            lit(1_i64)
+        },
+    ];
+    let function = Function::new("interval_total", Field::new("", INTERVAL, true), |call| {
+        Ok(quotients(&ColumnarValue::values_to_arrays(&call.args[1..])?)?)
+    });
+    Ok(Some(ScalarUDF::from(function.hidden()).call(arguments)))
+}
+
+/// Divides days and nanoseconds by a count. As in `PostgreSQL`, an average is rounded to microseconds unless the sum has nanoseconds.
+fn quotients(arguments: &[ArrayRef]) -> Result<ArrayRef> {
+    let [days, times] = [0, 1].map(|at| arguments[at].as_primitive::<Decimal128Type>());
+    let rows = days.iter().zip(times).zip(arguments[2].as_primitive::<Int64Type>());
+    let results = rows.map(|row| {
+        let ((Some(days), Some(time_ns)), Some(count @ 1..)) = row else { return Ok(None) };
+        let (count, unit_ns) = (i128::from(count), if time_ns % 1000 == 0 { 1000 } else { 1 });
+        let time = (days % count * DAY_NS + time_ns) / unit_ns;
+        let time_ns = (time + time.signum() * (count / 2)) / count * unit_ns;
+        // An interval holds a time of 292 years. A longer one becomes days.
+        let carry = if i64::try_from(time_ns).is_ok() { 0 } else { time_ns / DAY_NS };
+        match ((days / count + carry).try_into(), (time_ns - carry * DAY_NS).try_into()) {
+            (Ok(days), Ok(time_ns)) => Ok(Some(IntervalMonthDayNano::new(0, days, time_ns))),
+            _ => Err(exec_datafusion_err!("the interval is out of range")),
+        }
+    });
+    Ok(Arc::new(results.collect::<Result<IntervalMonthDayNanoArray>>()?))
+}
