@@ -1,17 +1,27 @@
 //! Guards the functions of `DataFusion` that mishandle some of their arguments.
 
+use std::sync::Arc;
+
+use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
+use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::functions::unicode::expr_fn::translate;
 use datafusion::functions_nested::array_has::array_has_all_udf;
+use datafusion::functions_nested::cosine_distance::cosine_distance_udf;
+use datafusion::functions_nested::distance::array_distance_udf;
 use datafusion::functions_nested::expr_fn::{
-    array_compact, array_has, array_pop_back, cardinality, map_keys,
+    array_compact, array_has, array_length, array_pop_back, array_slice, cardinality, map_keys,
 };
+use datafusion::functions_nested::inner_product::inner_product_udf;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, cast, lit, when};
+use datafusion::logical_expr::{
+    Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, Volatility, cast, lit, when,
+};
 
 use super::{aggregates, rewrite_expressions};
-use crate::function::conversion;
+use crate::function::{conversion, scalar_function};
 
 /// Returns an `array_has_all` that is unequal to the function of `@>`. Only the former ignores the nulls that it looks for.
 pub(crate) fn named_has_all() -> ScalarUDF {
@@ -45,6 +55,21 @@ fn correct_arguments(expr: &mut Expr) -> Result<()> {
                 "the order of array_sort must be a constant\nuse CASE to choose between two calls"
             );
         }
+        ("array_resize", [_, size, ..]) => {
+            *size = when(size.clone().is_null(), lit(0_i64))
+                .otherwise(cast(size.clone(), DataType::Int64))?;
+        }
+        // Going backwards, a bound outside the list would give an empty result.
+        ("array_slice", [list, from, to, step]) => {
+            let length = cast(array_length(list.clone()), DataType::Int64);
+            let is_backwards = step.clone().lt(lit(0));
+            let is_after = from.clone().gt(length.clone());
+            let is_before = to.clone().eq(lit(0)).or(to.clone().lt(-length.clone()));
+            *from = when(is_backwards.clone().and(is_after), length)
+                .otherwise(cast(from.clone(), DataType::Int64))?;
+            *to = when(is_backwards.and(is_before), lit(1_i64))
+                .otherwise(cast(to.clone(), DataType::Int64))?;
+        }
         ("array_sort", [_]) => call.args.extend([lit("ASC"), lit("NULLS LAST")]),
         ("array_sort", [_, _]) => call.args.push(lit("NULLS LAST")),
         ("array_has_any" | "array_has_all", [_, wanted]) if call.func != array_has_all_udf() => {
@@ -57,8 +82,39 @@ fn correct_arguments(expr: &mut Expr) -> Result<()> {
 
 fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let Expr::ScalarFunction(call) = &expr else { return Ok(expr) };
+    // The functions for vectors have the same names.
+    let is_built_in =
+        [array_distance_udf(), cosine_distance_udf(), inner_product_udf()].contains(&call.func);
     match (call.name(), &call.args[..]) {
+        ("array_intersect", [list, other])
+            if let to @ DataType::List(_) = expr.get_type(schema)? =>
+        {
+            let empty = array_slice(cast(list.clone(), to), lit(1), lit(0), None);
+            when(other.clone().is_null(), empty).otherwise(array_compact(expr))
+        }
+        // Going backwards, a slice outside the list would have the nearest element.
+        ("array_slice", [list, from, to, step]) => {
+            let length = cast(array_length(list.clone()), DataType::Int64);
+            let is_before = from.clone().eq(lit(0)).or(from.clone().lt(-length.clone()));
+            let is_outside = step.clone().lt(lit(0)).and(is_before.or(to.clone().gt(length)));
+            let empty = call.func.call(vec![list.clone(), lit(1), lit(0)]);
+            when(is_outside.and(expr.clone().is_not_null()), empty).otherwise(expr)
+        }
         ("array_distinct" | "array_intersect", _) => Ok(array_compact(expr)),
+        ("array_distance" | "inner_product", [a, b]) if is_built_in => {
+            Ok(checked_distance(&expr, a, b))
+        }
+        // The result for a list of zeros would be null.
+        ("cosine_distance", [a, b]) if is_built_in => {
+            let product = inner_product_udf().call(call.args.clone());
+            let undefined = checked_distance(&product, a, b) * lit(f64::NAN);
+            Ok(coalesce(vec![expr, undefined]))
+        }
+        ("regexp_like", [_, _, flags]) => when(flags.clone().is_not_null(), expr).end(),
+        ("decode", [text, format]) if text.get_type(schema).is_ok_and(|it| it.is_string()) => {
+            let text = translate(text.clone(), lit(" \t\r\n"), lit(""));
+            Ok(call.func.call(vec![text, format.clone()]))
+        }
         // A null would count as an empty list in a batch without elements.
         ("array_has_any" | "array_has_all", [list, wanted]) => {
             when(list.clone().is_not_null().and(wanted.clone().is_not_null()), expr).end()
@@ -87,4 +143,19 @@ fn correct_result(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         }
         _ => Ok(expr),
     }
+}
+
+/// Makes a distance fail if it is null although both lists are not.
+fn checked_distance(distance: &Expr, first: &Expr, second: &Expr) -> Expr {
+    let signature = Signature::any(2, Volatility::Immutable);
+    let check = scalar_function("checked_distance", signature, None, |arguments| {
+        if compute::and(&compute::is_null(&arguments[0])?, arguments[1].as_boolean())?.true_count()
+            > 0
+        {
+            return exec_err!("a list with a null element has no distance or inner product");
+        }
+        Ok(Arc::clone(&arguments[0]))
+    });
+    check
+        .call(vec![distance.clone(), first.clone().is_not_null().and(second.clone().is_not_null())])
 }

@@ -1,7 +1,8 @@
 //! Compares, sorts and groups by a key the values that can be equal without being identical.
 //!
 //! The key of an interval is its [length](interval_length), whereas Arrow compares the months first, then the days, then the
-//! time. The key of a [padded value](crate::padded) is the value without its width.
+//! time. The key of a [padded value](crate::padded) is the value without its width. That of a list of doubles has integers, in which -0.0
+//! equals 0.0.
 //!
 //! A null within a list or a struct follows all values. `DataFusion` puts it first in comparisons, and lets `NULLS FIRST` move it.
 
@@ -10,11 +11,14 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, BinaryArray, Decimal128Array, Int64Array, ListArray,
-    UInt64Array, new_empty_array,
+    StructArray, UInt64Array, new_empty_array,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::compute::{SortOptions, take};
-use datafusion::arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
+use datafusion::arrow::datatypes::{
+    ArrowPrimitiveType, DataType, Field, FieldRef, Float64Type, Int64Type,
+    IntervalMonthDayNanoType, IntervalUnit,
+};
 use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::common::{Column, DFSchema, JoinConstraint, Result, not_impl_err};
 use datafusion::functions::encoding::expr_fn::encode;
@@ -26,6 +30,8 @@ use datafusion::logical_expr::{
     Projection, Signature, Volatility, lit, when,
 };
 
+use super::final_types::list_operands;
+use super::floats::double_rank;
 use super::{
     ResultConversion, call_parts, compared_operands, convert_aggregates, convert_with_rows,
     rewrite_expressions,
@@ -34,8 +40,17 @@ use crate::function::scalar_function;
 use crate::interval::interval_length;
 use crate::padded::{Form, UNPADDED};
 
+/// The starts of the names of the functions that search a list, and compare the bits of doubles.
+const SEARCHES: [&str; 4] = ["array_has", "array_position", "array_remove", "array_replace"];
+
 fn has_key(data_type: &DataType) -> bool {
-    *data_type == DataType::Interval(IntervalUnit::MonthDayNano) || is_padded(data_type)
+    *data_type == DataType::Interval(IntervalUnit::MonthDayNano)
+        || is_padded(data_type)
+        || is_double_list(data_type)
+}
+
+fn is_double_list(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::List(it) if *it.data_type() == DataType::Float64 || is_double_list(it.data_type()))
 }
 
 /// Returns whether values are padded, or are lists or structs of such values.
@@ -59,14 +74,14 @@ fn use_keys<'e>(operands: impl IntoIterator<Item = &'e mut Expr>, schema: &DFSch
     is_changed
 }
 
-/// Returns the type of a list or a struct. The struct around one element of a compared row has its own test for null.
+/// Returns the type of a list or a struct. The struct around a scalar element of a compared row has its own test for null.
 fn nested_type(expr: &Expr, schema: &DFSchema) -> Option<DataType> {
     let is_nested = |it: &DataType| {
         matches!(it, DataType::List(_) | DataType::Struct(_))
             && RowConverter::supports_fields(&[sort_field(it.clone())])
     };
-    let is_element =
-        matches!(expr, Expr::ScalarFunction(it) if it.name() == "struct" && it.args.len() == 1);
+    let is_element = matches!(expr, Expr::ScalarFunction(it) if it.name() == "struct"
+        && matches!(&it.args[..], [element] if nested_type(element, schema).is_none()));
     expr.get_type(schema).ok().filter(|it| !is_element && is_nested(it))
 }
 
@@ -178,7 +193,23 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    if let Expr::ScalarFunction(call) = &mut expr
+        && SEARCHES.iter().any(|it| call.name().starts_with(it))
+        && call.args[0].get_type(schema).is_ok_and(|it| is_double_list(&it))
+    {
+        for operand in list_operands(call) {
+            *operand = unary("positive_zeros", operand.clone(), operand.get_type(schema)?, |all| {
+                Ok(map_doubles::<Float64Type>(all, |it| it + 0.0))
+            });
+        }
+    }
     match &mut expr {
+        Expr::SetComparison(it)
+            if !matches!(it.op, Operator::Eq | Operator::NotEq)
+                && nested_type(&it.expr, schema).is_some() =>
+        {
+            convert_with_rows(&mut it.expr, &mut it.subquery, |it| pack(it, 0))?;
+        }
         Expr::InSubquery(InSubquery { expr: value, subquery, .. })
         | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
             if let Some(data_type) = keyed_type(value, schema) {
@@ -228,7 +259,9 @@ fn convert_call(
             let result = result.clone();
             Ok(Some(Box::new(|list| unary("distinct_keys", list, result, distinct_elements))))
         }
-        _ if is_distinct => not_impl_err!("{name}(DISTINCT …) of intervals"),
+        _ if is_distinct && !is_double_list(&data_type) => {
+            not_impl_err!("{name}(DISTINCT …) of intervals")
+        }
         _ => Ok(None),
     }
 }
@@ -299,7 +332,7 @@ fn unary(
 }
 
 fn key(value: Expr, data_type: &DataType) -> Expr {
-    let name = if is_padded(data_type) { UNPADDED } else { "interval_key" };
+    let name = if is_padded(data_type) { UNPADDED } else { "equality_key" };
     unary(name, value.unalias(), key_type(data_type), |values| Ok(keys(values)))
 }
 
@@ -310,11 +343,37 @@ fn key_type(data_type: &DataType) -> DataType {
 fn keys(values: &ArrayRef) -> ArrayRef {
     if values.data_type().is_nested() {
         let field = Field::new("", values.data_type().clone(), true);
-        return Form::Value.array(&field, values).expect("the field has their type");
+        let unpadded = Form::Value.array(&field, values).expect("the field has their type");
+        return map_doubles::<Int64Type>(&unpadded, |it| double_rank(it + 0.0));
     }
     let lengths: Decimal128Array =
         values.as_primitive::<IntervalMonthDayNanoType>().unary(interval_length);
     Arc::new(lengths.with_data_type(DataType::Decimal128(38, 0)))
+}
+
+/// Converts all doubles, also within lists and structs.
+fn map_doubles<T: ArrowPrimitiveType>(
+    values: &ArrayRef,
+    convert: fn(f64) -> T::Native,
+) -> ArrayRef {
+    let child = |field: &FieldRef, values: &ArrayRef| {
+        let values = map_doubles::<T>(values, convert);
+        (Arc::new(Field::clone(field).with_data_type(values.data_type().clone())), values)
+    };
+    match values.data_type() {
+        DataType::Float64 => Arc::new(values.as_primitive::<Float64Type>().unary::<_, T>(convert)),
+        DataType::List(_) => {
+            let (field, offsets, values, nulls) = values.as_list::<i32>().clone().into_parts();
+            let (field, values) = child(&field, &values);
+            Arc::new(ListArray::new(field, offsets, values, nulls))
+        }
+        DataType::Struct(fields) if !fields.is_empty() => {
+            let children = fields.iter().zip(values.as_struct().columns());
+            let (fields, columns): (Vec<_>, _) = children.map(|(a, b)| child(a, b)).unzip();
+            Arc::new(StructArray::new(fields.into(), columns, values.nulls().cloned()))
+        }
+        _ => Arc::clone(values),
+    }
 }
 
 fn sort_field(data_type: DataType) -> SortField {

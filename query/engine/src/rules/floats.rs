@@ -73,11 +73,14 @@ fn flip_negative(bits: i64) -> i64 {
     if bits < 0 { bits ^ i64::MAX } else { bits }
 }
 
+/// Returns an integer that sorts like a double.
+pub(super) fn double_rank(double: f64) -> i64 {
+    flip_negative(if double.is_nan() { f64::NAN } else { double }.to_bits().cast_signed())
+}
+
 fn rank(double: Expr) -> Expr {
-    let each =
-        |it: f64| flip_negative(if it.is_nan() { f64::NAN } else { it }.to_bits().cast_signed());
-    conversion("rank_of_double", [DataType::Float64, DataType::Int64], move |doubles| {
-        Ok(Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Int64Type>(each)))
+    conversion("rank_of_double", [DataType::Float64, DataType::Int64], |doubles| {
+        Ok(Arc::new(doubles.as_primitive::<Float64Type>().unary::<_, Int64Type>(double_rank)))
     })
     .call(vec![double])
 }

@@ -71,6 +71,17 @@ fn queries_that_the_engine_would_misread_are_rejected() {
     let failure =
         shop.run("SELECT count(*) OVER (ORDER BY n RANGE 0.745 PRECEDING) FROM t").unwrap_err();
     assert!(failure.contains("RANGE offset"), "{failure}");
+    let failure = shop.run("SELECT covar_pop(DISTINCT id, id) FROM t").unwrap_err();
+    assert!(failure.contains("covar_pop(DISTINCT"), "{failure}");
+}
+
+#[test]
+fn statistics_and_lists_of_tables_are_exact() {
+    let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)");
+    shop.check("SELECT corr(id, id + 1700000000) = 1 FROM t GROUP BY id > 0", "\ntrue\n");
+    shop.check("SELECT ARRAY[1, NULL] > ALL (SELECT ARRAY[1, id] FROM t)", "\ntrue\n");
+    shop.check("SELECT (ARRAY[1, NULL], 1) < (ARRAY[1, id], 1) FROM t LIMIT 1", "\nfalse\n");
+    shop.check("SELECT count(regexp_like('foo', 'o', NULL)) FROM t", "\n0\n");
 }
 
 #[test]
