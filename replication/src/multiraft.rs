@@ -1,7 +1,7 @@
 //! The Raft groups of a core's partitions, one group per partition, as a state machine without I/O.
 //!
 //! A group agrees on its partition's [`Leadership`] and on its objects in the object store. Its voters are the
-//! partition's replicas, and the other nodes of the copyset are learners. Its Raft leader is the partition's
+//! partition's replicas, adjusted to an odd number, and the other nodes of the copyset are learners. Its Raft leader is the partition's
 //! coordinator, which runs [`Failover`].
 //!
 //! A group that has nothing to decide is only an entry in a map. It sends no heartbeats and has no timer, because the
@@ -47,8 +47,8 @@ pub struct ClusterView<'a> {
     pub coordinator: &'a CoordinatorView<'a>,
     /// The nodes that respond and report no problem.
     pub healthy: &'a BTreeSet<NodeId>,
-    /// The nodes that should not lead, because of a problem.
-    pub standby: &'a BTreeSet<NodeId>,
+    /// The pairs of nodes in which the first reports that it cannot reach the second.
+    pub broken_links: &'a BTreeSet<(NodeId, NodeId)>,
     /// Returns whether a log was deleted. A log that this node does not know yet does not count as deleted.
     pub is_deleted: &'a dyn Fn(LogId) -> bool,
     /// The time within which the failure detector notices a change.

@@ -95,12 +95,14 @@ impl Members {
         self.placements.insert(log, place);
     }
 
-    /// Returns the voters with which a partition's Raft group starts, in sorted order. The result never changes. If it
+    /// Returns the voters with which a partition's Raft group starts: an odd number, in sorted order. The result never changes. If it
     /// did, nodes that have missed a move could form a second group.
     #[must_use]
     pub fn first_voters(&self, key: PartitionKey) -> Option<Vec<NodeId>> {
         let placed = &self.partition(key)?.order;
         let mut voters = self.groups.first_voters.get(&key).unwrap_or(placed).clone();
+        // The last replica is the one that may have been unavailable when the partition was placed.
+        voters.truncate((voters.len() - 1) | 1);
         voters.sort_unstable();
         Some(voters)
     }
@@ -175,11 +177,11 @@ mod tests {
     fn the_first_voters_are_the_replicas_at_the_switch() {
         let mut members = Members::default();
         (1..=3).for_each(|node| join(&mut members, node, LEVEL - 1));
-        (1..=2).for_each(|replicas| place(&mut members, replicas));
+        [1, 3].into_iter().for_each(|replicas| place(&mut members, replicas));
         (1..=3).for_each(|node| join(&mut members, node, LEVEL));
-        for replicas in [3, 1, 1] {
+        for replicas in [2, 1, 1] {
             place(&mut members, replicas);
-            assert_eq!(members.first_voters(KEY), Some(vec![1.into(), 2.into()]));
+            assert_eq!(members.first_voters(KEY), Some(vec![1.into(), 2.into(), 3.into()]));
         }
     }
 }

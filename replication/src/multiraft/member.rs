@@ -6,6 +6,7 @@
 mod election;
 mod leader;
 
+use std::mem::discriminant;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ pub(super) struct Member {
     committed_objects: EntryId,
     /// The report of this node's partition leader, until it has taken effect.
     report: Option<Report>,
-    /// The proposals that the next step sends to the leader.
+    /// The latest proposal of each other kind, which the next step sends to the leader.
     proposals: Vec<Proposal>,
 }
 
@@ -107,7 +108,10 @@ impl Member {
             Proposal::Established { .. } | Proposal::GivenUp { .. } => {
                 self.report = Some(Report { proposal, sent: None });
             }
-            _ => self.proposals.push(proposal),
+            _ => {
+                self.proposals.retain(|it| discriminant(it) != discriminant(&proposal));
+                self.proposals.push(proposal);
+            }
         }
         self.leader.map(|leader| leader.node)
     }
@@ -215,7 +219,7 @@ impl Member {
     /// Returns whether the leader's process seems to run, and should continue to lead.
     fn has_live_leader(&self, cx: &Context<'_>, voters: &Voters<'_>) -> bool {
         self.leader.is_some_and(|Sender { node, life }| {
-            [Health::Alive { life }, Health::Unknown].contains(&cx.view.health(node))
+            cx.view.health(node) == Health::Alive { life }
                 && voters.contains(node)
                 && !voters.excludes(node)
         })
@@ -249,7 +253,8 @@ impl Member {
             (Proposal::Established { epoch }, Some(it)) => {
                 it.epoch == *epoch && it.quorums.len() > 1
             }
-            _ => false,
+            // The group may not have published its imported state yet.
+            (_, committed) => committed.is_none(),
         };
         self.report = self.report.take().filter(is_open);
         let mut proposals = std::mem::take(&mut self.proposals);

@@ -44,6 +44,8 @@ struct Model {
     /// The committed state of the global Raft group.
     members: Members,
     network: Vec<(NodeId, Vec<u8>)>,
+    /// The broken links that heartbeats have reported to all nodes.
+    reported: Vec<(NodeId, NodeId)>,
     /// The number of batches that were sent to other nodes.
     batches: usize,
     /// The committed entry at each index, and the number of removed nodes when it was first seen.
@@ -68,6 +70,7 @@ impl Model {
             nodes: (0..NODES).map(|_| Node::default()).collect(),
             members,
             network: Vec::new(),
+            reported: Vec::new(),
             batches: 0,
             committed: BTreeMap::new(),
             term_leaders: BTreeMap::new(),
@@ -128,13 +131,15 @@ impl Model {
             removed: node.members.removed(),
             balances_leaders: false,
         };
+        let is_alive = |health: &Health| matches!(health, Health::Alive { .. });
+        let broken = node.health.iter().filter(|it| !is_alive(it.1));
         let view = ClusterView {
             now: self.now,
             node: id(at),
             members: &node.members,
             coordinator: &coordinator,
-            healthy: &BTreeSet::new(),
-            standby: &BTreeSet::new(),
+            healthy: &node.health.iter().filter(|it| is_alive(it.1)).map(|it| *it.0).collect(),
+            broken_links: &broken.map(|it| (id(at), *it.0)).chain(self.reported.clone()).collect(),
             is_deleted: &|log| node.members.placement_of(log).is_none(),
             failure_timeout: Duration::from_secs(1),
         };
@@ -346,7 +351,10 @@ impl Model {
             let mut replicas = place.order.clone();
             replicas.sort_unstable();
             assert_eq!(leadership.replicas().collect::<Vec<_>>(), replicas, "{state:?}");
-            assert_eq!(state.entry.voters, [replicas]);
+            let [voters] = &state.entry.voters[..] else { panic!("{state:?}") };
+            let shared = voters.iter().filter(|node| replicas.contains(node)).count();
+            assert!(voters.len() % 2 == 1 && voters.len().abs_diff(replicas.len()) <= 1);
+            assert_eq!(shared, voters.len().min(replicas.len()), "{state:?}");
             let leader = &self.nodes[index(leadership.leader)];
             assert!(leader.is_up && leader.life == leadership.incarnation);
             for node in &running {
@@ -421,6 +429,19 @@ fn a_node_that_returns_or_suspects_the_leader_starts_no_term() {
     (1..=2).for_each(|at| model.step(at));
     model.settle();
     assert_eq!(model.term_leaders.len(), 1);
+}
+
+#[test]
+fn a_coordinator_that_cannot_reach_the_other_voters_is_replaced() {
+    let mut model = Model::new(0, 1);
+    model.settle();
+    model.reported = (1..NODES).map(|to| (id(0), id(to))).collect();
+    model.settle();
+    assert_eq!(
+        model.nodes.iter().map(|it| it.raft.counts().led).collect::<Vec<_>>(),
+        [0, 1, 0, 0, 0]
+    );
+    assert_eq!(model.nodes[1].leaders[&KEY].epoch, Epoch::new(1));
 }
 
 #[test]

@@ -1,12 +1,7 @@
 //! The voters of a partition's Raft group, and the subsets of them that form a quorum.
 //!
-//! A quorum is normally a majority of each set of voters. Two more cases let a group continue after an operator has
-//! removed lost nodes:
-//!
-//! | removed voters of a set | quorum | reason |
-//! |---|---|---|
-//! | half | all other voters | Every majority includes one of them. |
-//! | more than half: the set is *lost* | all nodes of the copyset | The removed voters may have chosen other voters, which are all in the copyset. |
+//! A quorum is a majority of each set of voters. The exception is a *lost* set, of which an operator has removed a
+//! majority. Its quorum is all nodes of the copyset, because the removed voters may have chosen any of them as voters.
 
 use std::collections::BTreeSet;
 
@@ -66,10 +61,34 @@ impl<'a> Voters<'a> {
     pub(super) fn is_quorum(&self, has: impl Fn(NodeId) -> bool) -> bool {
         self.sets.iter().all(|set| {
             if self.view.is_lost(set) {
-                return self.copyset.iter().all(|node| has(*node));
+                self.copyset.iter().all(|node| has(*node))
+            } else {
+                is_majority(set, &has)
             }
-            is_majority(set, &has) || set.iter().all(|it| has(*it) || self.view.is_removed(*it))
         })
+    }
+
+    /// Returns the voters for these replicas, in sorted order. An even number of replicas gets another node of the
+    /// copyset as a witness, so that the group survives the failure of half of the replicas. If there is no such node,
+    /// the newest member does not vote, as in the global Raft group.
+    pub(super) fn for_replicas(&self, replicas: &[NodeId]) -> Vec<NodeId> {
+        let mut voters = replicas.to_vec();
+        if replicas.len().is_multiple_of(2) {
+            let is_voter = |node| self.sets.iter().any(|set| set.contains(node));
+            let others = self.copyset.iter().filter(|node| !replicas.contains(node));
+            if let Some(witness) =
+                others.min_by_key(|it| (!is_voter(*it), !self.view.is_alive(**it)))
+            {
+                voters.push(*witness);
+            } else {
+                voters.sort_by_key(|node| {
+                    self.view.members.get(*node).map_or(u16::MAX, |it| it.slot)
+                });
+                voters.pop();
+            }
+        }
+        voters.sort_unstable();
+        voters
     }
 
     /// Returns whether a quorum may need a node.
@@ -84,9 +103,13 @@ impl<'a> Voters<'a> {
         nodes.filter(|node| !self.view.is_removed(*node)).collect()
     }
 
-    /// Returns whether a node must not lead the group, because it is on standby and the healthy nodes form a quorum.
+    /// Returns whether a node must not lead the group, because it cannot reach a quorum, or because it has a problem and
+    /// another voter has none.
     pub(super) fn excludes(&self, node: NodeId) -> bool {
-        self.view.standby.contains(&node) && self.is_quorum(|it| self.view.healthy.contains(&it))
+        let ClusterView { broken_links, healthy, .. } = self.view;
+        let is_connected = |from| self.is_quorum(|to| !broken_links.contains(&(from, to)));
+        let is_fit = |node: &NodeId| healthy.contains(node) && is_connected(*node);
+        !is_fit(&node) && (!is_connected(node) || self.sets.iter().flatten().any(is_fit))
     }
 
     /// Returns the number of nodes that should start an election before this one.

@@ -22,7 +22,8 @@ pub(super) struct Election {
     deadline: Option<Monotonic>,
     /// The number of attempts since the member last had a leader.
     attempts: u32,
-    pre_votes: BTreeSet<NodeId>,
+    /// The pre-votes of the current attempt, unless the member has abandoned it.
+    pre_votes: Option<BTreeSet<NodeId>>,
     /// The votes in the current term. They still count after the next attempt has started, because disks may be slow.
     votes: BTreeSet<NodeId>,
 }
@@ -61,7 +62,7 @@ impl Member {
 
     fn campaign(&mut self, cx: &mut Context<'_>, voters: &Voters<'_>) {
         self.election.attempts = self.election.attempts.saturating_add(1);
-        self.election.pre_votes.clear();
+        self.election.pre_votes = Some(BTreeSet::new());
         self.election.postpone(cx.view.now, voters);
         let has_leader_exited =
             self.leader.is_some_and(|it| cx.view.health(it.node) == Health::Gone);
@@ -97,7 +98,7 @@ impl Member {
         if is_recent {
             // If two members start at the same time, only the one with the lower id continues.
             if from < cx.view.node {
-                self.election.pre_votes.clear();
+                self.election.pre_votes = None;
             }
             cx.reply(from, self.state.term, Message::PreVote {});
         }
@@ -119,8 +120,9 @@ impl Member {
         let Some(voters) = self.voters(cx).filter(|it| !self.has_live_leader(cx, it)) else {
             return;
         };
-        self.election.pre_votes.insert(from);
-        if !self.is_leader() && has_won(&self.election.pre_votes, cx.view.node, &voters) {
+        let Some(pre_votes) = &mut self.election.pre_votes else { return };
+        pre_votes.insert(from);
+        if has_won(pre_votes, cx.view.node, &voters) {
             self.enter_term(self.state.term + 1);
             self.state.vote = Some(cx.view.node);
             self.election.postpone(cx.view.now, &voters);

@@ -91,6 +91,11 @@ impl Member {
             objects.change(low, added);
             // Each replica tracks for itself whether it still has the file.
             objects.objects.iter_mut().for_each(|object| object.is_local = false);
+            // A repeated proposal must not restart the transfer of a list that is not committed yet.
+            let is_pending = self.committed_objects != self.state.entry.objects.id;
+            if is_pending && objects == *self.state.objects {
+                return;
+            }
             self.append();
             self.state.set_objects(objects);
         }
@@ -122,8 +127,8 @@ impl Member {
         }
     }
 
-    /// Returns the voters that should replace `old`. The voters are one of the epoch's quorum sets, so they change when
-    /// a move has finished. A failover needs a majority of each quorum set anyway.
+    /// Returns the voters that should replace `old`. They belong to one of the epoch's quorum sets, so they change
+    /// when a move has finished.
     fn wanted_voters(
         &self,
         cx: &Context<'_>,
@@ -131,13 +136,13 @@ impl Member {
         old: &[NodeId],
     ) -> Option<Vec<NodeId>> {
         let quorums = self.state.entry.leadership.iter().flat_map(|it| &it.quorums);
-        let mut sets = quorums.map(|set| &set.replicas).filter(|set| !cx.view.is_lost(set));
+        let sets = quorums.filter(|set| !cx.view.is_lost(&set.replicas));
+        let mut sets = sets.map(|set| voters.for_replicas(&set.replicas));
         if sets.clone().any(|set| set == old) {
             return None;
         }
-        let placed = || voters.is_lost().then(|| voters.order.to_vec());
-        let mut new = sets.next().cloned().or_else(placed)?;
-        new.sort_unstable();
+        let placed = || voters.is_lost().then(|| voters.for_replicas(voters.order));
+        let new = sets.next().or_else(placed)?;
         is_majority(&new, |node| cx.view.is_alive(node)).then_some(new)
     }
 

@@ -84,6 +84,11 @@ impl Cluster {
             view.healthy.extend((is_alive && condition.problem.is_empty()).then_some(node));
             view.standby.extend(condition.is_standby.then_some(node));
             view.relays.extend(self.links.relay_of(node).map(|relay| (node, relay)));
+            view.broken_links.extend(condition.is_unreachable.then_some((me, node)));
+            if let Some(report) = self.links.report(node) {
+                let missed = report.members.iter().filter(|it| it.is_unreachable);
+                view.broken_links.extend(missed.map(|it| (node, NodeId::new(it.node))));
+            }
         }
         match problem {
             None => drop(view.healthy.insert(me)),

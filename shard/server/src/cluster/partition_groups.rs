@@ -201,7 +201,7 @@ impl Shard {
                 members: &directory.members(),
                 coordinator,
                 healthy: &health.healthy,
-                standby: &health.standby,
+                broken_links: &health.broken_links,
                 is_deleted: &|log| self.is_deleted(log),
                 failure_timeout: self.config.cluster.silence,
             })

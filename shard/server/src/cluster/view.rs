@@ -16,6 +16,8 @@ pub(crate) struct HealthView {
     pub(super) health: BTreeMap<NodeId, Health>,
     /// Members whose heartbeats fail.
     pub(super) unreachable: BTreeSet<NodeId>,
+    /// The pairs of members in which the first reports that it cannot reach the second.
+    pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
     /// Members that respond and report no problem.
     pub(super) healthy: BTreeSet<NodeId>,
     /// Members that have a problem and have handed over their leadership. This node may be one of them.

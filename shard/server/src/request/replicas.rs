@@ -47,6 +47,10 @@ pub(crate) async fn seal(
 ) -> Vec<Result<SealedReplica, ErrorReply>> {
     let sealing = stream::iter(partitions).map(|wanted| async move {
         shard.require_confirmed()?;
+        // Only a replica that has sealed can be chosen, and this node would not learn that it is the leader.
+        if shard.directory().members().has_partition_groups() && !shard.has_partition_groups() {
+            return Err(busy("the node is switching to the Raft groups of partitions"));
+        }
         let owned = shard.partitions.get(wanted.log, wanted.partition);
         let partition =
             shard.replica(&*owned.ok_or_else(|| busy("the replica is being opened"))?)?;

@@ -127,6 +127,17 @@ fn the_voters_move_with_the_replicas() {
 }
 
 #[test]
+fn a_log_with_two_replicas_resumes_without_its_dead_replica_when_it_is_reduced_to_one() {
+    for nodes in [2, 3] {
+        let mut loaded = Loaded::start(6, 2, nodes);
+        loaded.cluster.crash(1, Crash::Process);
+        let reduced = loaded.cluster.run_client(0, async |it| it.set_replicas("a", 1, 0).await);
+        assert_eq!(reduced.unwrap().partitions[0].replicas[0].node, loaded.cluster.ids[0]);
+        loaded.check();
+    }
+}
+
+#[test]
 fn logs_are_created_and_replicated_while_the_second_of_two_nodes_is_down() {
     let mut loaded = Loaded::start(5, 1, 2);
     loaded.cluster.crash(1, Crash::Process);
