@@ -149,8 +149,9 @@ struct PartitionFailover {
     round: Option<ElectionRound>,
     urgent: ElectionBackoff,
     planned: ElectionBackoff,
-    /// The replicas that the planned elections were for. A new placement does not wait for their backoff.
-    planned_for: Vec<NodeId>,
+    /// The placement that the planned elections were for. New replicas or a new write quorum do not wait for their
+    /// backoff.
+    planned_for: Option<DesiredReplication>,
     /// The epoch that the partition's leader has given up.
     resigned_epoch: Epoch,
     /// The epoch that the leader reported as established, and the time at which to propose the `Establish` command to
@@ -317,8 +318,8 @@ impl Failover {
             let (pace, pauses) = match reason {
                 ElectionCause::Leaderless => (&mut case.urgent, URGENT_BACKOFF),
                 ElectionCause::Planned | ElectionCause::Balance => {
-                    if case.planned_for != partition.desired.order {
-                        case.planned_for.clone_from(&partition.desired.order);
+                    if case.planned_for.as_ref() != Some(partition.desired) {
+                        case.planned_for = Some(partition.desired.clone());
                         case.planned = ElectionBackoff::default();
                     }
                     (&mut case.planned, PLANNED_BACKOFF)

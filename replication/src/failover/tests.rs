@@ -236,6 +236,18 @@ fn leaders_with_damaged_records_are_followed_by_one_that_never_had_them() {
 }
 
 #[test]
+fn a_new_write_quorum_does_not_wait_for_the_backoff_of_the_previous_one() {
+    let mut group = Group::new(1);
+    for writes in [1, 3, 2] {
+        group.wanted.get_mut(&key(0)).unwrap().quorum.writes = writes;
+        group.settle();
+        group.failover.established(key(0), group.epochs.get(key(0)).unwrap().epoch);
+        group.settle();
+        assert_eq!(group.epochs.get(key(0)).unwrap().quorums, [quorum(&[1, 2, 3], writes)]);
+    }
+}
+
+#[test]
 fn what_is_left_leads_when_an_operator_removes_the_others() {
     let mut group = Group::new(1);
     group.health.extend([(node(1), Health::Gone), (node(2), Health::Gone)]);
