@@ -18,6 +18,9 @@ use crate::ids::{GroupId, NodeId, PartitionKey};
 /// The first byte of every top-level value. Any change to an encoding below requires a new version.
 const VERSION: u8 = 1;
 
+/// The first byte of a record of a partition group. Earlier releases recognize it as the work of a newer release.
+pub(crate) const PARTITION_RECORD_VERSION: u8 = 2;
+
 /// The reason why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -66,7 +69,12 @@ pub(crate) trait Encoded: Sized {
 
 /// Encodes a value, prefixed with the encoding version.
 pub(crate) fn encode(value: &impl Encoded) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
+    encode_as(VERSION, value)
+}
+
+/// Like [`encode`], with the given version.
+pub(crate) fn encode_as(version: u8, value: &impl Encoded) -> Vec<u8> {
+    let mut bytes = vec![version];
     value.put(&mut bytes);
     bytes
 }
@@ -75,9 +83,14 @@ pub(crate) fn encode(value: &impl Encoded) -> Vec<u8> {
 ///
 /// # Errors
 /// Returns `Malformed` if the bytes are invalid or have an unsupported version.
-pub(crate) fn decode<T: Encoded>(mut bytes: &[u8]) -> Result<T, Malformed> {
+pub(crate) fn decode<T: Encoded>(bytes: &[u8]) -> Result<T, Malformed> {
+    decode_as(VERSION, bytes)
+}
+
+/// Like [`decode`], with the given version.
+pub(crate) fn decode_as<T: Encoded>(version: u8, mut bytes: &[u8]) -> Result<T, Malformed> {
     let found = read_tag(&mut bytes)?;
-    if found != VERSION {
+    if found != version {
         return Err(Malformed::Version { found });
     }
     let value = T::read(&mut bytes)?;

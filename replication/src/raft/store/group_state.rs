@@ -66,6 +66,18 @@ impl Encoded for Change {
     }
 }
 
+/// Encodes a record of the shared log: a Raft group id and a change to that group.
+impl Encoded for (GroupId, Change) {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.0.put(bytes);
+        self.1.put(bytes);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
+        Ok((GroupId::read(bytes)?, Change::read(bytes)?))
+    }
+}
+
 /// Applies a change to the state of its Raft group.
 pub(super) fn apply(
     groups: &mut BTreeMap<GroupId, GroupState>,

@@ -36,14 +36,11 @@ use super::partitions::{self, PartitionRecord, PartitionStates};
 use crate::ids::{GroupId, PartitionKey};
 use crate::limits::{RAFT_LOG_GROWTH_BYTES, RAFT_SEGMENT_BYTES};
 use crate::multiraft::DurableState;
-use crate::raft::encoding::{Encoded, Malformed, decode, encode};
+use crate::raft::encoding::{PARTITION_RECORD_VERSION, decode, decode_as, encode, encode_as};
 use crate::raft::type_config::Types;
 
 /// The log id in the segments of the Raft log. No user log has this id.
 const RAFT_LOG: LogId = LogId::new(u64::MAX);
-
-/// The group id in the records of partition groups. No group that openraft runs has this id.
-const PARTITION_GROUPS: GroupId = GroupId::new(u32::MAX);
 
 /// The number of bytes per read when the log is replayed.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -82,34 +79,6 @@ pub(super) struct Log {
     failed: Cell<Option<AppendError>>,
 }
 
-/// The value of a record in the log.
-pub(super) enum LogRecord {
-    Group(GroupId, Change),
-    Partition(PartitionRecord),
-}
-
-impl Encoded for LogRecord {
-    fn put(&self, bytes: &mut Vec<u8>) {
-        match self {
-            Self::Group(group, change) => {
-                group.put(bytes);
-                change.put(bytes);
-            }
-            Self::Partition(record) => {
-                PARTITION_GROUPS.put(bytes);
-                record.put(bytes);
-            }
-        }
-    }
-
-    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        match GroupId::read(bytes)? {
-            PARTITION_GROUPS => PartitionRecord::read(bytes).map(Self::Partition),
-            group => Ok(Self::Group(group, Change::read(bytes)?)),
-        }
-    }
-}
-
 /// Changes that are waiting to be written.
 struct Queue {
     builder: RowsBuilder,
@@ -138,9 +107,8 @@ impl Queue {
         Self { builder: RowsBuilder::new(config), full: Vec::new(), waiting: Vec::new() }
     }
 
-    fn push(&mut self, change: &LogRecord) -> Result<(), PushError> {
-        let value = encode(change);
-        let record = Record { value: Some(&value), ..Record::default() };
+    fn push(&mut self, value: &[u8]) -> Result<(), PushError> {
+        let record = Record { value: Some(value), ..Record::default() };
         match self.builder.push(&record) {
             Err(PushError::Full) => {
                 self.finish();
@@ -152,7 +120,8 @@ impl Queue {
 
     fn push_partition(&mut self, records: Vec<PartitionRecord>) {
         for record in records {
-            self.push(&LogRecord::Partition(record)).expect("a piece or a state fits in a record");
+            self.push(&encode_as(PARTITION_RECORD_VERSION, &record))
+                .expect("a piece or a state fits in a record");
         }
     }
 
@@ -233,9 +202,9 @@ impl Log {
         if let Some(error) = self.failed.get() {
             return Err(io::Error::other(error));
         }
-        let record = LogRecord::Group(group, change.clone());
-        self.queue.borrow_mut().push(&record).map_err(io::Error::other)?;
-        apply(&mut self.groups.borrow_mut(), (group, change));
+        let change = (group, change);
+        self.queue.borrow_mut().push(&encode(&change)).map_err(io::Error::other)?;
+        apply(&mut self.groups.borrow_mut(), change);
         Ok(())
     }
 
@@ -328,8 +297,7 @@ impl Log {
             if let Some(group) = self.groups.borrow().get(&id) {
                 let mut queue = self.queue.borrow_mut();
                 for change in group.changes() {
-                    let record = LogRecord::Group(id, change);
-                    queue.push(&record).expect("the change fit in a record before");
+                    queue.push(&encode(&(id, change))).expect("the change fit in a record before");
                 }
             }
             yield_if_needed().await;
@@ -414,11 +382,13 @@ async fn replay(
             let batch = batch.map_err(|error| StoreError::damaged(dir, &error))?;
             let rows = decoder.rows(&batch).map_err(|error| StoreError::damaged(dir, &error))?;
             for record in rows.iter() {
-                let change = decode(record.value.unwrap_or_default());
-                match change.map_err(|error| StoreError::malformed(dir, error))? {
-                    LogRecord::Group(group, change) => apply(&mut groups, (group, change)),
-                    LogRecord::Partition(record) => partitions.replay(record),
-                }
+                let replayed = match record.value.unwrap_or_default() {
+                    value @ [PARTITION_RECORD_VERSION, ..] => {
+                        decode_as(PARTITION_RECORD_VERSION, value).map(|it| partitions.replay(it))
+                    }
+                    value => decode(value).map(|change| apply(&mut groups, change)),
+                };
+                replayed.map_err(|error| StoreError::malformed(dir, error))?;
             }
         }
         assert!(read.next_offset > next, "a read at offset {next} must make progress");

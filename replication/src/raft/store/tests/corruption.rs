@@ -35,7 +35,7 @@ fn the_formats_keep_their_bytes() {
     let id = format!("{term_node} 0700000000000000");
     let check = |change, expected: &str| {
         assert_eq!(
-            hex_of(&encode(&log::LogRecord::Group(group, change))),
+            hex_of(&encode(&(group, change))),
             format!("0103000000{}", expected.replace(' ', ""))
         );
     };

@@ -8,9 +8,8 @@ use pyralog_runtime::sim::Crash;
 use super::*;
 use crate::epochs::Leadership;
 use crate::quorum::Quorum;
-use crate::raft::encoding::encode;
 use crate::raft::encoding::tests::hex_of;
-use crate::raft::store::log::LogRecord;
+use crate::raft::encoding::{PARTITION_RECORD_VERSION, encode_as};
 use crate::raft::store::partitions::records;
 
 fn key(partition: u32) -> PartitionKey {
@@ -43,7 +42,7 @@ fn a_state_keeps_its_bytes() {
     let record = records(key(1), &state(9, 0), &DurableState::default()).remove(0);
     let number = |value: u64| hex_of(&value.to_le_bytes());
     let (zero, one_node) = (number(0), format!("01000000 {}", number(2)));
-    let head = format!("01 ffffffff 01 {} 01000000 {} 01 {}", number(7), number(9), number(2));
+    let head = format!("02 01 {} 01000000 {} 01 {}", number(7), number(9), number(2));
     let leadership = [3, 2, 4, 5].map(number).concat();
     let entry = format!(
         "{zero} {} 01000000 {one_node} 01 {leadership} 01000000 {one_node} 01000000 {}",
@@ -51,7 +50,7 @@ fn a_state_keeps_its_bytes() {
         zero.repeat(4)
     );
     let expected = format!("{head} {entry} 01").replace(' ', "");
-    assert_eq!(hex_of(&encode(&LogRecord::Partition(record))), expected);
+    assert_eq!(hex_of(&encode_as(PARTITION_RECORD_VERSION, &record)), expected);
 }
 
 #[test]
