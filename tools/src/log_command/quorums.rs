@@ -66,7 +66,14 @@ impl QuorumReport {
                 writes == 1 && replicas > 1,
                 "a failover needs every replica, so a partition is unavailable until its failed leader returns or is removed",
             ),
-            (writes == replicas, "appends stop while any replica is down"),
+            (
+                writes == replicas,
+                "appends stop while any replica is down, and so do all reads except `eventual` ones",
+            ),
+            (
+                2 * writes <= replicas,
+                "appends also stop if the leader reaches neither a majority of the replicas nor a majority of the cluster",
+            ),
             (
                 reads + writes <= replicas,
                 "quorum reads can miss acknowledged records, because R + W <= N",
