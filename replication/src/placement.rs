@@ -82,8 +82,9 @@ pub(crate) fn replace(
     members: &Members,
     place: &LogPlacement,
     node: NodeId,
+    unavailable: &BTreeSet<NodeId>,
 ) -> Option<LogPlacement> {
-    let mut ring = Ring::new(members, &[node].into());
+    let mut ring = Ring::new(members, &(unavailable | &[node].into()));
     ring.preferred.retain(|other| *other != node);
     ring.spare.retain(|other| *other != node);
     let mut place = place.clone();

@@ -1,5 +1,6 @@
 //! Removes a node from the cluster and reassigns its replicas.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use pyralog_log::ids::LogId;
@@ -45,11 +46,15 @@ impl std::error::Error for RemoveNodeError {}
 impl Members {
     /// Returns the commands that remove a permanently lost node and reassign its replicas. The commands must be
     /// committed atomically. The caller must make sure that the node does not hold any log without a placement, because
-    /// such a log would be lost.
+    /// such a log would be lost. `unavailable` nodes get a replica only if there is no other node.
     ///
     /// # Errors
     /// Returns `RemoveNodeError` if the node's replicas cannot be reassigned.
-    pub fn replace(&self, node: NodeId) -> Result<Vec<Command>, RemoveNodeError> {
+    pub fn replace(
+        &self,
+        node: NodeId,
+        unavailable: &BTreeSet<NodeId>,
+    ) -> Result<Vec<Command>, RemoveNodeError> {
         let mut commands = Vec::new();
         for (log, place) in &self.placements {
             let on_it: Vec<_> =
@@ -58,7 +63,7 @@ impl Members {
                 return Err(RemoveNodeError::OnlyReplica { log: *log });
             }
             if !on_it.is_empty() {
-                let place = placement::replace(self, place, node);
+                let place = placement::replace(self, place, node, unavailable);
                 let place = place.ok_or(RemoveNodeError::TooFewNodes { log: *log })?;
                 commands.push(Command::SetPlacement { log: *log, place });
             }

@@ -280,7 +280,7 @@ impl Model {
 
     /// Removes a node permanently, if other nodes can take over its replicas.
     fn remove(&mut self, at: usize) {
-        if let Ok(commands) = self.members.replace(id(at)) {
+        if let Ok(commands) = self.members.replace(id(at), &BTreeSet::new()) {
             self.crash(at);
             commands.iter().for_each(|command| self.members.apply(&command.encode()).unwrap());
         }

@@ -69,7 +69,7 @@ impl<'a> Voters<'a> {
     }
 
     /// Returns the voters for these replicas, in sorted order. An even number of replicas gets another node of the
-    /// copyset as a witness, so that the group survives the failure of half of the replicas. If there is no such node,
+    /// copyset as a witness, so that the group survives the failure of half of the replicas. A running node is preferred. If there is no such node,
     /// the newest member does not vote, as in the global Raft group.
     pub(super) fn for_replicas(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         let mut voters = replicas.to_vec();
@@ -77,7 +77,7 @@ impl<'a> Voters<'a> {
             let is_voter = |node| self.sets.iter().any(|set| set.contains(node));
             let others = self.copyset.iter().filter(|node| !replicas.contains(node));
             if let Some(witness) =
-                others.min_by_key(|it| (!is_voter(*it), !self.view.is_alive(**it)))
+                others.min_by_key(|it| (!self.view.is_alive(**it), !is_voter(*it)))
             {
                 voters.push(*witness);
             } else {

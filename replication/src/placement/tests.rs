@@ -136,16 +136,23 @@ fn other_nodes_take_over_from_one_that_is_removed() {
     let mut members = cluster(&["", "", ""]);
     create(&mut members, 1, 6, 3);
     let (two, too_few) = (NodeId::new(2), RemoveNodeError::TooFewNodes { log: LogId::new(1) });
-    assert_eq!(members.replace(two), Err(too_few));
+    assert_eq!(members.replace(two, &BTreeSet::new()), Err(too_few));
     apply(&mut members, &Command::Remove { node: two });
     assert!(members.get(two).is_some(), "it has replicas");
     apply(&mut members, &Command::Join { node: NodeId::new(4), info: NodeInfo::default() });
-    members.replace(two).unwrap().iter().for_each(|command| apply(&mut members, command));
+    members
+        .replace(two, &BTreeSet::new())
+        .unwrap()
+        .iter()
+        .for_each(|command| apply(&mut members, command));
     assert!(orders(&members).iter().all(|order| order.len() == 3 && !order.contains(&two)));
     assert_eq!((members.get(two), ids(members.removed())), (None, vec![2]));
     let mut members = cluster(&["", ""]);
     create(&mut members, 1, 2, 1);
-    assert_eq!(members.replace(two), Err(RemoveNodeError::OnlyReplica { log: LogId::new(1) }));
+    assert_eq!(
+        members.replace(two, &BTreeSet::new()),
+        Err(RemoveNodeError::OnlyReplica { log: LogId::new(1) })
+    );
 }
 
 #[test]
@@ -257,7 +264,7 @@ fn the_next_node_with_a_small_number_begins_after_the_ids_of_the_last() {
 fn a_node_that_joins_later_does_not_become_the_first_one() {
     let mut members = cluster(&["", ""]);
     assert_eq!(members.first(), Some(NodeId::new(1)));
-    for command in members.replace(NodeId::new(1)).unwrap() {
+    for command in members.replace(NodeId::new(1), &BTreeSet::new()).unwrap() {
         apply(&mut members, &command);
     }
     for id in 3..=u64::from(MEMBERS_MAX) + 1 {

@@ -109,6 +109,7 @@ impl Member {
         leading.has_recovered = voters.is_lost();
         let leadership = self.state.entry.leadership.as_ref();
         if has_lost_voters || leadership.is_some_and(|it| it.replicas().all(is_removed)) {
+            tracing::warn!(partition = %cx.key, "most of the partition's voters were removed, so records that only they had are lost");
             return self.change(|it| Some(Leadership::recovered(it, voters.order, is_removed)));
         }
         // Each step needs a committed entry of this term. Otherwise a later leader could have voters that do not

@@ -80,7 +80,7 @@ impl Cluster {
                 commands.push(command);
             }
         }
-        commands.extend(members.replace(node)?);
+        commands.extend(members.replace(node, &self.unavailable())?);
         Ok(commands)
     }
 

@@ -447,7 +447,7 @@ impl Cluster {
             MemberChange::Undrain => vec![Command::Drain { node, is_drained: false }],
             MemberChange::Remove if matches!(self.health(node), Health::Alive { .. }) => {
                 self.require_retired(node).await?;
-                self.removal(node).map_err(|error| refused(error.to_string()))?
+                self.removal(node).map_err(|error| self.explain_removal(error))?
             }
             MemberChange::Remove if self.health(node) == Health::Unknown => {
                 return Err(busy("it is not known yet whether the node is running"));
@@ -467,7 +467,7 @@ impl Cluster {
                     );
                     return Err(refused(text));
                 }
-                self.removal(node).map_err(|error| refused(error.to_string()))?
+                self.removal(node).map_err(|error| self.explain_removal(error))?
             }
         };
         let parts: Vec<_> =

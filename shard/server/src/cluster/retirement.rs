@@ -54,12 +54,20 @@ impl Cluster {
         }
         let kept = self.shrinking_logs(node);
         let planned = plan(members, move |it| rebalance::retire(it, node, &kept)).await?;
-        planned.map_err(|error| match error {
-            RemoveNodeError::TooFewNodes { log } if let Some(log) = self.shard.catalog.borrow().get(log) => refused(format!(
-                "no other node can take over the replicas of log {}: add or undrain a node, or lower the log's number of replicas",
-                log.name
-            )),
-            error => refused(error.to_string()),
+        planned.map_err(|error| self.explain_removal(error))
+    }
+
+    /// Returns the error for an operator, who knows logs by name.
+    pub(super) fn explain_removal(&self, error: RemoveNodeError) -> ErrorReply {
+        let name = |log| self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone());
+        refused(match error {
+            RemoveNodeError::TooFewNodes { log } if let Some(log) = name(log) => format!(
+                "no other node can take over the replicas of log {log}: add or undrain a node, or lower the log's number of replicas"
+            ),
+            RemoveNodeError::OnlyReplica { log } if let Some(log) = name(log) => format!(
+                "only this node has the records of log {log}: start the node again, or delete the log"
+            ),
+            error => error.to_string(),
         })
     }
 
@@ -105,7 +113,8 @@ impl Cluster {
         Ok(ReplicasCounted { replicas: logs.filter(counts).count() as u64 })
     }
 
-    /// Returns the move of a partition whose only replica is moving to or from `node`.
+    /// Returns the move of a partition whose only replica is moving to or from `node`. That includes a partition whose
+    /// other replicas were removed, until their replacements have caught up.
     pub(super) async fn move_of_only_replica(
         &self,
         node: NodeId,
@@ -113,12 +122,15 @@ impl Cluster {
         if self.shard.directory().require_moves().is_err() {
             return Ok(None);
         }
-        let mut after = None;
+        let (removed, mut after) = (self.shard.directory().members().removed().clone(), None);
         loop {
             let list = ListMoves { selection: MoveSelection::InProgress, after };
             let moves = self.list_moves(list).await?.moves;
             let only = moves.iter().find(|it| {
-                it.to == [node.get()] || it.from == [node.get()] && !it.to.contains(&node.get())
+                let remaining =
+                    it.from.iter().filter(|from| !removed.contains(&NodeId::new(**from)));
+                let is_needed = it.from.len() > 1 || !it.to.contains(&node.get());
+                it.to == [node.get()] || is_needed && remaining.eq([&node.get()])
             });
             if only.is_some() || moves.len() < LIST_PAGE_MOVES_MAX {
                 return Ok(only.cloned());

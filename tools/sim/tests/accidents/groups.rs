@@ -149,3 +149,25 @@ fn logs_are_created_and_replicated_while_the_second_of_two_nodes_is_down() {
     changed.unwrap();
     loaded.check();
 }
+
+#[test]
+fn the_last_replica_with_the_records_cannot_be_removed() {
+    let mut loaded = Loaded::start(7, 3, 7);
+    (0..3).for_each(|at| loaded.cluster.crash(at, Crash::Power));
+    loaded.cluster.wait(3);
+    (0..2).for_each(|at| loaded.change(at, MemberChange::Remove).unwrap());
+    let refused = loaded.change(2, MemberChange::Remove).unwrap_err().to_string();
+    assert!(refused.contains("has the records of log a"), "{refused}");
+    loaded.cluster.boot(2);
+    loaded.assert_progress();
+}
+
+#[test]
+fn a_removed_replica_is_replaced_on_a_running_node() {
+    let mut loaded = Loaded::start(8, 3, 5);
+    [2, 3].into_iter().for_each(|at| loaded.cluster.crash(at, Crash::Power));
+    loaded.cluster.wait(3);
+    loaded.change(2, MemberChange::Remove).unwrap();
+    let replicas = loaded.cluster.partitions(4, "a").remove(0).replicas;
+    assert!(replicas.iter().any(|it| it.node == loaded.cluster.ids[4]), "{replicas:?}");
+}
