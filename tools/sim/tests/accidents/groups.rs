@@ -127,6 +127,17 @@ fn the_voters_move_with_the_replicas() {
 }
 
 #[test]
+fn a_log_with_two_replicas_resumes_without_its_dead_replica_when_it_is_reduced_to_one() {
+    for nodes in [2, 3] {
+        let mut loaded = Loaded::start(6, 2, nodes);
+        loaded.cluster.crash(1, Crash::Process);
+        let reduced = loaded.cluster.run_client(0, async |it| it.set_replicas("a", 1, 0).await);
+        assert_eq!(reduced.unwrap().partitions[0].replicas[0].node, loaded.cluster.ids[0]);
+        loaded.check();
+    }
+}
+
+#[test]
 fn logs_are_created_and_replicated_while_the_second_of_two_nodes_is_down() {
     let mut loaded = Loaded::start(5, 1, 2);
     loaded.cluster.crash(1, Crash::Process);
@@ -137,4 +148,26 @@ fn logs_are_created_and_replicated_while_the_second_of_two_nodes_is_down() {
     });
     changed.unwrap();
     loaded.check();
+}
+
+#[test]
+fn the_last_replica_with_the_records_cannot_be_removed() {
+    let mut loaded = Loaded::start(7, 3, 7);
+    (0..3).for_each(|at| loaded.cluster.crash(at, Crash::Power));
+    loaded.cluster.wait(3);
+    (0..2).for_each(|at| loaded.change(at, MemberChange::Remove).unwrap());
+    let refused = loaded.change(2, MemberChange::Remove).unwrap_err().to_string();
+    assert!(refused.contains("has the records of log a"), "{refused}");
+    loaded.cluster.boot(2);
+    loaded.assert_progress();
+}
+
+#[test]
+fn a_removed_replica_is_replaced_on_a_running_node() {
+    let mut loaded = Loaded::start(8, 3, 5);
+    [2, 3].into_iter().for_each(|at| loaded.cluster.crash(at, Crash::Power));
+    loaded.cluster.wait(3);
+    loaded.change(2, MemberChange::Remove).unwrap();
+    let replicas = loaded.cluster.partitions(4, "a").remove(0).replicas;
+    assert!(replicas.iter().any(|it| it.node == loaded.cluster.ids[4]), "{replicas:?}");
 }
