@@ -82,6 +82,7 @@ pub(crate) use calls::separate_items;
 pub(crate) use chains::BalanceChains;
 pub(crate) use classes::{is_work_table, mark_table_columns, result_classes};
 pub(crate) use clauses::order_by_aggregates;
+pub(crate) use differences::output_durations;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
 pub(crate) use literals::compute_exactly;

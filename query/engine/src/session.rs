@@ -432,6 +432,7 @@ impl Session {
         let format = ExportFormat::prepare(&mut statement)?;
         let rewrite = self.context.state_ref().read().config().get_extension();
         let plan = Box::pin(self.plan(statement, rewrite.as_deref())).await?;
+        let plan = rules::output_durations(plan)?;
         if !inspect(&plan)? {
             return Ok(0);
         }

@@ -1,21 +1,23 @@
 //! Computes with differences of timestamps as with intervals.
 //!
 //! `DataFusion` gives a difference the type `Duration`, which stands for whole days and a time of less than a day. Sums and averages
-//! treat these two parts separately, so their results are intervals.
+//! treat these two parts separately, so their results are intervals. Only the output of a query turns them back into durations.
 
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray};
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{
-    DataType, Decimal128Type, Field, Int64Type, IntervalMonthDayNano,
+    DataType, Decimal128Type, Field, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
+    TimeUnit,
 };
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, not_impl_err};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{
-    AggregateUDF, ColumnarValue, Expr, ExprSchemable as _, ScalarUDF, cast, lit,
+    AggregateUDF, ColumnarValue, Distinct, Expr, ExprSchemable as _, LogicalPlan, Projection,
+    ScalarUDF, cast, lit,
 };
 use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq, Plus};
 
@@ -23,7 +25,10 @@ use super::numbers::INTERVAL;
 use super::precision::ticks_per_second;
 use super::{call_parts, text_operands};
 use crate::function::{Function, conversion};
-use crate::interval::DAY_NS;
+use crate::interval::{DAY_NS, interval_length};
+
+/// The name of the function that computes a sum or an average of differences.
+const TOTAL: &str = "interval_total";
 
 /// Converts a value to an interval, if it is a difference of timestamps.
 pub(super) fn as_interval(value: Expr, schema: &DFSchema) -> Expr {
@@ -93,10 +98,58 @@ pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Result<Option<Expr>> 
             lit(1_i64)
         },
     ];
-    let function = Function::new("interval_total", Field::new("", INTERVAL, true), |call| {
+    let function = Function::new(TOTAL, Field::new("", INTERVAL, true), |call| {
         Ok(quotients(&ColumnarValue::values_to_arrays(&call.args[1..])?)?)
     });
     Ok(Some(ScalarUDF::from(function.hidden()).call(arguments)))
+}
+
+/// Gives the sums and averages among a query's outputs the type of their differences, which programs expect to read.
+pub(crate) fn output_durations(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if let LogicalPlan::Copy(mut copy) = plan {
+        copy.input = Arc::new(output_durations(Arc::unwrap_or_clone(copy.input))?);
+        return Ok(LogicalPlan::Copy(copy));
+    }
+    let units: Vec<_> = (0..plan.schema().fields().len()).map(|at| total_unit(&plan, at)).collect();
+    if units.iter().all(Option::is_none) {
+        return Ok(plan);
+    }
+    let outputs = plan.schema().iter().zip(units).map(|(column @ (table, field), unit)| {
+        let Some(unit) = unit else { return column.into() };
+        let (to, tick_ns) = (DataType::Duration(unit), 1_000_000_000 / ticks_per_second(unit));
+        let convert = conversion("duration", [INTERVAL, to.clone()], move |all| {
+            let intervals = all.as_primitive::<IntervalMonthDayNanoType>();
+            let ticks = intervals.try_unary::<_, Int64Type, _>(|it| {
+                let ticks = i64::try_from(interval_length(it) / i128::from(tick_ns));
+                ticks.map_err(|_| exec_datafusion_err!("the duration is out of range"))
+            })?;
+            Ok(compute::cast(&ticks, &to)?)
+        });
+        convert.call(vec![column.into()]).alias_qualified(table.cloned(), field.name())
+    });
+    let outputs = outputs.collect();
+    Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+/// Returns the unit of the differences, if a column of a plan is their sum or average.
+fn total_unit(plan: &LogicalPlan, column: usize) -> Option<TimeUnit> {
+    let input = *plan.inputs().first()?;
+    match plan {
+        LogicalPlan::Projection(it) => match it.expr[column].clone().unalias_nested().data {
+            Expr::Column(it) => total_unit(input, input.schema().maybe_index_of_column(&it)?),
+            Expr::ScalarFunction(call) if call.name() == TOTAL => {
+                let total = call.args.first()?.get_type(input.schema());
+                if let Ok(DataType::Duration(unit)) = total { Some(unit) } else { None }
+            }
+            _ => None,
+        },
+        LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Distinct(Distinct::All(_)) => total_unit(input, column),
+        _ => None,
+    }
 }
 
 /// Divides days and nanoseconds by a count. As in `PostgreSQL`, an average is rounded to microseconds unless the sum has nanoseconds.
