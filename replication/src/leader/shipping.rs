@@ -202,8 +202,8 @@ impl<'a> ReplicationStream<'a> {
                 self.is_reading = true;
                 // The first batch may start below the low watermark.
                 let from = self.read.max(log.low);
-                let held: usize = self.partial_append.iter().map(|batches| batches.len()).sum();
-                let room = MESSAGE_BYTES_MAX.min(APPEND_BYTES_MAX.saturating_sub(held));
+                let room =
+                    MESSAGE_BYTES_MAX.min(APPEND_BYTES_MAX.saturating_sub(self.held_bytes()));
                 let read = self.leader.partition.read_appended(from, room);
                 self.events.push(Box::pin(async { Event::Read(read.await) }));
             }
@@ -241,13 +241,14 @@ impl<'a> ReplicationStream<'a> {
                     read.map_err(|error| FollowError::Refused(error.to_string()))?;
                 self.is_reading = false;
                 self.partial_append.extend(slices);
-                self.read = next_offset;
-                if let Some(append) = self.leader.partition.append_containing(next_offset) {
-                    if append.start <= self.next {
+                let from = std::mem::replace(&mut self.read, next_offset);
+                let own = self.leader.partition.append_containing(next_offset).map(|it| it.start);
+                if let Some(start) = own.or_else(|| self.inherited_append_start(from)) {
+                    if start <= self.next {
                         return Ok(()); // The next read returns the rest of the append.
                     }
-                    self.read = append.start;
-                    truncate_batches(&mut self.partial_append, append.start);
+                    self.read = start;
+                    truncate_batches(&mut self.partial_append, start);
                 }
                 self.next = self.read;
                 let batches = std::mem::take(&mut self.partial_append);
@@ -323,6 +324,30 @@ impl<'a> ReplicationStream<'a> {
         self.peer.record_call_start();
         self.in_flight += 1;
         self.events.push(Box::pin(async move { event(call.await) }));
+    }
+
+    /// Returns the start of the last append that was read, if it is from an earlier epoch and may continue. `from` is the
+    /// start of the last read.
+    ///
+    /// Only the leader that accepted an append knows its range, but all its batches have the same append time. A
+    /// committed append may be split, because a replica with only a part of it cannot become the leader.
+    fn inherited_append_start(&self, from: Offset) -> Option<Offset> {
+        let (committed, began) =
+            (self.leader.log.get().committed, self.leader.commit_point.borrow().began());
+        let is_full = self.held_bytes() > APPEND_BYTES_MAX;
+        if !is_full && (self.read <= committed || began <= self.read) {
+            return None;
+        }
+        let batches = self.partial_append.iter().flat_map(|it| Items::new(it).batches()).flatten();
+        let owners = batches.map(|batch| batch.header().owner);
+        let last = owners
+            .reduce(|first, it| if it.append_time == first.append_time { first } else { it })?;
+        // Several appends have the same time if the clock was set back.
+        Some(if is_full && last.base_offset <= self.next { from } else { last.base_offset })
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.partial_append.iter().map(|batches| batches.len()).sum()
     }
 
     fn record_response(&mut self) {

@@ -353,7 +353,13 @@ fn a_leader_gives_up_if_its_records_are_damaged_that_a_quorum_lacks_and_cuts_the
 
 #[test]
 fn no_replica_ever_ends_within_an_append() {
-    on_core(async |bench| {
+    ship_long_appends(None);
+    ship_long_appends(Some(Epoch::new(3)));
+}
+
+/// Checks the messages for appends that the leader has accepted, or that it has inherited when it leads `later_epoch`.
+fn ship_long_appends(later_epoch: Option<Epoch>) {
+    on_core(move |mut bench| async move {
         for replica in &bench.replicas[1..] {
             replica.fails.replace(Some(FollowError::Refused("its disk is full".to_owned())));
         }
@@ -364,18 +370,22 @@ fn no_replica_ever_ends_within_an_append() {
             builder.push(&Record { value: Some(&value), ..Record::default() }).unwrap();
             batches.extend_from_slice(&builder.finish(None).unwrap());
         }
-        let (leader, sink) = (bench.replicas[0].partition(), &bench.replicas[0].sink);
+        let leader = bench.replicas[0].partition();
         for number in 0..5 {
             assert_eq!(
                 leader.append(&batches, Durability::Synced, Ticket(number, 0)),
                 ImmediateAppendResult::Pending
             );
+            leader.wait_for_durability(leader.watermarks().end, Durability::Synced).await.unwrap();
         }
-        leader.wait_for_durability(leader.watermarks().end, Durability::Synced).await.unwrap();
+        if let Some(epoch) = later_epoch {
+            leader.seal(Epoch::new(2)).await.unwrap();
+            bench.leading = start_leader(&bench.replicas, 0, epoch);
+        }
         bench.replicas[1].fails.take();
         bench.leading.retry_followers();
-        while sink.answers.borrow().len() < 5 {
-            sink.answered.listen().await;
+        while leader.committed() < Offset::new(15) {
+            leader.stepped().await;
         }
         let ends: Vec<u64> = bench.replicas[1].ends.take().iter().map(|end| end.get()).collect();
         assert!(ends.len() >= 5 && ends.iter().all(|end| end % 3 == 0), "{ends:?}");
