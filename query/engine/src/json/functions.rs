@@ -7,9 +7,7 @@ use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringViewArr
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
-use datafusion::common::{
-    Column, DFSchema, Result, TableReference, exec_datafusion_err, exec_err, plan_err,
-};
+use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
 use datafusion::functions::core::expr_fn::get_field;
 use datafusion::logical_expr::planner::{
     ExprPlanner, PlannerResult, RawBinaryExpr, RawFieldAccessExpr,
@@ -23,7 +21,7 @@ use serde::de::IgnoredAny;
 
 use super::cursor::{Cursor, Text, text_of};
 use super::kind::Kind;
-use crate::mixed::{TextClass, is_mixed};
+use crate::mixed::TextClass;
 
 /// The result that a function derives from the value at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -210,15 +208,6 @@ impl JsonFunction {
     }
 }
 
-/// Fails if text is not JSON. Python's `NaN` and `Infinity` count as numbers.
-fn check_document(text: &str) -> Result<()> {
-    let is_json = |it: &str| serde_json::from_str::<IgnoredAny>(it).is_ok();
-    if is_json(text) || is_json(&text.replace("NaN", "0").replace("Infinity", "0")) {
-        return Ok(());
-    }
-    exec_err!("the text '{text:.40}' is not JSON\nuse json_get_str, which gives null for such text")
-}
-
 /// Returns the values of a column as text, with structs and lists as JSON.
 fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
     if !column.data_type().is_nested() {
@@ -259,23 +248,17 @@ impl ScalarUDFImpl for JsonFunction {
         let columns = call.args.iter().zip(&call.arg_fields);
         let columns = columns.map(|(it, field)| as_text(field, &it.to_array(call.number_rows)?));
         let columns = columns.collect::<Result<Vec<_>>>()?;
-        // The text of a mixed value may be the content of a JSON string.
-        let is_strict = !self.name.starts_with("json_get") && !is_mixed(&call.arg_fields[0]);
         let results = (0..call.number_rows).map(|row| {
             if columns.iter().any(|column| column.is_null(row)) {
                 return Ok(None);
             }
-            let document = columns[0].value(row);
-            let mut value = Some(document.as_bytes());
+            let mut value = Some(columns[0].value(row).as_bytes());
             for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
                 let Some(parent) = value else { break };
                 value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
                 if value.is_none() && self.has_pointers && columns.len() == 2 {
                     value = select_pointer(parent, parts.value(row));
                 }
-            }
-            if is_strict && value.is_none_or(|it| it.len() == document.len()) {
-                check_document(document)?;
             }
             Ok(self.output.of(value))
         });
