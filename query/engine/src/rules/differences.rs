@@ -11,7 +11,7 @@ use datafusion::arrow::datatypes::{
     DataType, Decimal128Type, Field, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
     TimeUnit,
 };
-use datafusion::common::{DFSchema, Result, exec_datafusion_err, not_impl_err};
+use datafusion::common::{DFSchema, Result, exec_datafusion_err};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::planner::RawBinaryExpr;
@@ -58,25 +58,32 @@ pub(super) fn convert_operands(
     }
 }
 
-/// Replaces `sum` or `avg` of differences. The days and the times are added as decimals, which cannot overflow.
-pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Result<Option<Expr>> {
+/// Replaces `sum` or `avg` of differences, unless it has `DISTINCT`. The days and the times are added as decimals, which cannot overflow.
+pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Option<Expr> {
     const WIDE: DataType = DataType::Decimal128(20, 0);
-    let Some((name @ ("sum" | "avg"), [value], _)) = call_parts(call) else { return Ok(None) };
-    let Ok(from @ DataType::Duration(unit)) = value.get_type(schema) else { return Ok(None) };
-    let (name, value, day) = (name.to_owned(), value.clone(), 86_400 * ticks_per_second(unit));
-    let aggregate = |function: Arc<AggregateUDF>, argument: Expr| {
+    let Some((name @ ("sum" | "avg"), [value], _)) = call_parts(call) else { return None };
+    let (name, mut value) = (name.to_owned(), value.clone());
+    let aggregate = |function: Option<Arc<AggregateUDF>>, argument: Expr| {
         let mut call = call.clone();
         match &mut call {
             Expr::AggregateFunction(it) if !it.params.distinct => {
-                (it.func, it.params.args) = (function, vec![argument]);
+                it.params.args = vec![argument];
+                function.into_iter().for_each(|function| it.func = function);
             }
             Expr::WindowFunction(it) if !it.params.distinct => {
-                (it.fun, it.params.args) = (function.into(), vec![argument]);
+                it.params.args = vec![argument];
+                function.into_iter().for_each(|function| it.fun = function.into());
             }
-            _ => return not_impl_err!("{name}(DISTINCT …) of intervals"),
+            _ => return None,
         }
-        Ok(call)
+        Some(call)
     };
+    // `DataFusion` has no average of intervals.
+    if name == "avg" && matches!(value.get_type(schema), Ok(INTERVAL)) {
+        value = as_duration(value, TimeUnit::Microsecond);
+    }
+    let Ok(from @ DataType::Duration(unit)) = value.get_type(schema) else { return None };
+    let day = 86_400 * ticks_per_second(unit);
     let sum = |part: &str, of: fn(i64, i64) -> i128| {
         let part = conversion(part, [from.clone(), WIDE], move |all| {
             let ticks = compute::cast(all, &DataType::Int64)?;
@@ -84,16 +91,16 @@ pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Result<Option<Expr>> 
                 ticks.as_primitive::<Int64Type>().unary::<_, Decimal128Type>(|it| of(it, day));
             Ok(Arc::new(parts.with_data_type(WIDE)))
         });
-        aggregate(sum_udaf(), part.call(vec![value.clone()]))
+        aggregate(Some(sum_udaf()), part.call(vec![value.clone()]))
     };
     let arguments = vec![
         // The planner finds a position in `ORDER BY` only if it has the name of an aggregate.
-        call.clone(),
+        aggregate(None, value.clone())?,
         sum("whole_days", |ticks, day| (ticks / day).into())?,
         sum("time_ns", |ticks, day| i128::from(ticks % day) * (DAY_NS / i128::from(day)))?,
         // The name differs from that of a count of the same value in the query.
         if name == "avg" {
-            aggregate(count_udaf(), cast(value, DataType::Int64) / lit(day))?
+            aggregate(Some(count_udaf()), cast(value, DataType::Int64) / lit(day))?
         } else {
             lit(1_i64)
         },
@@ -101,7 +108,7 @@ pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Result<Option<Expr>> 
     let function = Function::new(TOTAL, Field::new("", INTERVAL, true), |call| {
         Ok(quotients(&ColumnarValue::values_to_arrays(&call.args[1..])?)?)
     });
-    Ok(Some(ScalarUDF::from(function.hidden()).call(arguments)))
+    Some(ScalarUDF::from(function.hidden()).call(arguments))
 }
 
 /// Gives the sums and averages among a query's outputs the type of their differences, which programs expect to read.
@@ -116,19 +123,27 @@ pub(crate) fn output_durations(plan: LogicalPlan) -> Result<LogicalPlan> {
     }
     let outputs = plan.schema().iter().zip(units).map(|(column @ (table, field), unit)| {
         let Some(unit) = unit else { return column.into() };
-        let (to, tick_ns) = (DataType::Duration(unit), 1_000_000_000 / ticks_per_second(unit));
-        let convert = conversion("duration", [INTERVAL, to.clone()], move |all| {
-            let intervals = all.as_primitive::<IntervalMonthDayNanoType>();
-            let ticks = intervals.try_unary::<_, Int64Type, _>(|it| {
-                let ticks = i64::try_from(interval_length(it) / i128::from(tick_ns));
-                ticks.map_err(|_| exec_datafusion_err!("the duration is out of range"))
-            })?;
-            Ok(compute::cast(&ticks, &to)?)
-        });
-        convert.call(vec![column.into()]).alias_qualified(table.cloned(), field.name())
+        as_duration(column.into(), unit).alias_qualified(table.cloned(), field.name())
     });
     let outputs = outputs.collect();
     Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+fn as_duration(interval: Expr, unit: TimeUnit) -> Expr {
+    let (to, tick_ns) = (DataType::Duration(unit), 1_000_000_000 / ticks_per_second(unit));
+    let convert = conversion("duration", [INTERVAL, to.clone()], move |all| {
+        let intervals = all.as_primitive::<IntervalMonthDayNanoType>();
+        let ticks = intervals.try_unary::<_, Int64Type, _>(|it| {
+            let ticks = i64::try_from(interval_length(it) / i128::from(tick_ns));
+            ticks.ok().filter(|_| it.months == 0).ok_or_else(|| {
+                exec_datafusion_err!(
+                    "the interval has months or is too long\nuse extract(epoch FROM …)"
+                )
+            })
+        })?;
+        Ok(compute::cast(&ticks, &to)?)
+    });
+    convert.call(vec![interval])
 }
 
 /// Returns the unit of the differences, if a column of a plan is their sum or average.

@@ -193,7 +193,7 @@ impl ExprPlanner for FinalTypes {
                 expr.left = at_time_zone((*it.expr).clone(), name, self.zone.clone(), schema)?;
             }
             Expr::AggregateFunction(_) | Expr::WindowFunction(_) => {
-                if let Some(total) = differences::total(planned, schema)? {
+                if let Some(total) = differences::total(planned, schema) {
                     expr.left = total;
                 }
             }

@@ -124,10 +124,23 @@ fn read_before_cast(expr: &mut Expr, zone: &str, schema: &DFSchema) {
     }
 }
 
-/// Casts the strings that an expression reads as times to the type `zoned`, and keeps the type of the expression.
+/// Casts the strings and local times that an expression reads as instants to the zone of `zoned`, and keeps the type of the expression.
 fn read_in_zone(mut expr: Expr, zoned: &DataType, schema: &DFSchema) -> Expr {
     let is_text = |it: &Expr| it.get_type(schema).is_ok_and(|it| it.is_string());
     let read = |text: &mut Expr| *text = cast(std::mem::take(text), zoned.clone());
+    // Arrow subtracts a local time from an instant as if it were in UTC.
+    if let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) = &mut expr
+        && let Ok(DataType::Timestamp(right_unit, right_zone)) = right.get_type(schema)
+        && let Ok(DataType::Timestamp(left_unit, left_zone)) = left.get_type(schema)
+        && let DataType::Timestamp(_, session) = zoned
+        && left_zone.is_some() != right_zone.is_some()
+    {
+        let (local, unit) =
+            if left_zone.is_none() { (left, left_unit) } else { (right, right_unit) };
+        let instant =
+            cast(std::mem::take(&mut **local), DataType::Timestamp(unit, session.clone()));
+        **local = cast(instant, DataType::Timestamp(unit, left_zone.or(right_zone)));
+    }
     if let Expr::ScalarFunction(call) = &mut expr {
         let function = Arc::clone(&call.func);
         match (function.name(), &mut call.args[..]) {

@@ -93,6 +93,15 @@ pub(super) fn at_time_zone(
         );
     }
     value = read_in_first_zone(&value).unwrap_or(value);
+    // In UTC, these functions return a local time even for a string that is an instant.
+    if let Expr::ScalarFunction(call) = &mut value
+        && matches!(call.name(), "date_trunc" | "date_bin")
+        && let Some(text) = call.args.get_mut(1)
+        && text.get_type(schema)?.is_string()
+    {
+        let instants = DataType::Timestamp(TimeUnit::Nanosecond, session.clone());
+        *text = cast(checked_text(std::mem::take(text), WITH_OFFSET), instants);
+    }
     let own = value.get_type(schema)?;
     if own.is_string() && value.as_literal().is_none() {
         value = checked_text(value, WITH_OFFSET);
