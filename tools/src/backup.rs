@@ -110,9 +110,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.
     require_grants(&connected.client, args)?;
     require_same_cluster(&connected, cluster)?;
-    let now_ms = u64::try_from(connected.client.now().get() / 1000).unwrap_or_default();
-    let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
-    let issued_ms = issued_ms.unwrap_or(now_ms).max(now_ms);
+    let issued_ms = latest_id_ms(&source);
     manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
     // A log that is absent from the list counts as deleted only if the list covers all logs.
     let has_seen_all = args.log.is_empty();
@@ -138,6 +136,13 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     report(output, dir, &manifest, &done)?;
     require_all_records(&logs)?;
     require_complete(&omissions)
+}
+
+/// Returns a time after which the server has issued no id, in milliseconds since 1970.
+fn latest_id_ms(source: &BackupSource<'_>) -> u64 {
+    let now_ms = u64::try_from(source.connected.client.now().get() / 1000).unwrap_or_default();
+    let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(source.connected) };
+    issued_ms.unwrap_or(now_ms).max(now_ms)
 }
 
 /// Fails if the client has reconnected to another server. That server's missing logs must not count as deleted.

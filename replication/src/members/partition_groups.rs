@@ -177,7 +177,8 @@ mod tests {
     fn the_first_voters_are_the_replicas_at_the_switch() {
         let mut members = Members::default();
         (1..=3).for_each(|node| join(&mut members, node, LEVEL - 1));
-        [1, 3].into_iter().for_each(|replicas| place(&mut members, replicas));
+        place(&mut members, 1);
+        place(&mut members, 3);
         (1..=3).for_each(|node| join(&mut members, node, LEVEL));
         for replicas in [2, 1, 1] {
             place(&mut members, replicas);

@@ -91,7 +91,9 @@ impl DurableState {
         let (voters, leadership) = (vec![voters], Some(leadership));
         let entry = Entry { id, voters, leadership, objects: ObjectsVersion::default() };
         let mut state = Self { entry, is_committed: true, ..Self::default() };
-        objects.into_iter().for_each(|objects| state.set_objects(objects));
+        if let Some(objects) = objects {
+            state.set_objects(objects);
+        }
         state
     }
 

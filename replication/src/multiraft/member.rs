@@ -204,7 +204,9 @@ impl Member {
         piece: Option<ObjectPiece>,
     ) -> Result<(), u64> {
         if (entry.id, is_committed) > (self.state.entry.id, self.state.is_committed) {
-            piece.into_iter().for_each(|piece| self.incoming.add(piece));
+            if let Some(piece) = piece {
+                self.incoming.add(piece);
+            }
             self.state.objects = self.incoming.list_of(&entry, &self.state)?;
             (self.state.entry, self.state.is_committed, self.is_dirty) =
                 (entry, is_committed, true);

@@ -223,8 +223,14 @@ impl Model {
 
     fn deliver(&mut self, (to, bytes): (NodeId, Vec<u8>)) {
         self.call(index(to), |raft, view, out| {
-            raft.receive(view, Batch::decode(&bytes).unwrap(), out)
+            raft.receive(view, Batch::decode(&bytes).unwrap(), out);
         });
+    }
+
+    fn deliver_all(&mut self) {
+        for message in std::mem::take(&mut self.network) {
+            self.deliver(message);
+        }
     }
 
     fn sync(&mut self, at: usize) {
@@ -262,7 +268,7 @@ impl Model {
             let is_quiet =
                 self.network.is_empty() && self.nodes.iter().all(|it| it.replies.is_empty());
             self.now = self.now + Duration::from_millis(if is_quiet { 100 } else { 1 });
-            std::mem::take(&mut self.network).into_iter().for_each(|it| self.deliver(it));
+            self.deliver_all();
             (0..NODES).for_each(|at| self.sync(at));
         }
         panic!(
@@ -282,7 +288,9 @@ impl Model {
     fn remove(&mut self, at: usize) {
         if let Ok(commands) = self.members.replace(id(at), &BTreeSet::new()) {
             self.crash(at);
-            commands.iter().for_each(|command| self.members.apply(&command.encode()).unwrap());
+            for command in commands {
+                self.members.apply(&command.encode()).unwrap();
+            }
         }
     }
 
@@ -412,7 +420,7 @@ fn a_failover_waits_for_no_timer() {
     (0..NODES).for_each(|at| model.refresh(at, None));
     for _ in 0..8 {
         (0..NODES).for_each(|at| model.step(at));
-        std::mem::take(&mut model.network).into_iter().for_each(|it| model.deliver(it));
+        model.deliver_all();
         (0..NODES).for_each(|at| model.sync(at));
     }
     assert_eq!((model.nodes[4].leaders[&KEY].epoch, model.now), (Epoch::new(2), began));

@@ -284,11 +284,8 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             spawn_into(class, task).detach(); // The task owns the request.
         }
         RequestRoute::Local => {
-            if let Some(answer) = request::try_execute_immediately(&shard, &request) {
+            if let Some(answer) = request::try_execute_immediately(&shard, &request, payload) {
                 return pending.answer(answer.map(CoreReply::from));
-            }
-            if request.kind() == Kind::RaftBatch {
-                return pending.answer(shard.receive_raft_batch(payload).map(CoreReply::from));
             }
             if is_about_counters(&request) && shard.directory.is_some() {
                 return spawn(counters::execute_on_issuer(pending, request)).detach(); // The task owns the request.

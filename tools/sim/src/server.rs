@@ -137,7 +137,7 @@ impl Server {
             member: 0,
             lost: None,
             cluster_history: None,
-            is_old_release: scenario.seed % 3 == 0,
+            is_old_release: scenario.seed.is_multiple_of(3),
             corrupt_manifests,
             sim: Rc::clone(sim),
             id,

@@ -68,11 +68,11 @@ pub(super) fn total(call: &mut Expr, schema: &DFSchema) -> Option<Expr> {
         match &mut call {
             Expr::AggregateFunction(it) if !it.params.distinct => {
                 it.params.args = vec![argument];
-                function.into_iter().for_each(|function| it.func = function);
+                it.func = function.unwrap_or_else(|| Arc::clone(&it.func));
             }
             Expr::WindowFunction(it) if !it.params.distinct => {
                 it.params.args = vec![argument];
-                function.into_iter().for_each(|function| it.fun = function.into());
+                it.fun = function.map_or_else(|| it.fun.clone(), Into::into);
             }
             _ => return None,
         }

@@ -98,7 +98,7 @@ struct Moments {
 }
 
 impl Moments {
-    /// Adds other rows by the formulas of Chan, Golub and LeVeque. Equal means stay exact.
+    /// Adds other rows by the pairwise formulas of Chan et al. Equal means stay exact.
     fn merge(&mut self, other: &Self) {
         if other.count == 0.0 {
             return;

@@ -100,7 +100,7 @@ impl Cluster {
             match self.host.store.remove(id).await {
                 Ok(()) => tracing::info!(group = %id, "deleted the Raft group of a copyset"),
                 Err(error) => {
-                    tracing::debug!(group = %id, %error, "cannot delete a Raft group yet")
+                    tracing::debug!(group = %id, %error, "cannot delete a Raft group yet");
                 }
             }
         }

@@ -29,6 +29,12 @@ impl Loaded {
         (leader.unwrap(), partition.epoch.get())
     }
 
+    fn kill(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        for at in nodes {
+            self.cluster.crash(at, Crash::Process);
+        }
+    }
+
     /// Cuts the power of a node after a random number of its disk operations, or after a while if it has fewer.
     fn lose_power_soon(&mut self, at: usize, calls_max: u64, rng: &mut Rng) {
         let (sim, machine) = (&self.cluster.sim, self.cluster.machines[at]);
@@ -41,7 +47,7 @@ impl Loaded {
     fn assert_independent(&mut self) {
         self.assert_progress();
         let (leader, epoch) = self.leadership();
-        [3, 4, leader].into_iter().for_each(|at| self.cluster.crash(at, Crash::Process));
+        self.kill([3, 4, leader]);
         self.assert_progress();
         assert!(self.leadership().1 > epoch);
     }
@@ -106,9 +112,11 @@ fn a_partition_that_has_lost_its_majority_resumes_when_the_nodes_are_removed() {
     let mut loaded = Loaded::start(3, 3, 5);
     let (leader, _) = loaded.leadership();
     let lost = (0..3).filter(|at| *at != leader).collect::<Vec<_>>();
-    lost.iter().for_each(|at| loaded.cluster.crash(*at, Crash::Power));
+    loaded.kill(lost.clone());
     loaded.cluster.wait(3);
-    lost.iter().for_each(|at| loaded.change(*at, MemberChange::Remove).unwrap());
+    for at in lost {
+        loaded.change(at, MemberChange::Remove).unwrap();
+    }
     loaded.assert_progress();
     loaded.cluster.wait(2);
     // The new replicas have become the voters, so the last of the original ones is no longer needed.
@@ -122,7 +130,7 @@ fn the_voters_move_with_the_replicas() {
     loaded.start_move(&[2, 3, 4]).unwrap();
     loaded.finish_move(&[2, 3, 4]);
     let (leader, _) = loaded.leadership();
-    [0, 1, leader].into_iter().for_each(|at| loaded.cluster.crash(at, Crash::Process));
+    loaded.kill([0, 1, leader]);
     loaded.check();
 }
 
@@ -165,7 +173,7 @@ fn the_last_replica_with_the_records_cannot_be_removed() {
 #[test]
 fn a_removed_replica_is_replaced_on_a_running_node() {
     let mut loaded = Loaded::start(8, 3, 5);
-    [2, 3].into_iter().for_each(|at| loaded.cluster.crash(at, Crash::Power));
+    loaded.kill([2, 3]);
     loaded.cluster.wait(3);
     loaded.change(2, MemberChange::Remove).unwrap();
     let replicas = loaded.cluster.partitions(4, "a").remove(0).replicas;
