@@ -166,6 +166,8 @@ fn with_a_write_quorum_of_one_a_failover_needs_every_replica() {
     cluster.grow_to(4);
     cluster.crash(LEADER, Crash::Process);
     assert!(append(&cluster, 0).is_err());
+    // A node may still hold the failed append for the next leader.
+    cluster.wait(3);
     cluster.boot(LEADER);
     append(&cluster, 0).unwrap();
 
