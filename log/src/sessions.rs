@@ -34,6 +34,17 @@ const SESSION_BYTES: usize = 24;
 /// The memory that a session takes without its window, in bytes.
 const ENTRY_BYTES: usize = size_of::<(SessionId, SessionState)>();
 
+const SHARED_MAGIC: [u8; 8] = *b"PYSES001";
+const SHARED_VERSION: u32 = 1;
+
+/// The extension of the file that holds the leader's sessions while a replica restarts its log.
+pub(crate) const SESSIONS_EXTENSION: &str = ".sessions";
+
+/// Returns the name of the file with the leader's sessions for a log that restarts at `start`.
+pub(crate) fn sessions_name(start: Offset) -> String {
+    format!("{:020}{SESSIONS_EXTENSION}", start.get())
+}
+
 /// The result of checking whether a batch is new or a duplicate in its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SequenceVerdict {
@@ -324,13 +335,16 @@ impl Sessions {
         Self { table: table.collect(), uses: self.uses, ..Self::default() }
     }
 
-    /// Copies the sessions that this table lacks from another replica's table.
-    pub(crate) fn adopt(&mut self, others: &Self) {
-        for (id, state) in others.by_recency().rev() {
-            self.uses += 1;
-            self.table.entry(id).or_insert(SessionState { used: self.uses, ..state.clone() });
-        }
-        self.evict();
+    /// Encodes the table for another replica.
+    pub(crate) fn to_shared(&self) -> Vec<u8> {
+        let mut builder = Builder::new(SHARED_MAGIC, SHARED_VERSION);
+        self.encode(&mut builder);
+        builder.finish()
+    }
+
+    /// Decodes the result of [`Self::to_shared`].
+    pub(crate) fn from_shared(bytes: &[u8]) -> Result<Self, FormatError> {
+        Self::decode(&mut Fields::open(bytes, SHARED_MAGIC, SHARED_VERSION)?)
     }
 
     /// Returns the sessions, most recently used first.

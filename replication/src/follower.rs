@@ -29,17 +29,25 @@ pub async fn seal(partition: &Partition, epoch: Epoch) -> Result<History, Replic
 }
 
 /// Starts following the leader of `epoch`. Returns the partition handle to use from now on, which may be a new one, and
-/// the replica's position.
+/// the replica's position. If the log must restart, `read_sessions` requests the leader's
+/// [sessions](Partition::sessions_until) first.
 ///
 /// # Errors
-/// Fails if the replica is in a different epoch, the leader lacks committed records, or the disk fails; see
-/// [`Partition::follow`].
+/// Fails if the replica is in a different epoch, the leader lacks committed records or does not respond, or the disk
+/// fails; see [`Partition::follow_leader`].
 pub async fn follow(
     partition: &Partition,
     epoch: Epoch,
     leader: &History,
+    read_sessions: impl AsyncFnOnce(Offset) -> Option<Vec<u8>>,
 ) -> Result<(Partition, Position), FollowError> {
-    let partition = partition.follow(epoch, leader).await?;
+    let partition = match partition.follow_leader(epoch, leader, None).await {
+        Err(ReplicaError::NeedsSessions { end }) => {
+            let sessions = read_sessions(end).await.ok_or(ReplicaError::NeedsSessions { end })?;
+            partition.follow_leader(epoch, leader, Some((end, &sessions))).await?
+        }
+        followed => followed?,
+    };
     // Report the synced offset, which is safe whichever durability level the leader uses.
     let reached = partition.reached(Durability::Synced);
     let position = Position { end: partition.watermarks().end, reached };

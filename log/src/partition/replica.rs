@@ -18,7 +18,6 @@ use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::layout::FormatError;
 use crate::manifest::EpochStart;
-use crate::sessions::Sessions;
 
 /// The role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +108,11 @@ pub enum ReplicaError {
     },
     /// The replica has not yet received the leader's list of objects in the object store.
     UnknownObjects,
+    /// The replica must restart its log, and needs the leader's producer sessions first.
+    NeedsSessions {
+        /// The offset at which the log restarts.
+        end: Offset,
+    },
     /// The partition has no files: in-memory logs cannot be replicated.
     InMemory,
     /// The partition cannot accept the records now.
@@ -144,6 +148,9 @@ impl fmt::Display for ReplicaError {
             Self::UnknownObjects => formatter.write_str(
                 "the replica has not yet received the list of objects in the object store",
             ),
+            Self::NeedsSessions { end } => {
+                write!(formatter, "the replica needs the producer sessions before offset {end}")
+            }
             Self::InMemory => formatter.write_str("an in-memory log cannot have replicas"),
             Self::Append(error) => error.fmt(formatter),
             Self::Truncate(error) => error.fmt(formatter),
@@ -249,11 +256,6 @@ impl PartitionStateMachine {
     /// Makes the replica idle, so that it accepts no records.
     pub(crate) fn stand_down(&mut self) {
         self.enter(Role::Idle, self.settings.epoch);
-    }
-
-    /// Adds the producer sessions from another replica that this replica does not have.
-    pub(crate) fn adopt_sessions(&mut self, sessions: &Sessions) {
-        self.sessions.adopt(sessions);
     }
 
     pub(crate) const fn role(&self) -> Role {

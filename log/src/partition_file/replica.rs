@@ -8,14 +8,12 @@
 
 use std::rc::Rc;
 
-use pyralog_runtime::IoError;
 use pyralog_runtime::channel::{FairLockGuard, GateGuard};
+use pyralog_runtime::{IoError, file};
 
-use super::background::checkpoint_now;
 use super::{Partition, PartitionFiles, now};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
-use crate::layout::{Builder, Fields};
 use crate::limits::EPOCHS_MAX;
 use crate::manifest::{EpochStart, PendingTruncation, ReplicaState};
 use crate::partition::{
@@ -24,10 +22,7 @@ use crate::partition::{
 };
 use crate::recovery::RecoveryReport;
 use crate::recovery_file::RecoveredPartition;
-use crate::sessions::Sessions;
-
-const SESSIONS_MAGIC: [u8; 8] = *b"PYSES001";
-const SESSIONS_VERSION: u32 = 1;
+use crate::sessions::{Sessions, sessions_name};
 
 /// A guard for a change of the replica's role. The partition does not close while the guard is held.
 struct RoleChangeGuard<'a> {
@@ -126,42 +121,10 @@ impl Partition {
         history
     }
 
-    /// Returns whether this replica may be missing producer sessions, because it has no local records to rebuild them
-    /// from. The records of those sessions may have been deleted before this replica could copy them, or may be in the
-    /// object store.
-    #[must_use]
-    pub fn may_lack_sessions(&self) -> bool {
-        let Watermarks { low, end, .. } = self.watermarks();
-        let files = self.shell.files.as_ref();
-        let local = files.map_or(Offset::ZERO, |files| files.manifest.get().local());
-        low.max(local) == end && end > Offset::ZERO
-    }
-
-    /// Encodes the producer sessions that have no record at or above `end`. A replica whose log starts at `end` passes
-    /// them to [`Self::adopt_sessions`].
+    /// Encodes the producer sessions that have no record at or above `end`, for a replica whose log restarts at `end`.
     #[must_use]
     pub fn sessions_until(&self, end: Offset) -> Vec<u8> {
-        let mut builder = Builder::new(SESSIONS_MAGIC, SESSIONS_VERSION);
-        self.shell.machine.borrow().sessions().until(end).encode(&mut builder);
-        builder.finish()
-    }
-
-    /// Adds the producer sessions from another replica that this replica does not have. Resolves when they are durable.
-    ///
-    /// # Errors
-    /// Fails if the bytes are not valid session data, the partition is closed, or the disk fails.
-    pub async fn adopt_sessions(&self, sessions: &[u8]) -> Result<(), ReplicaError> {
-        let shell = &self.shell;
-        let files = shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
-        let _pass = shell.background.enter().ok_or(AppendError::Closed)?;
-        let decoded = Fields::open(sessions, SESSIONS_MAGIC, SESSIONS_VERSION);
-        let decoded = decoded.and_then(|mut fields| Sessions::decode(&mut fields));
-        let sessions = decoded.map_err(ReplicaError::Sessions)?;
-        if sessions.is_empty() {
-            return Ok(());
-        }
-        shell.machine.borrow_mut().adopt_sessions(&sessions);
-        Ok(checkpoint_now(shell, files).await?)
+        self.shell.machine.borrow().sessions().until(end).to_shared()
     }
 
     /// Seals all epochs up to `epoch`: the replica no longer leads them or accepts records from their leaders, so an
@@ -221,18 +184,22 @@ impl Partition {
     /// restarts at the higher of those two offsets. Returns the partition handle to use from now on, because truncation
     /// closes and reopens the partition. If the future is dropped, the replica is idle or closed.
     ///
+    /// A log that restarts has no records from which to rebuild its producer sessions, and it may be elected at once. It
+    /// therefore needs `sessions`: the offset at which it restarts, and the leader's [`Self::sessions_until`] that offset.
+    ///
     /// # Errors
-    /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica has
-    /// not yet received the list of objects in the object store, the leader is missing committed records, or the disk
-    /// fails. The replica is then idle or closed.
+    /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica
+    /// [needs sessions](ReplicaError::NeedsSessions), has not yet received the list of objects in the object store, the
+    /// leader is missing committed records, or the disk fails. The replica is then idle or closed.
     ///
     /// # Panics
     /// Panics if `epoch` is not the newest epoch in `leader`.
     #[must_use = "the future does nothing until it is awaited"]
-    pub fn follow<'a>(
+    pub fn follow_leader<'a>(
         &'a self,
         epoch: Epoch,
         leader: &'a History,
+        sessions: Option<(Offset, &'a [u8])>,
     ) -> crate::Boxed<'a, Result<Self, ReplicaError>> {
         Box::pin(async move {
             let shell = &self.shell;
@@ -264,6 +231,9 @@ impl Partition {
             }
             let incarnation = shell.machine.borrow().incarnation();
             let cut = (begins_anew || at < end).then_some(PendingTruncation { at, incarnation });
+            if cut.is_some() {
+                store_sessions(change.files, at, begins_anew, sessions).await?;
+            }
             let adopt = |replica: &mut ReplicaState, low: &mut Offset| {
                 replica.epochs.clone_from(&leader.epochs);
                 replica.truncation = cut;
@@ -435,6 +405,23 @@ impl Partition {
                  known");
         }
     }
+}
+
+/// Stores the sessions that recovery adopts, if a truncation at `at` leaves the log without local records.
+async fn store_sessions(
+    files: &PartitionFiles,
+    at: Offset,
+    begins_anew: bool,
+    sessions: Option<(Offset, &[u8])>,
+) -> Result<(), ReplicaError> {
+    let is_emptied = begins_anew || files.manifest.get().is_empty_before(at);
+    if !is_emptied || at == Offset::ZERO {
+        return Ok(());
+    }
+    let (_, sessions) =
+        sessions.filter(|(end, _)| *end == at).ok_or(ReplicaError::NeedsSessions { end: at })?;
+    Sessions::from_shared(sessions).map_err(ReplicaError::Sessions)?;
+    Ok(file::write_small_atomic(files.dir.join(sessions_name(at)), sessions.to_vec()).await?)
 }
 
 /// Returns the previous epoch, if there is one.

@@ -13,6 +13,7 @@ use crate::limits::{READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
 use crate::partition::OpenError;
 use crate::recovery::CorruptRange;
 use crate::segment::{FilePosition, index_name};
+use crate::sessions::{Sessions, sessions_name};
 
 /// A read-ahead buffer for a file, which avoids a separate read for each commit mark and small write group.
 #[derive(Debug, Default)]
@@ -67,6 +68,12 @@ pub(super) async fn read_damages(dir: &Path) -> Result<Vec<CorruptRange>, OpenEr
             Ok(Vec::new())
         }
     }
+}
+
+/// Reads the leader's producer sessions for a log that restarts at `start`. Without them, the table starts empty.
+pub(super) async fn read_sessions(dir: &Path, start: Offset) -> Result<Sessions, OpenError> {
+    let bytes = read_advisory(&dir.join(sessions_name(start))).await?;
+    Ok(bytes.and_then(|bytes| Sessions::from_shared(&bytes).ok()).unwrap_or_default())
 }
 
 /// Reads the index file of the segment with this `generation` and `base`. Returns `None` if it is missing or unusable.

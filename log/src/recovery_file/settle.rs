@@ -13,6 +13,7 @@ use crate::segment::{
     SEGMENT_HEADER_BYTES, SegmentHeader, advisory_names, parse_advisory_name, segment_name,
 };
 use crate::segment_file;
+use crate::sessions::{SESSIONS_EXTENSION, sessions_name};
 
 impl Recovery<'_> {
     /// Reconciles the directory and the segment list with the manifest. `names` lists all files in the directory. This
@@ -32,6 +33,9 @@ impl Recovery<'_> {
         }
         let first = self.segments.front().map_or(low, |found| found.base.min(low));
         for name in names {
+            if name.ends_with(SESSIONS_EXTENSION) && self.manifest.cut().is_none() {
+                segment_file::remove_if_exists(&self.dir.join(name)).await?;
+            }
             let Some(base) = parse_advisory_name(name) else { continue };
             if base < first && self.manifest.remote_at(base).is_none() {
                 segment_file::remove_if_exists(&self.dir.join(name)).await?;
@@ -186,6 +190,9 @@ impl Recovery<'_> {
             file::sync_dir(self.dir).await?;
             let path = self.dir.join(MANIFEST_NAME);
             file::write_small_atomic(path, self.manifest.encode()).await?;
+        }
+        if let Some(cut) = cut {
+            segment_file::remove_if_exists(&self.dir.join(sessions_name(cut.at))).await?;
         }
         Ok(())
     }

@@ -8,12 +8,13 @@
 //!
 //! If a replica shares no record with its leader's current log, its own log restarts at the leader's low watermark, or
 //! after the records in the object store. The replica then has no local record before the truncation point, and all its
-//! segments are deleted.
+//! segments are deleted. Its producer sessions come from the leader, in a file that is written before the manifest.
 
 use pyralog_runtime::IoError;
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{self, DirectFile, Sync};
 
+use super::advisory::read_sessions;
 use super::{Recovery, Window, read_index};
 use crate::batch::{BatchHeader, HEADER_BYTES, MARK_BYTES, verify_header};
 use crate::checkpoint::{CORRUPT_RANGES_NAME, encode_damages};
@@ -25,7 +26,6 @@ use crate::partition::OpenError;
 use crate::recovery::scan::{GROUP_BYTES_MAX, ScanInput};
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader};
 use crate::segment_file::SegmentFile;
-use crate::sessions::Sessions;
 use crate::transactions::Transactions;
 
 impl Recovery<'_> {
@@ -34,15 +34,13 @@ impl Recovery<'_> {
     pub(super) async fn remove_truncated(&mut self) -> Result<(), OpenError> {
         let Some(cut) = self.manifest.cut() else { return Ok(()) };
         tracing::info!(dir = %self.dir.display(), at = %cut.at, "truncating the end of the log, as agreed by its replicas");
-        // If the local log starts at the truncation point, it is empty: the earlier records were deleted, or this
-        // replica never had them.
-        let is_empty = cut.at <= self.manifest.low.max(self.manifest.local());
+        let is_empty = self.manifest.is_empty_before(cut.at);
         while let Some(found) = self.segments.pop_back_if(|found| is_empty || found.base > cut.at) {
             self.remove_segment(found.base).await?;
         }
         self.incarnation = self.incarnation.max(cut.incarnation);
         if is_empty {
-            (self.checkpoint, self.sessions) = (None, Sessions::default());
+            (self.checkpoint, self.sessions) = (None, read_sessions(self.dir, cut.at).await?);
             self.transactions = Transactions::default();
         }
         let before = self.corrupt_ranges.len();

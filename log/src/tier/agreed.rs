@@ -86,6 +86,12 @@ impl Manifest {
         self.replica.as_ref().map_or(Offset::ZERO, |replica| replica.local)
     }
 
+    /// Returns whether this replica has no local record before `offset`: those records were deleted, or it never had
+    /// them.
+    pub(crate) fn is_empty_before(&self, offset: Offset) -> bool {
+        offset <= self.low.max(self.local())
+    }
+
     /// Notes that this replica is deleting the local segment files that end at or before `offset`.
     pub(crate) fn release_local_before(&mut self, offset: Offset) {
         if let Some(replica) = &mut self.replica {

@@ -106,7 +106,9 @@ impl Follower for Local {
         let replica = Rc::clone(&self.0);
         Box::pin(async move {
             Rc::clone(&replica).failure().await?;
-            let followed = follower::follow(&replica.partition(), epoch, &leader).await?;
+            let partition = replica.partition();
+            let sessions = async |_| Some(partition.sessions_until(Offset::ZERO));
+            let followed = follower::follow(&partition, epoch, &leader, sessions).await?;
             replica.partition.replace(followed.0);
             Ok(followed.1)
         })

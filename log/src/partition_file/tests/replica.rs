@@ -8,7 +8,8 @@ use crate::batch::{Items, Owner, seal};
 use crate::limits::SMALL_FILE_BYTES_MAX;
 use crate::manifest::{EpochStart, Manifest, PendingTruncation};
 use crate::mark::Incarnation;
-use crate::partition::History;
+use crate::partition::{History, ReplicaError};
+use crate::sessions::Sessions;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::Crash;
 
@@ -75,6 +76,23 @@ impl Leader {
             partition.append_replicated(self.epoch(), &bytes, Durability::Memory).unwrap();
             partition.flush(Durability::Synced).await.unwrap();
         }
+    }
+}
+
+impl Partition {
+    /// Follows a leader that has one producer session, whose only batch is at offset 0.
+    pub(super) async fn follow(
+        &self,
+        epoch: Epoch,
+        leader: &History,
+    ) -> Result<Self, ReplicaError> {
+        let end = match self.follow_leader(epoch, leader, None).await {
+            Err(ReplicaError::NeedsSessions { end }) => end,
+            followed => return followed,
+        };
+        let mut sessions = Sessions::default();
+        sessions.record(&session(1, 0).unwrap(), 1, Offset::ZERO, Timestamp::new(1));
+        self.follow_leader(epoch, leader, Some((end, &sessions.to_shared()))).await
     }
 }
 
@@ -149,6 +167,10 @@ fn a_cut_may_be_broken_off_at_any_call() {
                         assert!(is_new || is_old && !is_cut, "{end}, cut at {at}, call {calls}");
                         let least = if survived { new.end() } else { at.min(old.end()) };
                         assert!(end >= least, "{report:?}");
+                        // A log that has restarted can be elected, so it must already have the leader's sessions.
+                        let sessions = partition.shell.machine.borrow().sessions().len();
+                        let has_restarted = low > 0 && end >= low;
+                        assert!(!forgets || sessions == usize::from(has_restarted), "call {calls}");
                         let partition =
                             partition.follow(new.epoch(), &new.history()).await.unwrap();
                         new.send(&partition, new.end()).await;

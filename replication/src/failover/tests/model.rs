@@ -324,7 +324,7 @@ impl FailoverModel {
         self.finals.truncate(common);
     }
 
-    /// Makes `to` follow `from`, like `Partition::follow`, and replicates up to `count` records.
+    /// Makes `to` follow `from`, like `Partition::follow_leader`, and replicates up to `count` records.
     fn ship(&mut self, from: NodeId, to: NodeId, count: usize) {
         let leader = &self.replicas[&from];
         let Some(reign) = &leader.reign else { return };

@@ -14,7 +14,7 @@ use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::{History, ReadError, ReplicaError, Watermarks};
-use pyralog_log::partition_file::{Partition, ReplicaReadFn};
+use pyralog_log::partition_file::ReplicaReadFn;
 use pyralog_replication::epochs;
 use pyralog_replication::follower;
 use pyralog_replication::ids::{NodeId, PartitionKey};
@@ -94,34 +94,28 @@ pub(super) async fn follow(
     let epochs = epochs.into_iter().map(|it| EpochStart { epoch: it.epoch, start: it.start });
     let leader = History { epochs: epochs.collect(), low, end, stored };
     let (partition, _turn) = (shard.replica(owned)?, owned.begin_opening()?);
-    let followed = follower::follow(&partition, epoch, &leader).await;
+    let key = PartitionKey { log: owned.log(), partition: owned.number() };
+    let sessions = async |end| read_sessions(shard, key, epoch, end).await;
+    let followed = follower::follow(&partition, epoch, &leader, sessions).await;
     let (partition, position) = followed.map_err(|error| {
         owned.note_failure(&error.to_string());
         follow_error(&error)
     })?;
-    let partition = shard.replace(owned, partition).await?;
-    if partition.may_lack_sessions() {
-        get_sessions(shard, owned, epoch, &partition).await?;
-    }
+    shard.replace(owned, partition).await?;
     Ok(Response::FollowLeader(position_of(position)))
 }
 
-/// Fetches producer sessions from the leader. These are the sessions whose records lie before the start offset of this
-/// replica and were removed. The replica needs them, because their producers may continue or retry their last batch.
-async fn get_sessions(
+/// Requests the producer sessions whose records lie before `end` from the leader of `epoch`. Returns `None` if this node
+/// does not know that epoch yet, or if the leader does not respond.
+async fn read_sessions(
     shard: &Shard,
-    owned: &OwnedPartition,
+    key: PartitionKey,
     epoch: Epoch,
-    partition: &Partition,
-) -> Result<(), ErrorReply> {
-    let key = PartitionKey { log: owned.log(), partition: owned.number() };
-    let leadership = shard.directory().leadership(key).filter(|it| it.epoch == epoch);
-    let leader = leadership.ok_or_else(|| busy("the node does not know this epoch yet"))?.leader;
-    let end = partition.watermarks().end;
+    end: Offset,
+) -> Option<Vec<u8>> {
+    let leader = shard.directory().leadership(key).filter(|it| it.epoch == epoch)?.leader;
     let request = read_replica_request(key, ReplicaPart::Sessions, end..end, 0);
-    let read = read_remote_replica(shard, leader, request).await;
-    let (_, sessions) = read.ok_or_else(|| busy("the leader does not respond"))?;
-    partition.adopt_sessions(&sessions).await.map_err(|error| replica_error(&error))
+    Some(read_remote_replica(shard, leader, request).await?.1.into())
 }
 
 /// Returns the other nodes that have a replica of a partition, starting with the next node after this one. Each node

@@ -323,7 +323,9 @@ impl Cluster {
         leader: &History,
     ) -> Result<Position, FollowError> {
         let earlier = self.log(at, &process.partition()).await;
-        let (partition, position) = follower::follow(&process.partition(), epoch, leader).await?;
+        let no_sessions = async |_| Some(process.partition().sessions_until(Offset::ZERO));
+        let (partition, position) =
+            follower::follow(&process.partition(), epoch, leader, no_sessions).await?;
         process.partition.replace(partition.clone());
         if let (Some(earlier), Some(now)) = (earlier, self.log(at, &partition).await) {
             let model = &mut *self.model.borrow_mut();
