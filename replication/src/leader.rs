@@ -30,6 +30,7 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Class, Task, spawn_into};
 
 use self::confirmation::ConfirmationRounds;
+use crate::chain::Hop;
 use crate::ids::NodeId;
 use crate::quorum::{CommitPoint, Progress, Quorum};
 
@@ -97,6 +98,16 @@ pub trait Follower: 'static {
         level: Durability,
         batches: Vec<Slice>,
     ) -> LocalBoxFuture<'static, Result<Position, FollowError>>;
+
+    /// Makes the replica send its own records to the follower on node `to`, and returns the position of that follower;
+    /// see [`chain::forward`](crate::chain::forward).
+    fn forward(
+        &self,
+        _to: NodeId,
+        _hop: Hop,
+    ) -> LocalBoxFuture<'static, Result<Position, FollowError>> {
+        Box::pin(async { Err(FollowError::Refused("the replica cannot forward".to_owned())) })
+    }
 
     /// Sends the commit point and the low watermark to the replica.
     fn commit(
@@ -211,6 +222,11 @@ impl LeaderHandle {
         self.leader.confirm().await
     }
 
+    /// Sets whether the followers form a [chain](crate::chain), in the order in which [`lead`] received them.
+    pub fn set_chain(&self, is_chain: bool) {
+        self.leader.is_chain.set(is_chain);
+    }
+
     /// Ends the epoch immediately, even if the disk is stalled.
     pub fn give_up(&self) {
         self.leader.enter(EpochState::Ended);
@@ -242,6 +258,7 @@ pub fn lead(
         removing: Cell::default(),
         leadership,
         log: Cell::default(),
+        is_chain: Cell::new(false),
         moved: Event::new(),
         state: Cell::new(EpochState::Starting),
         changed: Event::new(),
@@ -277,6 +294,8 @@ struct Peer {
     needs_corrupt_records: Cell<bool>,
     /// The number of consecutive failed calls.
     failures: Cell<u32>,
+    /// The time until which the follower receives records from the leader, because its chain has failed.
+    direct_until: Cell<Monotonic>,
 }
 
 impl Peer {
@@ -295,6 +314,7 @@ impl Peer {
             is_unresponsive: Cell::new(false),
             needs_corrupt_records: Cell::new(false),
             failures: Cell::new(0),
+            direct_until: Cell::default(),
         }
     }
 
@@ -349,6 +369,7 @@ struct Leader {
     /// Records below this offset are removed locally once a write quorum has removed them.
     removing: Cell<Offset>,
     log: Cell<Log>,
+    is_chain: Cell<bool>,
     /// Notified when `log` or the state changes.
     moved: Event,
     state: Cell<EpochState>,

@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod chain;
 pub mod counters;
 pub mod epochs;
 pub mod failover;

@@ -12,7 +12,7 @@ mod usage;
 use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty, LogStorage,
-    PartitionInfo, Quorums,
+    PartitionInfo, Quorums, ReplicationMode,
 };
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_formats::time_spec::rfc3339;
@@ -127,6 +127,9 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
         if LogProperty::allow_large_records(&properties) {
             document["large_records"] = true.into();
         }
+        if quorums.is_some() {
+            document["replication"] = ReplicationMode::of_log(&properties).name().into();
+        }
         return print_json(output, document, &log, quorums);
     }
     print(output, &log, &usages, master, &properties)?;
@@ -223,8 +226,11 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
     if replicas > 1 { Err(Failure::usage(problem)) } else { Ok(()) }
 }
 
-/// Sets the replica count and the quorums of the log, if the flags specify them.
+/// Sets the replication mode, the replica count and the quorums of the log, if the flags specify them.
 fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), Failure> {
+    if let Some(mode) = args.mode() {
+        client.set_replication_mode(name, mode).map_err(|it| explain(&it))?;
+    }
     let Some(quorums) = args.quorums() else { return Ok(()) };
     client.set_quorums(name, quorums).map_err(|it| explain(&it))
 }
@@ -307,6 +313,9 @@ fn print(
     }
     if LogProperty::allow_large_records(properties) {
         output.line("accepts large records")?;
+    }
+    if ReplicationMode::of_log(properties) == ReplicationMode::Chain {
+        output.line("replicates along a chain")?;
     }
     let rows: Vec<Vec<String>> = log
         .partitions

@@ -171,6 +171,8 @@ kinds! {
     CountReplicas = 107,
     /// Between nodes: delivers messages to the Raft groups of a core's partitions.
     RaftBatch = 108,
+    /// Makes a follower pass records on to the next replica of a chain.
+    ForwardRecords = 109,
     /// Between nodes: returns the addresses at which Kafka and Redis clients reach the receiver.
     DescribeEndpoints = 110,
     /// Between nodes: makes the receiver forward all further requests on this connection.

@@ -87,5 +87,5 @@ pub use error::{ErrorCode, ErrorDetail, ErrorReply, Retry};
 pub use frame::{Correlation, Decoded, Frame, FrameDecoder, FrameError, FrameHeader, Head};
 pub use kind::Kind;
 pub use message::{Request, Response, encode_error, encode_request, encode_response};
-pub use quorums::Quorums;
+pub use quorums::{Quorums, ReplicationMode};
 pub use service::Service;

@@ -36,12 +36,12 @@ pub use accounts::{
 pub use cluster::{
     Beat, ChangeMember, ClusterDescription, ClusterGroup, ClusterJoined, ClusterMember,
     ClusterNode, CommitRecords, Consensus, ConsensusAnswered, DescribeCluster, DescribePartition,
-    EpochBegan, EpochReport, EpochsReported, FollowLeader, JoinCluster, ListReplicas, LogReplicas,
-    MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities, PartitionDescription,
-    PartitionEpoch, PartitionReplicas, PartitionsSealed, ProbeReplica, RaftBatch, ReadReplica,
-    RecordsCommitted, RenewToken, ReplicaDescription, ReplicaPart, ReplicaPosition, ReplicaProbed,
-    ReplicaRead, ReplicaStatus, Replicate, ReportEpochs, SealPartitions, SealedReplica,
-    SetReplicas, TokenRenewed,
+    EpochBegan, EpochReport, EpochsReported, FollowLeader, ForwardRecords, JoinCluster,
+    ListReplicas, LogReplicas, MemberChange, MemberHealth, MemberState, MoveLeader, NodeAbilities,
+    PartitionDescription, PartitionEpoch, PartitionReplicas, PartitionsSealed, ProbeReplica,
+    RaftBatch, ReadReplica, RecordsCommitted, RenewToken, ReplicaDescription, ReplicaPart,
+    ReplicaPosition, ReplicaProbed, ReplicaRead, ReplicaStatus, Replicate, ReportEpochs,
+    SealPartitions, SealedReplica, SetReplicas, TokenRenewed,
 };
 pub use counters::{
     CounterConfig, CounterInfo, CounterMode, CounterPage, CreateCounter, DescribeCounter,
@@ -259,6 +259,7 @@ messages! {
     ReadReplica => ReadReplica, ReplicaRead;
     CountReplicas => CountReplicas, ReplicasCounted;
     RaftBatch => RaftBatch, ConsensusAnswered;
+    ForwardRecords => ForwardRecords, ReplicaPosition;
     DescribeEndpoints => DescribeEndpoints, NodeEndpoints;
     Relay => Relay, Relaying;
     DescribeCluster => DescribeCluster, ClusterDescription;

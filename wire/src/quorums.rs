@@ -1,4 +1,5 @@
-//! The quorums of a log: its number of replicas (N), its write quorum (W) and its read quorum (R).
+//! The quorums of a log: its number of replicas (N), its write quorum (W) and its read quorum (R). Also its
+//! replication mode.
 //!
 //! N and W are part of the log's placement. R is a property of the log that also names the N and W for which it was
 //! chosen, and it applies only to those. Otherwise a later change of N or W, such as one by a Kafka client, could
@@ -22,7 +23,7 @@ impl Quorums {
     /// The name of the property that stores a read quorum. Its value has the form `N/W/R`.
     pub const PROPERTY: &str = "pyralog.quorums";
 
-    /// The first feature level of a node that supports read quorums, and the read levels `quorum` and `bounded`.
+    /// The first feature level of a node that supports read quorums, the read levels `quorum` and `bounded`, and chains.
     pub const FEATURE_LEVEL: u32 = 8;
 
     /// Returns quorums with the default R, which is the smallest for which quorum reads are always current. Those R
@@ -71,6 +72,44 @@ impl Quorums {
     pub fn is_valid(self) -> bool {
         let fits = |size| (1..=self.replicas).contains(&size);
         self.replicas <= REPLICAS_MAX && fits(self.writes) && fits(self.reads)
+    }
+}
+
+/// The path on which the records of a log reach its followers. It does not affect the log's guarantees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicationMode {
+    /// The leader sends each record to every follower.
+    #[default]
+    Direct,
+    /// The leader sends each record to one follower, and each follower passes it on to the next.
+    Chain,
+}
+
+impl ReplicationMode {
+    /// The name of the property that stores the mode.
+    pub const PROPERTY: &str = "pyralog.replication";
+
+    /// Returns the mode of a log with these properties.
+    #[must_use]
+    pub fn of_log(properties: &[LogProperty]) -> Self {
+        let stored = properties.iter().find(|it| it.name == Self::PROPERTY);
+        stored.and_then(|it| Self::from_name(&it.value)).unwrap_or_default()
+    }
+
+    /// Returns the mode with this [name](Self::name).
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Direct, Self::Chain].into_iter().find(|mode| mode.name() == name)
+    }
+
+    /// Returns the name of the mode, which is the value of [`Self::PROPERTY`].
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Direct => "direct",
+            Self::Chain => "chain",
+        }
     }
 }
 

@@ -590,6 +590,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
             | Kind::Beat
             | Kind::FollowLeader
             | Kind::Replicate
+            | Kind::ForwardRecords
             | Kind::CommitRecords
             | Kind::ReportEpochs
             | Kind::HandOverKey

@@ -125,6 +125,9 @@ enum LinkPurpose {
     Control,
     /// Records that are sent to replicas.
     Replicas,
+    /// Requests to forward records along a chain. They wait for records, so they must not use up the credit of the link
+    /// that carries those records.
+    Chain,
     /// Forwarded client requests, and reads between replicas.
     Clients,
     /// Client requests that this node passes on unrouted. The other node routes them on this node's behalf.
@@ -139,6 +142,7 @@ impl LinkPurpose {
             | Kind::CommitRecords
             | Kind::KeepCheckpoint
             | Kind::CopyTree => Self::Replicas,
+            Kind::ForwardRecords => Self::Chain,
             Kind::ReadReplica | Kind::ProbeReplica => Self::Clients,
             kind if kind.is_for_nodes() || matches!(kind, Kind::Ping | Kind::DescribeHealth) => {
                 Self::Control

@@ -1,6 +1,7 @@
 //! The leader's task that replicates the log to one follower.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use pyralog_log::partition::{PartitionReadResult, ReadError};
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::time::{self, Monotonic};
 
-use super::{EpochState, FollowError, Leader, Peer, Position};
+use super::{EpochState, FollowError, Leader, Log, Peer, Position};
+use crate::chain::Hop;
 
 /// Maximum bytes of batches in a message, unless a single append is larger. It equals the size of a partition's largest
 /// write group.
@@ -53,6 +55,8 @@ enum Event {
 struct ReplicationStream<'a> {
     leader: &'a Leader,
     peer: &'a Peer,
+    /// The follower that forwards the records, or `None` if the leader sends them itself.
+    via: Option<&'a Peer>,
     events: FuturesUnordered<LocalBoxFuture<'a, Event>>,
     /// Every record below this offset has been sent.
     next: Offset,
@@ -118,6 +122,16 @@ impl Leader {
         }
     }
 
+    /// Returns the follower that should forward records to `peer`: the nearest earlier one in the chain that is in sync.
+    fn predecessor(&self, peer: &Peer) -> Option<&Peer> {
+        if !self.is_chain.get() || time::now() < peer.direct_until.get() {
+            return None;
+        }
+        let point = self.commit_point.borrow();
+        let earlier = self.peers.iter().take_while(|it| it.node != peer.node);
+        earlier.filter(|it| it.is_in_sync.get() && point.includes(it.node)).last()
+    }
+
     async fn send_follow_request(&self, peer: &Peer) -> Result<(), FollowError> {
         peer.record_call_start();
         let leader = self.partition.history_for_followers().await;
@@ -139,6 +153,7 @@ impl<'a> ReplicationStream<'a> {
         Self {
             leader,
             peer,
+            via: None,
             events: FuturesUnordered::new(),
             next: peer.end.get(),
             partial_append: Vec::new(),
@@ -198,7 +213,7 @@ impl<'a> ReplicationStream<'a> {
             return;
         }
         if self.next < log.sendable_end {
-            if self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
+            if self.in_flight_bytes < IN_FLIGHT_BYTES_MAX && self.choose_path() {
                 self.is_reading = true;
                 // The first batch may start below the low watermark.
                 let from = self.read.max(log.low);
@@ -212,7 +227,7 @@ impl<'a> ReplicationStream<'a> {
         } else if peer.position(log.level).reached < self.next {
             // The follower's disk is slow, or a producer requested a higher durability level than the log's. Poll the
             // follower's progress.
-            self.send(Vec::new());
+            self.send(self.next..self.next, Vec::new());
         } else if peer.sent_commit.get() != log.committed && !self.awaits_idle {
             self.awaits_idle = true;
             self.events.push(Box::pin(async {
@@ -220,6 +235,15 @@ impl<'a> ReplicationStream<'a> {
                 Event::Idle
             }));
         }
+    }
+
+    /// Selects the sender of the next records. Returns `false` while they could overtake records on another path.
+    fn choose_path(&mut self) -> bool {
+        let wanted = self.leader.predecessor(self.peer);
+        if self.in_flight_bytes == 0 {
+            self.via = wanted;
+        }
+        self.via.map(|it| it.node) == wanted.map(|it| it.node)
     }
 
     fn handle(&mut self, event: Event) -> Result<(), FollowError> {
@@ -250,12 +274,12 @@ impl<'a> ReplicationStream<'a> {
                     self.read = start;
                     truncate_batches(&mut self.partial_append, start);
                 }
-                self.next = self.read;
+                let offsets = std::mem::replace(&mut self.next, self.read)..self.read;
                 let batches = std::mem::take(&mut self.partial_append);
-                self.send(batches);
+                self.send(offsets, batches);
             }
             Event::AppendResponse { bytes, level, answer } => {
-                let position = answer?;
+                let position = answer.map_err(|error| self.break_chain(error))?;
                 self.in_flight_bytes -= bytes;
                 self.record_response();
                 self.peer.record_position(position, level);
@@ -285,6 +309,15 @@ impl<'a> ReplicationStream<'a> {
         Ok(())
     }
 
+    /// Handles a failed message. An error from a chain may concern either follower, so the leader sends the records
+    /// itself, which reveals the state of this follower.
+    fn break_chain(&self, error: FollowError) -> FollowError {
+        let Some(via) = self.via else { return error };
+        tracing::debug!(partition = ?self.leader.partition, from = %via.node, to = %self.peer.node, %error, "forwarding has failed");
+        self.peer.direct_until.set(time::now() + self.leader.leadership.failure_timeout);
+        FollowError::OffsetMismatch { expected: self.peer.end.get() }
+    }
+
     /// Marks the follower as out of sync if it has lacked the same committed records for too long.
     fn note_lag(&mut self, reached: Offset) {
         let (now, committed) = (time::now(), self.leader.log.get().committed);
@@ -296,14 +329,19 @@ impl<'a> ReplicationStream<'a> {
         }
     }
 
-    /// Sends batches to the follower. An empty list polls its progress.
-    fn send(&mut self, batches: Vec<Slice>) {
+    /// Sends the batches with these offsets to the follower. An empty list polls its progress.
+    fn send(&mut self, offsets: Range<Offset>, batches: Vec<Slice>) {
         let bytes = batches.iter().map(|batches| batches.len()).sum();
-        let (log, epoch) = (self.leader.log.get(), self.leader.leadership.epoch);
-        let call = self.peer.follower.take(epoch, log.committed, log.level, batches);
-        self.peer.sent_commit.set(log.committed);
+        let (Log { committed, level, .. }, epoch) =
+            (self.leader.log.get(), self.leader.leadership.epoch);
+        let call = match self.via.filter(|_| bytes > 0) {
+            Some(via) => {
+                via.follower.forward(self.peer.node, Hop { epoch, committed, level, offsets })
+            }
+            None => self.peer.follower.take(epoch, committed, level, batches),
+        };
+        self.peer.sent_commit.set(committed);
         self.in_flight_bytes += bytes;
-        let level = log.level;
         self.call(call, move |answer| Event::AppendResponse { bytes, level, answer });
     }
 

@@ -100,6 +100,8 @@ counters! {
     HealedRecords = "healed_records",
     /// Records that differ between this node's replica and another replica.
     DifferingRecords = "replicas_differing_records",
+    /// Bytes of batches that this node has passed on to the next replica of a chain.
+    ChainBytes = "replicas_forwarded_bytes",
     /// Records that share groups have abandoned after their last delivery attempt.
     ShareRecordsGivenUp = "share_records_given_up",
     /// Leases granted.

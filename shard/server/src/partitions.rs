@@ -80,6 +80,8 @@ pub(crate) struct OwnedPartition {
     pub(crate) waiting: LeaderWaitQueue,
     /// The lock that a fenced append holds from the check of its fence until the partition has accepted it.
     pub(crate) fencing: FairLock,
+    /// Keeps the messages to the next replica of a chain in order.
+    pub(crate) forwarding: FairLock,
     /// Ensures that only one task at a time closes and reopens the partition.
     opening: FairLock,
     /// The earliest time of the next attempt to reopen the partition.
@@ -430,6 +432,7 @@ impl Shard {
             leader_epoch: RefCell::default(),
             waiting: LeaderWaitQueue::default(),
             fencing: FairLock::default(),
+            forwarding: FairLock::default(),
             opening: FairLock::default(),
             reopen_after: Cell::default(),
             repair_after: Cell::default(),
@@ -530,6 +533,7 @@ impl Shard {
                     partition.stop_compaction();
                 }
                 partition.index_keys(entry.config.key_index);
+                self.apply_replication_mode(&owned);
                 if let Err(error) = partition.alter(changes).await {
                     let place = format!("log {} partition {}", entry.name, owned.partition);
                     problems.push(format!("{place}: {error}"));

@@ -75,6 +75,9 @@ pub(crate) async fn execute_partition_request(
             replica_reads::probe(pending.shard(), owned, probe.epoch).map(Response::ProbeReplica)
         }
         Request::FollowLeader(leader) => replicas::follow(pending.shard(), owned, leader).await,
+        Request::ForwardRecords(forward) => {
+            replicas::forward(pending.shard(), owned, forward).await
+        }
         Request::CommitRecords(commit) => replicas::commit(owned, commit).await,
         Request::KeepCheckpoint(keep) => {
             proofs::keep_checkpoint(pending.shard(), owned, keep).await

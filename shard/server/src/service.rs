@@ -275,8 +275,11 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
                 }
                 _ => {}
             }
-            let is_long = matches!(request, Request::Scrub(_));
-            let class = if is_long { Class::Background } else { Class::Foreground };
+            let class = match request {
+                Request::Scrub(_) => Class::Background,
+                Request::ForwardRecords(_) => Class::Replication,
+                _ => Class::Foreground,
+            };
             let task = async move {
                 let outcome = request::execute_partition_request(&pending, &owned, request).await;
                 pending.answer(outcome);

@@ -68,6 +68,12 @@ pub(crate) struct Args {
     /// Simulate a cluster with Kafka and Redis clients.
     #[arg(long, conflicts_with_all = ["replicas", "groups", "cluster", "servers"])]
     protocols: bool,
+    /// The number of nodes of a cluster, regardless of the seed.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=9))]
+    nodes: Option<u8>,
+    /// Make the logs of a cluster use chain replication, regardless of the seed.
+    #[arg(long)]
+    chain: bool,
     /// Run these workloads, regardless of the seed.
     #[arg(long, value_name = "WORKLOAD,…", value_delimiter = ',', requires = "protocols")]
     workloads: Option<Vec<Workload>>,
@@ -145,6 +151,12 @@ impl Args {
         };
         if let (Some(plan), Some(workloads)) = (&mut scenario.protocols, &self.workloads) {
             plan.workloads = workloads.iter().copied().collect();
+        }
+        if self.cluster || self.protocols {
+            scenario.servers = self.nodes.map_or(scenario.servers, usize::from);
+            scenario.chain |= self.chain;
+        } else if self.nodes.is_some() || self.chain {
+            return Err("--nodes and --chain need --cluster or --protocols".to_owned());
         }
         if let Some(names) = &self.faults {
             let wanted = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));

@@ -35,6 +35,12 @@ pub fn line(scenario: &Scenario) -> String {
         drawn = Scenario::of_servers(scenario.seed, scenario.servers);
         put(&mut line, format_args!(" --servers {}", scenario.servers));
     }
+    if scenario.world == Topology::Cluster && scenario.servers != drawn.servers {
+        put(&mut line, format_args!(" --nodes {}", scenario.servers));
+    }
+    if scenario.chain != drawn.chain {
+        line.push_str(" --chain");
+    }
     if scenario.faults != drawn.faults {
         let names: Vec<_> = scenario.faults.iter().map(ToString::to_string).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(",") };

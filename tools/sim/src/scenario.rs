@@ -246,6 +246,8 @@ pub struct Scenario {
     pub protocols: Option<ProtocolPlan>,
     /// Whether clients also create, alter and delete logs.
     pub churn: bool,
+    /// Whether the logs of a cluster use chain replication.
+    pub chain: bool,
     /// Whether clients request Scarab ids.
     pub ids: bool,
     /// The counters from which the clients request numbers.
@@ -307,6 +309,7 @@ impl Scenario {
             logs,
             protocols: None,
             churn: rng.below(3) == 0,
+            chain: false,
             ids: rng.below(3) > 0,
             counters: (0..rng.below(4)).map(|at| draw_counter(&mut rng, at, memory_only)).collect(),
             housekeeping: Duration::from_millis(10 + rng.below(400)),

@@ -1,7 +1,7 @@
 //! Arguments of `pyralog log`.
 
 use clap::{Args, Subcommand, ValueEnum};
-use pyralog_client::Quorums;
+use pyralog_client::{Quorums, ReplicationMode};
 use pyralog_formats::quantity::{parse_duration, parse_size};
 
 use super::lifecycle::{IntegrityArg, LifecycleArgs};
@@ -109,6 +109,17 @@ pub(crate) struct ReplicaArgs {
     /// Named combination of a write quorum and a read quorum
     #[arg(long, value_name = "NAME", value_enum, requires = "replicas", conflicts_with_all = ["quorum", "read_quorum"])]
     preset: Option<QuorumPreset>,
+    /// How records reach the followers [default for a new log: direct]
+    #[arg(long, value_name = "MODE", value_enum)]
+    replication: Option<ReplicationArg>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum ReplicationArg {
+    /// The leader sends each record to every follower
+    Direct,
+    /// Each replica passes the records on to the next, which saves the leader's bandwidth
+    Chain,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -124,6 +135,14 @@ enum QuorumPreset {
 }
 
 impl ReplicaArgs {
+    /// Returns the replication mode that the flags specify, if any.
+    pub(crate) fn mode(&self) -> Option<ReplicationMode> {
+        self.replication.map(|mode| match mode {
+            ReplicationArg::Direct => ReplicationMode::Direct,
+            ReplicationArg::Chain => ReplicationMode::Chain,
+        })
+    }
+
     /// Returns the quorums that the flags specify, if any. They may be invalid.
     pub(crate) fn quorums(&self) -> Option<Quorums> {
         let replicas = self.replicas?;

@@ -30,6 +30,7 @@ pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     });
     let has_changes = changes != LogChanges::default();
     let has_others = args.partitions.or(args.replicas.replicas).is_some()
+        || args.replicas.mode().is_some()
         || args.encrypt.is_some()
         || args.large_records.is_some();
     if !has_changes && !has_others {

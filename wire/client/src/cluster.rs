@@ -3,7 +3,6 @@
 //! [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::PartitionId;
-use pyralog_wire::Quorums;
 use pyralog_wire::limits::{LIST_PAGE_MOVES_MAX, REPLICAS_MAX};
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
@@ -11,6 +10,7 @@ use pyralog_wire::message::{
     LogReplicas, MemberChange, MoveLeader, MovePartition, MoveSelection, PartitionDescription,
     PartitionMove, RenewToken, SetReplicas,
 };
+use pyralog_wire::{Quorums, ReplicationMode};
 
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
@@ -117,6 +117,20 @@ impl Client {
             self.set_log_property(log, Quorums::PROPERTY, wanted.as_deref()).await?;
         }
         self.set_replicas(log, quorums.replicas, quorums.writes).await.map(drop)
+    }
+
+    /// Sets the path on which the records of a log reach its followers. The log stays available during the change.
+    /// [`ReplicationMode::of_log`] finds the current mode in the [log's properties](Client::log_properties).
+    ///
+    /// # Errors
+    /// Fails like [`Client::set_log_property`].
+    pub async fn set_replication_mode(
+        &self,
+        log: &str,
+        mode: ReplicationMode,
+    ) -> Result<(), ClientError> {
+        let value = (mode != ReplicationMode::Direct).then(|| mode.name());
+        self.set_log_property(log, ReplicationMode::PROPERTY, value).await
     }
 
     /// Transfers the leadership of a partition to node `to`, or to any other eligible node if `to` is `None`.

@@ -140,7 +140,7 @@ pub use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 pub use pyralog_wire::scram::Verifier;
 pub use pyralog_wire::{
     Compaction, ErrorCode, ErrorDetail, ErrorReply, Integrity, LogChanges, LogConfig, LogOptions,
-    LogStorage, Quorums, Retention, Retry,
+    LogStorage, Quorums, ReplicationMode, Retention, Retry,
 };
 
 /// Compiles the examples of the manual.

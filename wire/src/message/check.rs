@@ -89,6 +89,7 @@ impl Request {
             | Self::RaftBatch(_)
             | Self::Beat(_)
             | Self::Replicate(_)
+            | Self::ForwardRecords(_)
             | Self::CommitRecords(_)
             | Self::HandOverKey(_)
             | Self::DescribeEndpoints(_)

@@ -134,6 +134,20 @@ pub struct Replicate {
     pub level: Durability,
 }
 
+/// Makes a follower send records from its own log to the next replica of a chain, in a [`Replicate`]. The response is
+/// that replica's position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ForwardRecords {
+    /// The message to send.
+    pub replicate: Replicate,
+    /// The node of the next replica.
+    pub to: u64,
+    /// The offset of the first record.
+    pub from: Offset,
+    /// The offset after the last record.
+    pub until: Offset,
+}
+
 /// Sends a follower the commit point, and the offset below which records are to be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CommitRecords {

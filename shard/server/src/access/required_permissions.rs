@@ -260,6 +260,7 @@ impl PermissionChecker<'_> {
             | Request::SealPartitions(_)
             | Request::FollowLeader(_)
             | Request::Replicate(_)
+            | Request::ForwardRecords(_)
             | Request::CommitRecords(_)
             | Request::RaftBatch(_)
             | Request::ReportEpochs(_)

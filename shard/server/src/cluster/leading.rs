@@ -20,6 +20,7 @@ use pyralog_replication::leader::{EpochState, LeaderHandle, Position};
 use pyralog_replication::multiraft::Proposal;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Class, Task, spawn, spawn_into, time};
+use pyralog_wire::ReplicationMode;
 use pyralog_wire::message::{
     EpochBegan, EpochReport, ReplicaDescription, ReplicaStatus, ReportEpochs,
 };
@@ -127,12 +128,21 @@ impl Shard {
                 let reign =
                     LeaderEpoch { epoch, leading, _watch: watch, _checkpoints: checkpoints };
                 owned.set_led_epoch(Some(reign));
+                self.apply_replication_mode(owned);
                 self.coordinator.recheck_term();
             }
             Err(error) => {
                 tracing::error!(partition = %key, %epoch, %error, "cannot become the partition's leader");
                 self.report(key, epoch, false);
             }
+        }
+    }
+
+    /// Passes the replication mode of a partition's log to its leader, if this node leads it.
+    pub(crate) fn apply_replication_mode(&self, owned: &OwnedPartition) {
+        if let Some(led) = &*owned.led_epoch() {
+            let mode = ReplicationMode::of_log(self.catalog.borrow().properties(owned.log()));
+            led.leading.set_chain(mode == ReplicationMode::Chain);
         }
     }
 

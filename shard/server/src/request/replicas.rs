@@ -15,6 +15,7 @@ use pyralog_log::ids::{Epoch, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::{History, ReadError, ReplicaError, Watermarks};
 use pyralog_log::partition_file::ReplicaReadFn;
+use pyralog_replication::chain::{self, Hop};
 use pyralog_replication::epochs;
 use pyralog_replication::follower;
 use pyralog_replication::ids::{NodeId, PartitionKey};
@@ -24,14 +25,15 @@ use pyralog_runtime::{Class, spawn_into};
 use pyralog_wire::error::ErrorBody;
 use pyralog_wire::limits::BODY_BYTES_MAX;
 use pyralog_wire::message::{
-    CommitRecords, EpochBegan, Fetched, FollowLeader, PartitionEpoch, PartitionsSealed,
-    ReadReplica, RecordsCommitted, ReplicaPart, ReplicaPosition, ReplicaRead, Replicate,
-    SealedReplica,
+    CommitRecords, EpochBegan, Fetched, FollowLeader, ForwardRecords, PartitionEpoch,
+    PartitionsSealed, ReadReplica, RecordsCommitted, ReplicaPart, ReplicaPosition, ReplicaRead,
+    Replicate, SealedReplica,
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request, Response};
 
 use crate::admission::BudgetReservation;
 use crate::limits::OPENING_AT_ONCE;
+use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
@@ -274,6 +276,23 @@ pub(crate) fn replicate(
     spawn_into(Class::Replication, reaching).detach(); // The task owns the request.
 }
 
+/// Sends records of a replica to the next replica of its chain.
+pub(super) async fn forward(
+    shard: &Shard,
+    owned: &OwnedPartition,
+    ForwardRecords { replicate, to, from, until }: ForwardRecords,
+) -> Result<Response, ErrorReply> {
+    let Replicate { log, partition, epoch, committed, level } = replicate;
+    let links = shard.links.clone().ok_or(ErrorCode::NotClustered)?;
+    let next =
+        RemoteFollower { links, node: NodeId::new(to), key: PartitionKey { log, partition } };
+    let hop = Hop { epoch, committed, level, offsets: from..until };
+    let sent = chain::forward(&owned.partition()?, &owned.forwarding, hop, &next).await;
+    let (position, bytes) = sent.map_err(|error| follow_error(&error))?;
+    shard.metrics.add(Counter::ChainBytes, bytes as u64);
+    Ok(Response::ForwardRecords(position_of(position)))
+}
+
 /// Passes the leader's commit point to a replica.
 pub(super) async fn commit(
     owned: &OwnedPartition,
@@ -309,7 +328,10 @@ pub(crate) fn lead(
         !is_kept && !shard.directory().members().removed().contains(node)
     };
     let drops_replica = replicas.iter().any(is_dropped);
-    let followers = replicas.into_iter().filter(|node| *node != me).map(follower).collect();
+    let mut followers: Vec<_> = replicas.into_iter().filter(|node| *node != me).collect();
+    let members = shard.directory().members();
+    chain::sort(&mut followers, me, |node| members.get(node).map_or("", |it| &it.info.rack));
+    let followers = followers.into_iter().map(follower).collect();
     let leadership = leader::Leadership {
         epoch: leadership.epoch,
         node: me,
@@ -376,6 +398,19 @@ impl Follower for RemoteFollower {
         Box::pin(async move { position(&call.await?) })
     }
 
+    fn forward(
+        &self,
+        to: NodeId,
+        Hop { epoch, committed, level, offsets }: Hop,
+    ) -> LocalBoxFuture<'static, Result<Position, FollowError>> {
+        let PartitionKey { log, partition } = self.key;
+        let replicate = Replicate { log, partition, epoch, committed, level };
+        let request =
+            ForwardRecords { replicate, to: to.get(), from: offsets.start, until: offsets.end };
+        let call = self.call(request.into(), Vec::new());
+        Box::pin(async move { position(&call.await?) })
+    }
+
     fn commit(
         &self,
         epoch: Epoch,
@@ -391,7 +426,7 @@ impl Follower for RemoteFollower {
 
 fn position(response: &Response) -> Result<Position, FollowError> {
     match response {
-        Response::FollowLeader(at) | Response::Replicate(at) => {
+        Response::FollowLeader(at) | Response::Replicate(at) | Response::ForwardRecords(at) => {
             Ok(Position { end: at.end, reached: at.reached })
         }
         _ => Err(FollowError::Refused("the response does not match the request".into())),

@@ -5,9 +5,9 @@ use pyralog_wire::Request;
 use pyralog_wire::message::{
     Append, AppendFenced, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords,
     CopyTree, CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey,
-    FindFile, FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint,
-    ProbeReplica, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
-    Scrub, TakeNumbers, TruncateLog,
+    FindFile, FindOffset, FindStableOffset, FollowLeader, ForwardRecords, GetCheckpoint,
+    KeepCheckpoint, ProbeReplica, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica,
+    ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
 };
 
 use crate::ownership::{self, CATALOG_SHARD};
@@ -55,6 +55,10 @@ impl<'r> RequestTarget<'r> {
             | Request::ReadTree(ReadTree { log, partition, .. })
             | Request::FollowLeader(FollowLeader { log, partition, .. })
             | Request::Replicate(Replicate { log, partition, .. })
+            | Request::ForwardRecords(ForwardRecords {
+                replicate: Replicate { log, partition, .. },
+                ..
+            })
             | Request::CommitRecords(CommitRecords { log, partition, .. })
             | Request::KeepCheckpoint(KeepCheckpoint { log, partition, .. })
             | Request::CopyTree(CopyTree { log, partition, .. })

@@ -1,7 +1,5 @@
 //! Tests a replica whose records differ from those of the other replicas, although its own checksums are valid.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,12 +8,11 @@ use pyralog_log::batch::{Batch, BuilderConfig, Decoder, Record, RowsBuilder, sea
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_log::mark::Mark;
 use pyralog_log::segment::{FilePosition, SegmentHeader, segment_name};
-use pyralog_shard::Server;
 use pyralog_wire::message::{Fetch, FetchFrom, ReadLevel};
 
 use crate::forwarding::call_until_ok;
 use crate::repair::{append, data_of, settled};
-use crate::{client, start_with, three, until};
+use crate::{client, metric, start_with, three, until};
 
 /// Changes the value of a segment's first record and updates all checksums, as if the new value had been appended.
 fn falsify(path: &Path) {
@@ -47,16 +44,6 @@ fn falsify(path: &Path) {
     }
     stamp.copy_from_slice(&Mark { batches_crc, ..mark }.encode(key));
     std::fs::write(path, bytes).unwrap();
-}
-
-/// Returns the value of one of a node's metrics.
-fn metric(server: &Server, name: &str) -> u64 {
-    let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next());
-    values.map(|value| value.parse::<u64>().unwrap()).sum()
 }
 
 #[test]

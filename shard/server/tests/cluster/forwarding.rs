@@ -22,7 +22,18 @@ pub(crate) fn call_until_ok(
 ) -> ServiceReply {
     let request = request.into();
     // The node returns `Busy` while the partition is electing a leader.
-    until(|| call_node_once(server, request.clone(), payload).ok())
+    let mut last = String::new();
+    until(|| {
+        let error = match call_node_once(server, request.clone(), payload) {
+            Ok(reply) => return Some(reply),
+            Err(error) => error.to_string(),
+        };
+        // The harness shows this output if the test fails.
+        if std::mem::replace(&mut last, error) != last {
+            println!("{} failed: {last}", request.kind());
+        }
+        None
+    })
 }
 
 /// Sends a request directly to a node once, and returns its response or error.

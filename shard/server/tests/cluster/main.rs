@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
 mod accounts;
+mod chain;
 mod conditional;
 mod counters;
 mod divergence;
@@ -15,6 +16,8 @@ mod rollback;
 mod tiered;
 mod transactions;
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -95,6 +98,16 @@ fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<S
     };
     until(is_complete);
     servers
+}
+
+/// Returns the value of one of a node's metrics.
+fn metric(server: &Server, name: &str) -> u64 {
+    let mut stream = TcpStream::connect(server.addresses().http.unwrap()).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.rsplit(' ').next());
+    values.map(|value| value.parse::<u64>().unwrap()).sum()
 }
 
 /// Calls `found` until it returns a value. There is no sleep, because each call is a blocking request to a server.

@@ -1,7 +1,7 @@
 //! Tests clusters whose nodes run adjacent releases. The other nodes must reject any request that one node cannot
 //! support.
 
-use pyralog_client::LogConfig;
+use pyralog_client::{LogConfig, Quorums, ReplicationMode};
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::ids::PartitionId;
 use pyralog_replication::members::NodeLimits;
@@ -53,4 +53,26 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
     servers.remove(0).shutdown().unwrap();
     servers.push(start(&folder.path().join("0")));
     until(|| append(&servers[0], &batch(1 << 20)).ok());
+}
+
+#[test]
+fn read_quorums_and_chains_wait_until_the_last_node_is_upgraded() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut servers = three_with(folder.path(), |node, config| {
+        if node == 0 {
+            config.cluster.feature_level = Quorums::FEATURE_LEVEL - 1;
+        }
+    });
+    let client = client(&servers[1]);
+    client.create_log("a", LogConfig::default()).unwrap();
+    let settings = [(Quorums::PROPERTY, "3/2/1"), (ReplicationMode::PROPERTY, "chain")];
+    for (name, value) in settings {
+        let refused = client.set_log_property("a", name, Some(value)).unwrap_err();
+        assert_eq!(refused.code(), Some(ErrorCode::InvalidConfig), "{refused}");
+    }
+    servers.remove(0).shutdown().unwrap();
+    servers.push(start(&folder.path().join("0")));
+    for (name, value) in settings {
+        until(|| client.set_log_property("a", name, Some(value)).ok());
+    }
 }

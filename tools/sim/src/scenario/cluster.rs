@@ -80,6 +80,7 @@ impl Scenario {
             store,
             truncation: false,
             churn,
+            chain: Rng::with_seed(seed ^ 0x63_6861_696e).below(3) == 0,
             ids: false,
             counters: draw_counters(seed),
             shards: 1 + below(&mut rng, 2),

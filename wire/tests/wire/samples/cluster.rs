@@ -49,6 +49,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let report = EpochReport { log, partition, epoch, is_led: true };
     let (low, end, stored) = (offset(10), offset(2000), offset(900));
     let replicate = Replicate { log, partition, epoch, committed, level: Durability::Synced };
+    let forward = ForwardRecords { replicate, to: NODE, from: committed, until: end };
     let read = ReadReplica {
         log,
         partition,
@@ -102,6 +103,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
             0,
         ),
         ("count-replicas", CountReplicas { except: vec![log] }.into(), 0),
+        ("forward-records", forward.into(), 0),
         ("probe-replica", ProbeReplica { log, partition, epoch: EPOCH }.into(), 0),
         ("renew-token", RenewToken {}.into(), 0),
         ("describe-partition", DescribePartition { name: name(), partition }.into(), 0),
@@ -137,6 +139,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("partitions-sealed", Response::SealPartitions(PartitionsSealed { partitions }), 0),
         ("leader-followed", Response::FollowLeader(position), 0),
         ("replicated", Response::Replicate(position), 0),
+        ("records-forwarded", Response::ForwardRecords(position), 0),
         ("records-committed", Response::CommitRecords(RecordsCommitted {}), 0),
         ("epochs-reported", Response::ReportEpochs(EpochsReported {}), 0),
         ("raft-batch-received", Response::RaftBatch(ConsensusAnswered {}), 0),

@@ -226,11 +226,13 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
     let mut problems = Vec::new();
     for entry in before.iter() {
         let now = shard.catalog.borrow().get(entry.id).cloned();
+        let is_configured =
+            shard.catalog.borrow().properties(entry.id) != before.properties(entry.id);
         match now {
             None => {
                 problems.extend(apply_to_partitions(shard, &Applied::Deleted(entry.clone())).await);
             }
-            Some(now) if now.config != entry.config => {
+            Some(now) if now.config != entry.config || is_configured => {
                 problems.extend(apply_to_partitions(shard, &Applied::Altered(now)).await);
             }
             Some(_) => {}

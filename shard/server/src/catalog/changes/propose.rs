@@ -9,7 +9,9 @@ use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
 use pyralog_wire::message::{AddPartitions, ConfigureLog, CreateSpace, LogProperty};
 use pyralog_wire::name;
-use pyralog_wire::{ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, Request};
+use pyralog_wire::{
+    ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, ReplicationMode, Request,
+};
 
 use crate::catalog::{Command, LogEntry, is_new_name};
 use crate::cluster::Directory;
@@ -160,16 +162,31 @@ async fn create_command(
     Ok(Command::create(name.to_owned(), config, shard.wall(), key))
 }
 
+fn check_replication_property(shard: &Shard, property: &LogProperty) -> Result<(), ErrorReply> {
+    let LogProperty { name, value } = property;
+    let (feature, is_valid, expected) = match name.as_str() {
+        Quorums::PROPERTY => (
+            "read quorums",
+            Quorums::from_property(value).is_some(),
+            "N/W/R, with W and R from 1 to N",
+        ),
+        ReplicationMode::PROPERTY => {
+            ("chain replication", ReplicationMode::from_name(value).is_some(), "direct or chain")
+        }
+        _ => return Ok(()),
+    };
+    require_level(shard, Quorums::FEATURE_LEVEL, feature, ErrorCode::InvalidConfig)?;
+    let invalid =
+        || ErrorReply::new(ErrorCode::InvalidConfig, format!("{name} must be {expected}"));
+    is_valid.then_some(()).ok_or_else(invalid)
+}
+
 async fn configure_command(shard: &Shard, request: &ConfigureLog) -> Result<Command, ErrorReply> {
     let ConfigureLog { name, options, properties, previous } = request;
     require_level(shard, PROPERTIES_FEATURE_LEVEL, "this setting", ErrorCode::InvalidConfig)?;
     let is_new = |it: &&LogProperty| previous.as_ref().is_none_or(|before| !before.contains(it));
-    for property in properties.iter().filter(|it| it.name == Quorums::PROPERTY).filter(is_new) {
-        require_level(shard, Quorums::FEATURE_LEVEL, "read quorums", ErrorCode::InvalidConfig)?;
-        if Quorums::from_property(&property.value).is_none() {
-            let text = format!("{} must be N/W/R, with W and R from 1 to N", Quorums::PROPERTY);
-            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
-        }
+    for property in properties.iter().filter(is_new) {
+        check_replication_property(shard, property)?;
     }
     let Some(previous) = previous else {
         let config = options.over(shard.config.log_defaults);
