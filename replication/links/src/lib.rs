@@ -394,15 +394,16 @@ impl Links {
         }
     }
 
-    /// Closes the idle links to a node. If the node's host has restarted, such a link is stale, and the next call over
-    /// it would fail with an unknown outcome.
-    pub fn close_idle(&self, node: NodeId) {
-        if let Some(peer) = self.peer(node) {
-            peer.links
-                .borrow()
-                .values()
-                .filter(|link| link.is_idle())
-                .for_each(|link| link.close_connection());
+    /// Closes the links to a node whose heartbeats have stopped, so that forwarded requests fail now and can go to the
+    /// next leader. Replication and consensus continue on links that are in use, because the network may only be
+    /// congested. Their idle links are closed, because after a restart of the node's host, the next call over such a
+    /// link would fail with an unknown outcome.
+    pub fn abandon(&self, node: NodeId) {
+        let Some(peer) = self.peer(node) else { return };
+        for ((purpose, _), link) in peer.links.borrow().iter() {
+            if link.is_idle() || !matches!(purpose, LinkPurpose::Control | LinkPurpose::Replicas) {
+                link.close_connection();
+            }
         }
     }
 
@@ -447,7 +448,7 @@ impl Links {
 
     /// Runs a link: connects, carries calls until the connection ends, and then fails the remaining calls.
     async fn run(self, peer: Rc<Peer>, key: (LinkPurpose, usize), link: Rc<Link>) {
-        let (relay, mut was_open) = (peer.relay.get(), false);
+        let (relay, was_open) = (peer.relay.get(), Cell::new(false));
         let carrying = async {
             let dialling = route::connect(&self, &peer, relay, key);
             let dialled = time::timeout(self.0.failure_timeout, Box::pin(dialling)).await;
@@ -455,7 +456,7 @@ impl Links {
                 .unwrap_or_else(|_elapsed| Err(DialError::new("the node does not respond")))
             {
                 Ok((machine, stream)) => {
-                    was_open = true;
+                    was_open.set(true);
                     link.serve(machine, stream, self.0.failure_timeout).await
                 }
                 Err(error) => {
@@ -467,8 +468,10 @@ impl Links {
             }
         };
         let outdated = route::until_outdated(&self, &peer, relay, &link);
-        let (problem, is_rerouted) = match select(pin!(carrying), pin!(outdated)).await {
-            Either::Left((problem, _)) => (problem, false),
+        let (carrying, closed) = (pin!(carrying), link.closed());
+        let (problem, is_rerouted) = match select(select(carrying, closed), pin!(outdated)).await {
+            Either::Left((Either::Left((problem, _)), _)) => (problem, false),
+            Either::Left((Either::Right(_), _)) => ("the node does not respond".to_owned(), false),
             Either::Right(_) => ("the route to it has changed".to_owned(), true),
         };
         tracing::debug!(node = %peer.node, purpose = ?key.0, shard = key.1, problem, "a link ended");
@@ -478,7 +481,7 @@ impl Links {
         let error = format!("node {} cannot be reached: {problem}", peer.node);
         link.end(&error);
         peer.last_error.replace(error);
-        if was_open || is_rerouted {
+        if was_open.get() || is_rerouted {
             peer.link_ended.notify_all();
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::select;
 use pyralog_log::budget::Budget;
 use pyralog_runtime::buffer::Slice;
-use pyralog_runtime::channel::{Event, OnceSender, oneshot};
+use pyralog_runtime::channel::{Event, Listener, OnceSender, oneshot};
 use pyralog_runtime::net::{ReadHalf, Shutdown, Stream, WriteHalf};
 use pyralog_runtime::time;
 use pyralog_wire::client::{ClientConnection, ClientStep, SendError};
@@ -118,7 +118,6 @@ impl Link {
         stream: Stream,
         silence: Duration,
     ) -> String {
-        let cut = self.closed.listen();
         self.state.borrow_mut().machine = Some(machine);
         self.send();
         let (mut read, mut write) = stream.split();
@@ -130,7 +129,7 @@ impl Link {
             select(pin!(receiving), pin!(self.write(&mut write))).await.factor_first().0
         };
         let watching = async {
-            select(pin!(self.watch(silence)), cut).await;
+            self.watch(silence).await;
             "the node does not respond".to_owned()
         };
         let problem = select(pin!(working), pin!(watching)).await.factor_first().0;
@@ -138,9 +137,14 @@ impl Link {
         problem
     }
 
-    /// Closes the connection.
+    /// Closes the connection, or abandons the attempt to open it.
     pub(super) fn close_connection(&self) {
         self.closed.notify_all();
+    }
+
+    /// Resolves when [`Self::close_connection`] is called.
+    pub(super) fn closed(&self) -> Listener {
+        self.closed.listen()
     }
 
     /// Returns whether any data arrived after the handshake.

@@ -388,6 +388,20 @@ fn calls_to_a_machine_without_power_end_and_the_next_ones_find_it_again() {
 }
 
 #[test]
+fn a_forwarded_request_fails_as_soon_as_its_node_is_abandoned() {
+    let world = Simulation::new(1);
+    let (server, caller) = pair(&world);
+    let (links, node) = (caller.links.clone(), server.script.id);
+    let abandoned = caller.run(&world, SILENCE, async move {
+        let waiting = spawn(call(links.clone(), node, fetch(0, 60_000), &[]));
+        time::sleep(BEAT).await;
+        links.abandon(node);
+        waiting.await.unwrap()
+    });
+    assert!(matches!(abandoned, Some(Err(LinkError::Lost(_)))), "{abandoned:?}");
+}
+
+#[test]
 fn another_node_at_the_same_address_is_refused() {
     let world = Simulation::new(4);
     let server = Server::new(&world, 3);

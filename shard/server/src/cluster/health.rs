@@ -353,7 +353,7 @@ impl Shard {
         let before = directory.replace_view(view);
         if let Some(links) = &self.links {
             let view = directory.view();
-            view.unreachable.difference(&before.unreachable).for_each(|it| links.close_idle(*it));
+            view.unreachable.difference(&before.unreachable).for_each(|it| links.abandon(*it));
             for node in before.relays.keys().chain(view.relays.keys()) {
                 links.set_relay(*node, view.relays.get(node).copied());
             }
