@@ -20,7 +20,8 @@ from typing import Any
 
 PROGRAM = sys.argv[1] if len(sys.argv) > 1 else "target/release/pyralog"
 NODES = int(sys.argv[2]) if len(sys.argv) > 2 else 3
-SETTINGS = [("direct", "write-heavy")] + [(mode, it) for it in ("majority", "all") for mode in ("direct", "chain")]
+MODES = ["direct", "chain", "copysets", "coordinator"]
+SETTINGS = [(mode, "majority") for mode in MODES] + [("direct", "write-heavy"), ("direct", "all"), ("chain", "all")]
 SERVE = "--shards 1 --log-level error --listen 127.0.0.1:0 --http off --kafka off --redis off --set server.pin=false"
 ROUNDS = 3
 

@@ -19,7 +19,7 @@ use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use pyralog_wire::Request;
 use pyralog_wire::message::SetReplicas;
-use pyralog_wire::name::is_internal;
+use pyralog_wire::name::{is_internal, of_stripes};
 use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
@@ -314,8 +314,14 @@ fn print(
     if LogProperty::allow_large_records(properties) {
         output.line("accepts large records")?;
     }
-    if ReplicationMode::of_log(properties) == ReplicationMode::Chain {
-        output.line("replicates along a chain")?;
+    match ReplicationMode::of_log(properties) {
+        ReplicationMode::Direct => {}
+        mode if mode.has_stripes() => output.line(&format!(
+            "replication mode {}; the sizes below exclude the records in {}",
+            mode.name(),
+            of_stripes(log.id)
+        ))?,
+        mode => output.line(&format!("replication mode {}", mode.name()))?,
     }
     let rows: Vec<Vec<String>> = log
         .partitions

@@ -9,6 +9,8 @@
 
 use core::fmt;
 
+use pyralog_formats::ids::LogId;
+
 use crate::limits::{ACCOUNT_NAME_BYTES_MAX, NAME_BYTES_MAX};
 
 /// The internal log that stores the committed offsets of consumer groups. The first client that needs it creates it,
@@ -32,6 +34,8 @@ pub const MACHINE_FILE: &str = "machine-login";
 
 /// The name of the log that stores the catalog. Clients cannot create it.
 const CATALOG_LOG: &str = "_catalog";
+
+const STRIPES_PREFIX: &str = "_pyralog.stripes.";
 
 /// The reason why a name is not a valid log name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +109,19 @@ pub fn check(name: &str) -> Result<(), NameError> {
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
     matches!(name, AUDIT_LOG | CATALOG_LOG | POSITIONS_LOG | SCHEMAS_LOG | VIEWS_LOG)
+        || is_of_stripes(name)
+}
+
+/// Returns the name of the internal log that stores the batches of a log with [stripes](crate::ReplicationMode::Copysets).
+#[must_use]
+pub fn of_stripes(log: LogId) -> String {
+    format!("{STRIPES_PREFIX}{}", log.get())
+}
+
+/// Returns whether `name` is a result of [`of_stripes`].
+#[must_use]
+pub fn is_of_stripes(name: &str) -> bool {
+    name.strip_prefix(STRIPES_PREFIX).is_some_and(|id| id.parse::<u64>().is_ok())
 }
 
 /// Checks that a log may be created with this name.

@@ -23,7 +23,7 @@ impl Quorums {
     /// The name of the property that stores a read quorum. Its value has the form `N/W/R`.
     pub const PROPERTY: &str = "pyralog.quorums";
 
-    /// The first feature level of a node that supports read quorums, the read levels `quorum` and `bounded`, and chains.
+    /// The first feature level of a node that supports read quorums, the read levels `quorum` and `bounded`, and replication modes.
     pub const FEATURE_LEVEL: u32 = 8;
 
     /// Returns quorums with the default R, which is the smallest for which quorum reads are always current. Those R
@@ -84,6 +84,10 @@ pub enum ReplicationMode {
     Direct,
     /// The leader sends each record to one follower, and each follower passes it on to the next.
     Chain,
+    /// The leader spreads the records over many sets of replicas, called stripes, and prefers those that include itself.
+    Copysets,
+    /// Like [`Self::Copysets`], but the leader prefers the sets that do not include itself.
+    Coordinator,
 }
 
 impl ReplicationMode {
@@ -100,7 +104,9 @@ impl ReplicationMode {
     /// Returns the mode with this [name](Self::name).
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Direct, Self::Chain].into_iter().find(|mode| mode.name() == name)
+        [Self::Direct, Self::Chain, Self::Copysets, Self::Coordinator]
+            .into_iter()
+            .find(|mode| mode.name() == name)
     }
 
     /// Returns the name of the mode, which is the value of [`Self::PROPERTY`].
@@ -109,7 +115,15 @@ impl ReplicationMode {
         match self {
             Self::Direct => "direct",
             Self::Chain => "chain",
+            Self::Copysets => "copysets",
+            Self::Coordinator => "coordinator",
         }
+    }
+
+    /// Returns whether the mode spreads the records over stripes. A log gets stripes only when it is created.
+    #[must_use]
+    pub const fn has_stripes(self) -> bool {
+        matches!(self, Self::Copysets | Self::Coordinator)
     }
 }
 

@@ -23,6 +23,7 @@ mod health;
 mod internal_logs;
 mod isolated;
 mod leading;
+mod logs_of_stripes;
 mod members;
 mod moves;
 mod objects;

@@ -43,6 +43,7 @@ mod sequencers;
 mod service;
 mod shard;
 mod spaces;
+mod stripes;
 
 pub use config::{
     ClusterConfig, ConfigError, DataConfig, HousekeepingConfig, IdsConfig, KafkaConfig,

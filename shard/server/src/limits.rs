@@ -39,6 +39,11 @@ declare_limits! {
     /// The time for which a connection's reader waits for room in a partition's buffers before it responds with `Busy`.
     /// This is long enough for a few group commits.
     pub const APPEND_WAIT: Duration = Duration::from_millis(50), "ms";
+    /// The number of bytes that a partition appends to one stripe before it moves to the next. A fetch of 1 MiB then
+    /// usually reads from one stripe.
+    pub const STRIPE_BLOCK_BYTES: usize = 4 << 20, "bytes";
+    /// The size below which an append stays in its partition instead of going to a stripe. A reference takes 192 bytes.
+    pub const STRIPED_APPEND_BYTES_MIN: usize = 512, "bytes";
     /// The retry delay that a `Busy` response suggests to the client: a few group commits.
     pub const BUSY_RETRY: Duration = Duration::from_millis(20), "ms";
     /// The capacity of a lane between two cores: twice the number of requests that a connection's credit allows. All

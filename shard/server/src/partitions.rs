@@ -49,6 +49,7 @@ use crate::request::replica_reads::ConfirmedWatermark;
 use crate::service::leader_wait::LeaderWaitQueue;
 use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
+use crate::stripes::{Striping, has_stripes};
 use wire_stats::{compaction_info, store_info, tree_info};
 
 type Key = (LogId, PartitionId);
@@ -82,6 +83,8 @@ pub(crate) struct OwnedPartition {
     pub(crate) fencing: FairLock,
     /// Keeps the messages to the next replica of a chain in order.
     pub(crate) forwarding: FairLock,
+    /// Present if the partition spreads its batches over stripes.
+    pub(crate) striping: Option<Rc<Striping>>,
     /// Ensures that only one task at a time closes and reopens the partition.
     opening: FairLock,
     /// The earliest time of the next attempt to reopen the partition.
@@ -420,6 +423,7 @@ impl Shard {
         partition: PartitionId,
         tail_bytes: usize,
     ) -> Option<String> {
+        let striping = has_stripes(&self.catalog.borrow(), entry.id).then(Rc::default);
         let (state, line) = self.open_files(entry, partition, tail_bytes).await;
         self.partitions.insert(OwnedPartition {
             log: entry.id,
@@ -433,6 +437,7 @@ impl Shard {
             waiting: LeaderWaitQueue::default(),
             fencing: FairLock::default(),
             forwarding: FairLock::default(),
+            striping,
             opening: FairLock::default(),
             reopen_after: Cell::default(),
             repair_after: Cell::default(),

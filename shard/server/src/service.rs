@@ -46,7 +46,7 @@ use crate::request::{self, append::DeferredAppend};
 use crate::sequencers::counters;
 use crate::shard::message::{Forward, ForwardedReply, Message};
 use crate::shard::{Phase, Shard};
-use crate::spaces;
+use crate::{spaces, stripes};
 
 pub(crate) use pending::{Caller, CallerCapacity, CoreReply, Outcome, Payload, PendingRequest};
 pub(crate) use target::RequestTarget;
@@ -220,7 +220,14 @@ fn dispatch_append(
     }
     match location {
         RequestRoute::Partition(owned) => {
-            return request::append::submit_to_partition(pending, &owned, append, None, payload);
+            return match &owned.striping {
+                None => {
+                    request::append::submit_to_partition(pending, &owned, append, None, payload)
+                }
+                Some(striping) => {
+                    stripes::append::submit(pending, &owned, striping, append, payload)
+                }
+            };
         }
         RequestRoute::OtherCore(owner) => forward(pending, owner, append.into(), payload.to_vec()),
         RequestRoute::OtherNode(_) | RequestRoute::Proxy(_) => {
@@ -438,6 +445,9 @@ impl Shard {
         // Check this before routing, so that an older node never receives these requests.
         let permitted = permitted.and_then(|()| match kind {
             Kind::MovePartition | Kind::ListMoves => self.directory().require_moves(),
+            Kind::TruncateLog if pending.visitor().is_some() => {
+                stripes::rules::protect(self, &subject)
+            }
             _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
                 request::replica_reads::require_support(self)
             }

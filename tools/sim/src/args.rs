@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Parser;
 use pyralog_sim::protocols::Workload;
 use pyralog_sim::scenario::{Fault, Scenario};
+use pyralog_wire::ReplicationMode;
 
 /// Runs Pyralog's server, storage and client in deterministic simulations with injected faults, and checks the results.
 ///
@@ -71,9 +72,9 @@ pub(crate) struct Args {
     /// The number of nodes of a cluster, regardless of the seed.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: Option<u8>,
-    /// Make the logs of a cluster use chain replication, regardless of the seed.
-    #[arg(long)]
-    chain: bool,
+    /// The replication mode of a cluster's logs, regardless of the seed: direct, chain, copysets or coordinator.
+    #[arg(long, value_name = "MODE", value_parser = |name: &str| ReplicationMode::from_name(name).ok_or("no such mode"))]
+    replication: Option<ReplicationMode>,
     /// Run these workloads, regardless of the seed.
     #[arg(long, value_name = "WORKLOAD,…", value_delimiter = ',', requires = "protocols")]
     workloads: Option<Vec<Workload>>,
@@ -154,9 +155,9 @@ impl Args {
         }
         if self.cluster || self.protocols {
             scenario.servers = self.nodes.map_or(scenario.servers, usize::from);
-            scenario.chain |= self.chain;
-        } else if self.nodes.is_some() || self.chain {
-            return Err("--nodes and --chain need --cluster or --protocols".to_owned());
+            self.replication.into_iter().for_each(|mode| scenario.use_mode(mode));
+        } else if self.nodes.is_some() || self.replication.is_some() {
+            return Err("--nodes and --replication need --cluster or --protocols".to_owned());
         }
         if let Some(names) = &self.faults {
             let wanted = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));

@@ -33,9 +33,13 @@ use std::ops::Deref;
 use std::rc::Rc;
 
 use fastrand::Rng;
-use pyralog_client::{Client, ClientConfig, ClientError, Security, host as surroundings};
+use pyralog_client::{
+    Client, ClientConfig, ClientError, LogChanges, LogDescription, LogOptions, ReplicationMode,
+    Security, host as surroundings,
+};
 
 use crate::history::{History, RecordId};
+use crate::scenario::LogPlan;
 use host::{CoreHost, Tasks};
 use journal::Journal;
 
@@ -82,6 +86,31 @@ impl Deref for SimClient {
 }
 
 impl SimClient {
+    /// Creates one of the scenario's logs.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Client::create_log`].
+    pub async fn create_planned(&self, plan: &LogPlan) -> Result<LogDescription, ClientError> {
+        let LogPlan { name, config, mode, .. } = plan;
+        if *mode == ReplicationMode::Direct {
+            return self.create_log(name, *config).await;
+        }
+        let changeable = LogChanges {
+            durability: Some(config.durability),
+            segment_bytes: Some(config.segment_bytes),
+            segment_age_ms: Some(config.segment_age_ms),
+            retention_ms: Some(config.retention.age_ms),
+            retention_bytes: Some(config.retention.bytes),
+            local_retention_ms: Some(config.retention.local_age_ms),
+            local_retention_bytes: Some(config.retention.local_bytes),
+            is_tiered: Some(config.is_tiered),
+            ..LogChanges::default()
+        };
+        let options =
+            LogOptions { partitions: Some(config.partitions), changeable, ..LogOptions::default() };
+        self.create_log_in_mode(name, options, *mode).await
+    }
+
     /// Connects to the database at `addresses`, and records all events in `history`.
     ///
     /// # Errors

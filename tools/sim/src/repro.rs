@@ -38,8 +38,11 @@ pub fn line(scenario: &Scenario) -> String {
     if scenario.world == Topology::Cluster && scenario.servers != drawn.servers {
         put(&mut line, format_args!(" --nodes {}", scenario.servers));
     }
-    if scenario.chain != drawn.chain {
-        line.push_str(" --chain");
+    if let Some(log) =
+        scenario.logs.first().filter(|log| drawn.logs.iter().any(|it| it.mode != log.mode))
+    {
+        drawn.use_mode(log.mode);
+        put(&mut line, format_args!(" --replication {}", log.mode.name()));
     }
     if scenario.faults != drawn.faults {
         let names: Vec<_> = scenario.faults.iter().map(ToString::to_string).collect();

@@ -15,7 +15,7 @@ use pyralog_shard::limits::SILENCE;
 use pyralog_wire::limits::COUNTER_BLOCK_DEFAULT;
 use pyralog_wire::limits::SEGMENT_AGE_MS_MIN;
 use pyralog_wire::message::{CounterConfig, CounterMode};
-use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage, Retention};
+use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage, ReplicationMode, Retention};
 
 use crate::protocols::ProtocolPlan;
 use crate::record::{Lengths, RecordSpec};
@@ -192,6 +192,8 @@ pub struct LogPlan {
     pub name: String,
     /// The configuration with which the log is created.
     pub config: LogConfig,
+    /// The replication mode with which the log is created.
+    pub mode: ReplicationMode,
     /// The parameters for generating the log's records.
     pub recipe: RecordSpec,
 }
@@ -246,8 +248,6 @@ pub struct Scenario {
     pub protocols: Option<ProtocolPlan>,
     /// Whether clients also create, alter and delete logs.
     pub churn: bool,
-    /// Whether the logs of a cluster use chain replication.
-    pub chain: bool,
     /// Whether clients request Scarab ids.
     pub ids: bool,
     /// The counters from which the clients request numbers.
@@ -309,7 +309,6 @@ impl Scenario {
             logs,
             protocols: None,
             churn: rng.below(3) == 0,
-            chain: false,
             ids: rng.below(3) > 0,
             counters: (0..rng.below(4)).map(|at| draw_counter(&mut rng, at, memory_only)).collect(),
             housekeeping: Duration::from_millis(10 + rng.below(400)),
@@ -407,7 +406,7 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
     let is_keyed = config.compaction.is_on || rng.below(6) == 0;
     let keys = if is_keyed { 1 + rng.below(12) } else { 0 };
     let recipe = RecordSpec { lengths, keys: u16::try_from(keys).expect("a dozen") };
-    LogPlan { name: format!("log-{number}"), config, recipe }
+    LogPlan { name: format!("log-{number}"), config, mode: ReplicationMode::Direct, recipe }
 }
 
 /// Returns random lifecycle settings for a durable log. The times are very short, so that a run covers many events.

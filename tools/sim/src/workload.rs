@@ -219,7 +219,7 @@ async fn create_logs(shared: &Shared, client: &SimClient) {
 pub(crate) async fn create_log(shared: &Shared, client: &SimClient, log: usize) {
     let plan = &shared.logs[log];
     while !shared.is_finishing() {
-        match client.create_log(&plan.name, plan.config).await {
+        match client.create_planned(plan).await {
             Ok(_) => return,
             Err(error) if error.code() == Some(ErrorCode::LogExists) => return,
             Err(_) => time::sleep(POLL_INTERVAL).await,

@@ -120,6 +120,10 @@ enum ReplicationArg {
     Direct,
     /// Each replica passes the records on to the next, which saves the leader's bandwidth
     Chain,
+    /// Spread the records of each partition over many sets of replicas; only for a new log
+    Copysets,
+    /// Like copysets, but the leader only orders the records, and other nodes store them
+    Coordinator,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -140,6 +144,8 @@ impl ReplicaArgs {
         self.replication.map(|mode| match mode {
             ReplicationArg::Direct => ReplicationMode::Direct,
             ReplicationArg::Chain => ReplicationMode::Chain,
+            ReplicationArg::Copysets => ReplicationMode::Copysets,
+            ReplicationArg::Coordinator => ReplicationMode::Coordinator,
         })
     }
 

@@ -17,7 +17,7 @@ use pyralog_text::exit::Failure;
 use pyralog_wire::message::{
     CatalogExport, CatalogSection, CounterConfig, ExportedLog, SpaceConfig,
 };
-use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG};
+use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG, is_of_stripes};
 use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 
 use super::manifest::{CounterBackup, Replication};
@@ -122,7 +122,8 @@ impl<'c> BackupSource<'c> {
             }
         };
         let mut logs = Vec::new();
-        for name in names {
+        // The records in stripes are copied with the log that owns them.
+        for name in names.into_iter().filter(|name| !is_of_stripes(name)) {
             let exported = exported.and_then(|logs| {
                 logs.get(logs.binary_search_by_key(&&name, |log| &log.description.name).ok()?)
             });

@@ -172,6 +172,7 @@ waits! { Client(&self) {
     set_replicas(log: &str, replicas: u32, quorum: u32) -> LogReplicas;
     quorums(log: &str) -> crate::Quorums;
     set_quorums(log: &str, quorums: crate::Quorums) -> ();
+    create_log_in_mode(log: &str, options: crate::LogOptions, mode: crate::ReplicationMode) -> LogDescription;
     set_replication_mode(log: &str, mode: crate::ReplicationMode) -> ();
     move_leader(log: &str, partition: impl Into<PartitionId>, to: Option<u64>) -> LogReplicas;
     move_partition(log: &str, partition: impl Into<PartitionId>, to: &[u64]) -> ();

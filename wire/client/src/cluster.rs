@@ -123,7 +123,8 @@ impl Client {
     /// [`ReplicationMode::of_log`] finds the current mode in the [log's properties](Client::log_properties).
     ///
     /// # Errors
-    /// Fails like [`Client::set_log_property`].
+    /// Fails like [`Client::set_log_property`], or if only one of the old and the new mode has
+    /// [stripes](ReplicationMode::has_stripes).
     pub async fn set_replication_mode(
         &self,
         log: &str,

@@ -10,7 +10,7 @@ use pyralog_wire::message::{
     DescribeProperties, Health, LogDescription, LogProperty, MeasureLogs, NodeHealth,
     PartitionUsage, RewrapKey, WrappedKey,
 };
-use pyralog_wire::{LogOptions, name};
+use pyralog_wire::{LogOptions, ReplicationMode, name};
 
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
@@ -30,6 +30,25 @@ impl Client {
         let request = CreateLogWith { name: log.to_owned(), options };
         let created = self.call(request, RetrySafety::NotIdempotent).await?;
         answer!(CreateLogWith, created, "the description of a log")
+    }
+
+    /// Creates a log like [`Client::create_log_with`], with a replication mode.
+    ///
+    /// # Errors
+    /// Returns the errors of `create_log_with`, or a server error if the mode cannot work with `options`, or if a node
+    /// runs a release before 0.3.
+    pub async fn create_log_in_mode(
+        &self,
+        log: &str,
+        options: LogOptions,
+        mode: ReplicationMode,
+    ) -> Result<LogDescription, ClientError> {
+        let property =
+            LogProperty { name: ReplicationMode::PROPERTY.into(), value: mode.name().into() };
+        let (name, properties) = (checked_log_name(log)?, vec![property]);
+        let request = ConfigureLog { name, options, properties, previous: None };
+        let created = self.call(request, RetrySafety::NotIdempotent).await?;
+        answer!(ConfigureLog, created, "the description of a log")
     }
 
     /// Creates a log like [`Client::create_log_with`], but encrypted at rest by the server. `master` is the name of one

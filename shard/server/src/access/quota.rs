@@ -26,6 +26,7 @@ use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
 use crate::metrics::Counter;
 use crate::shard::Shard;
 use crate::shard::message::Message;
+use crate::stripes;
 
 /// A core's usage meters, by user.
 #[derive(Debug, Default)]
@@ -250,13 +251,17 @@ pub(super) fn tick(shard: &Shard) {
     }
 }
 
-/// Returns the bytes that this core stores for each log, including those in the object store.
+/// Returns the bytes that this core stores for each log, including those in the object store and in stripes.
 fn sizes_of_logs(shard: &Shard) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
-    for owned in shard.partitions.all().iter().filter(|owned| !is_internal(owned.name())) {
-        let snapshot = owned.snapshot(shard.index);
-        *sizes.entry(snapshot.name).or_default() +=
-            snapshot.bytes + snapshot.tier.remote_only_bytes;
+    let catalog = shard.catalog.borrow();
+    for owned in shard.partitions.all() {
+        let log = catalog.get(stripes::owner_of(&catalog, owned.log()).unwrap_or(owned.log()));
+        if let Some(log) = log.filter(|it| !is_internal(&it.name)) {
+            let snapshot = owned.snapshot(shard.index);
+            *sizes.entry(log.name.clone()).or_default() +=
+                snapshot.bytes + snapshot.tier.remote_only_bytes;
+        }
     }
     sizes
 }

@@ -12,7 +12,7 @@ use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::{Command, LogPlacement, RemoveNodeError};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
-use pyralog_wire::name::is_internal;
+use pyralog_wire::name::{is_internal, is_of_stripes};
 
 use super::Cluster;
 use super::members::{MEMBERSHIP_RETRY_BACKOFF, can_have_replicas};
@@ -20,25 +20,29 @@ use crate::catalog::LogEntry;
 use crate::catalog::changes::part::ChangePart;
 
 impl Cluster {
-    /// Adds the missing replicas of internal logs whenever this node leads the global Raft group.
+    /// Adds the missing replicas of internal logs, and maintains the logs of stripes, whenever this node leads the global Raft group.
     pub(super) async fn grow_internal_logs(self: Rc<Self>) {
         loop {
             let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
-            if self.leader() != Some(self.host.node) || self.missing_replicas().is_empty() {
+            if self.leader() != Some(self.host.node) || self.due_changes().is_empty() {
                 select_all(wakes).await;
                 continue;
             }
             let turn = self.placement_lock.take().await;
-            // Compute the missing replicas again, because another change may have removed a node while this task waited
+            // Compute the changes again, because another change may have removed a node while this task waited
             // for the lock.
-            let parts = self.missing_replicas();
+            let parts = self.due_changes();
             if !parts.is_empty() {
                 let is_agreed = self.commit_change(&parts).await.is_ok();
-                tracing::info!(logs = parts.len(), is_agreed, "adding replicas to internal logs");
+                tracing::info!(changes = parts.len(), is_agreed, "updating internal logs");
             }
             drop(turn);
             time::sleep(MEMBERSHIP_RETRY_BACKOFF).await;
         }
+    }
+
+    fn due_changes(&self) -> Vec<ChangePart> {
+        self.next_stripes_change().unwrap_or_else(|| self.missing_replicas())
     }
 
     /// Returns new placements for the internal logs that have fewer replicas than the available nodes allow.
@@ -109,7 +113,9 @@ impl Cluster {
 
     fn internal_logs(&self) -> Vec<LogEntry> {
         let catalog = self.shard.catalog.borrow();
-        let is_wanted = |log: &&LogEntry| is_internal(&log.name) && can_have_replicas(&log.config);
+        let is_wanted = |log: &&LogEntry| {
+            is_internal(&log.name) && !is_of_stripes(&log.name) && can_have_replicas(&log.config)
+        };
         catalog.iter().filter(is_wanted).cloned().collect()
     }
 }

@@ -31,6 +31,7 @@ use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
 use crate::service::busy;
 use crate::shard::Phase;
 use crate::shard::message::ShardRequest;
+use crate::stripes::{has_stripes, log_of_stripes};
 
 /// The default number of replicas of a new log.
 const REPLICAS_DEFAULT: u32 = 3;
@@ -433,6 +434,12 @@ impl Cluster {
                     || directory.lacks_majority(PartitionKey { log: entry.id, partition })
             };
             self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
+        }
+        if let Applied::Created(entry) = &applied {
+            let (catalog, log) = (&self.shard.catalog, entry.id);
+            let is_complete =
+                |it: &Catalog| !has_stripes(it, log) || log_of_stripes(it, log).is_some();
+            self.until(|| is_complete(&catalog.borrow())).await;
         }
         if let Applied::Altered(entry) = &applied {
             self.until_leaders_applied(entry).await?;

@@ -24,6 +24,7 @@ use crate::limits::CLOCK_LEAP_MAX;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::shard::{Phase, Shard};
+use crate::stripes;
 
 /// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
@@ -42,6 +43,7 @@ async fn run_retention(shard: Rc<Shard>) {
             let now = clock.now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
+            stripes::reclaim::start(&shard, &owned);
             // Skip key-value spaces, because they end their own transactions.
             if shard.catalog.borrow().space(owned.log()).is_none() {
                 transactions::abort_abandoned_transactions(&shard, &owned, &partition, now).await;

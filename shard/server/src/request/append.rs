@@ -25,6 +25,7 @@ use crate::sequencers::ids::IdShortage;
 use crate::service::PendingRequest;
 use crate::shard::Shard;
 use crate::shard::in_flight::PendingOperation;
+use crate::stripes;
 
 /// An append that cannot be accepted at the moment. It has had no effect, and can be retried.
 pub(crate) struct DeferredAppend {
@@ -50,6 +51,23 @@ impl Drop for AbortOnPanic {
 /// Submits the batches in `payload` to the partition. The response is sent asynchronously, once they reach the
 /// durability that `append` requests. With `expected_end`, the append is conditional.
 pub(crate) fn submit_to_partition(
+    pending: PendingRequest,
+    owned: &OwnedPartition,
+    append: Append,
+    expected_end: Option<Offset>,
+    payload: &[u8],
+) -> Result<(), DeferredAppend> {
+    if owned.striping.is_some()
+        && let Err(error) = stripes::append::reject_references(payload)
+    {
+        pending.refuse(error);
+        return Ok(());
+    }
+    submit_batches(pending, owned, append, expected_end, payload)
+}
+
+/// Submits batches like [`submit_to_partition`], but also accepts references to [stripes].
+pub(crate) fn submit_batches(
     pending: PendingRequest,
     owned: &OwnedPartition,
     append: Append,

@@ -25,12 +25,29 @@ use crate::request::errors::read_error;
 use crate::request::read_level;
 use crate::request::replicas;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
+use crate::stripes;
 
 /// Reads records, starting at the requested position.
 pub(super) async fn read(
     pending: &PendingRequest,
     owned: &OwnedPartition,
     fetch: Fetch,
+) -> Outcome {
+    if owned.striping.is_none() {
+        return read_stored(pending, owned, fetch, 1).await;
+    }
+    // The size of the references says nothing about the size of the records.
+    let fetch = Fetch { bytes_min: fetch.bytes_min.min(1), ..fetch };
+    let reply = read_stored(pending, owned, fetch, stripes::read::EXPANSION_MIN).await?;
+    Box::pin(stripes::read::resolve(pending.shard(), owned, reply, pending.granted_bytes())).await
+}
+
+/// Reads the batches as the partition stores them. They fill at most the `expansion`-th part of the granted budget.
+async fn read_stored(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    fetch: Fetch,
+    expansion: usize,
 ) -> Outcome {
     let shard = pending.shard();
     let position = match fetch.from {
@@ -57,7 +74,7 @@ pub(super) async fn read(
     let started = time::now();
     let mut hold = pending.reserve_response_budget(fetch.bytes_max).await?;
     let bytes_max = usize::try_from(hold.bytes()).unwrap_or(usize::MAX);
-    let read = partition.fetch(from, bytes_max).await;
+    let read = partition.fetch(from, bytes_max.div_ceil(expansion)).await;
     // Check leadership before examining the read result. A former leader may lack records that the reader has seen, and
     // would wrongly report them as lost.
     read_level::check(pending, owned, fetch.level)?;
@@ -119,7 +136,12 @@ pub(super) async fn read_batch(
     }
     let payload = Payload::Slices(slices);
     hold.resize(payload.len() as u64);
-    Ok(CoreReply { response: Response::FetchBatch(fetched), payload, reservation: Some(hold) })
+    let reply =
+        CoreReply { response: Response::FetchBatch(fetched), payload, reservation: Some(hold) };
+    if owned.striping.is_none() {
+        return Ok(reply);
+    }
+    Box::pin(stripes::read::resolve(pending.shard(), owned, reply, 1)).await
 }
 
 /// Resolves a position to an offset. Fails if the offset is outside the partition's range.
@@ -159,7 +181,7 @@ pub(super) async fn find_file(
 ) -> Result<Response, ErrorReply> {
     let place =
         owned.partition()?.file_of(find.offset).await.map_err(|error| read_error(&error))?;
-    let is_plain = owned.partition()?.config().key.is_none();
+    let is_plain = owned.partition()?.config().key.is_none() && owned.striping.is_none();
     let found = place.filter(|_| is_plain).and_then(|place| {
         let path = path::absolute(&place.path).ok()?.into_os_string().into_string().ok()?;
         let IndexScanStart { position, offset } = place.start;

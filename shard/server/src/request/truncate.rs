@@ -18,7 +18,10 @@ pub(super) async fn truncate(
     owned: &OwnedPartition,
     before: Offset,
 ) -> Result<Response, ErrorReply> {
-    name::check_changeable(owned.name())?;
+    // The Service lets only the server truncate a stripe.
+    if !name::is_of_stripes(owned.name()) {
+        name::check_changeable(owned.name())?;
+    }
     let partition = owned.partition()?;
     let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     let was = partition.watermarks().low;

@@ -258,6 +258,11 @@ impl PendingRequest {
         self.caller.has_made_batches()
     }
 
+    /// Returns the number of record bytes for which the response has budget.
+    pub(crate) fn granted_bytes(&self) -> usize {
+        self.granted.get() as usize
+    }
+
     /// Returns the time at which the request arrived.
     pub(crate) fn started(&self) -> Monotonic {
         self.started
@@ -377,8 +382,7 @@ impl PendingRequest {
         match outcome {
             Ok(reply) if conversion::has_kafka_batches(&reply) && !reads_all() => {
                 let converting = async move {
-                    let reply =
-                        conversion::convert_fetch_reply(reply, self.granted.get() as usize).await;
+                    let reply = conversion::convert_fetch_reply(reply, self.granted_bytes()).await;
                     self.respond_once(Ok(reply));
                 };
                 spawn(converting).detach(); // The task owns the request.

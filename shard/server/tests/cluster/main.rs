@@ -13,6 +13,7 @@ mod proofs;
 mod releases;
 mod repair;
 mod rollback;
+mod stripes;
 mod tiered;
 mod transactions;
 

@@ -488,6 +488,10 @@ fn catalog_request(request: &Request) -> Option<CatalogRequest> {
         Request::CreateLog(create) => {
             CatalogRequest::Create { name: create.name.clone(), settings: settings(&create.config) }
         }
+        Request::ConfigureLog(create) if create.previous.is_none() => {
+            let config = create.options.over(pyralog_wire::LogConfig::default());
+            CatalogRequest::Create { name: create.name.clone(), settings: settings(&config) }
+        }
         Request::AlterLog(alter) => {
             CatalogRequest::Alter { name: alter.name.clone(), changes: changes(&alter.changes) }
         }
@@ -498,9 +502,9 @@ fn catalog_request(request: &Request) -> Option<CatalogRequest> {
 
 fn catalog_response(ended: &AttemptOutcome<'_>) -> CatalogResponse {
     match ended {
-        AttemptOutcome::Responded(Response::CreateLog(log) | Response::AlterLog(log)) => {
-            CatalogResponse::Done { log: log.id.get() }
-        }
+        AttemptOutcome::Responded(
+            Response::CreateLog(log) | Response::ConfigureLog(log) | Response::AlterLog(log),
+        ) => CatalogResponse::Done { log: log.id.get() },
         AttemptOutcome::Responded(Response::DeleteLog(deleted)) => {
             CatalogResponse::Done { log: deleted.id.get() }
         }

@@ -12,8 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{
-    ClientError, ClusterJoined, ClusterNode, MoveSelection, Quorums, ReplicaStatus,
-    ReplicationMode, StartFrom,
+    ClientError, ClusterJoined, ClusterNode, MoveSelection, Quorums, ReplicaStatus, StartFrom,
 };
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, note};
@@ -81,7 +80,7 @@ impl Run {
             self.administer(|client| async move {
                 for log in logs {
                     // On error, the clients create the log later.
-                    client.create_log(&log.name, log.config).await.ok();
+                    client.create_planned(&log).await.ok();
                 }
             });
             self.wait_for_administrator("the first node creates logs");
@@ -108,7 +107,6 @@ impl Run {
         let (shared, replacement) = (Rc::clone(&self.shared[0]), Rc::clone(&self.replacement));
         let mut quorums = Rng::with_seed(self.scenario.seed ^ 0x0071_756f_7275_6d73);
         let quorums = (quorums.below(3) == 0 && !logs.is_empty()).then_some(quorums);
-        let is_chain = self.scenario.chain;
         // This task runs while clients write and faults are injected.
         self.administer(move |client| async move {
             for log in logs.iter().filter(|_| has_logs) {
@@ -117,7 +115,6 @@ impl Run {
                     time::sleep(RETRY_BACKOFF).await;
                 }
             }
-            let chaining = is_chain.then(|| spawn(form_chains(Rc::clone(&shared), client.clone())));
             let replacing = replace(Rc::clone(&shared), client.clone(), token, replacement);
             let replacing = spawn(replacing);
             // With a write quorum of one, the loss of one copy may lose a record.
@@ -128,7 +125,7 @@ impl Run {
                 move_leaders_and_drain(&shared, &client, rng).await;
             }
             // An error means that the task panicked, which the simulation has recorded.
-            for task in [changing, chaining, Some(replacing)].into_iter().flatten() {
+            for task in changing.into_iter().chain([replacing]) {
                 task.await.ok();
             }
         });
@@ -414,17 +411,6 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
     }
     while !client.list_moves(MoveSelection::InProgress).await.is_ok_and(|it| it.is_empty()) {
         time::sleep(RETRY_BACKOFF).await;
-    }
-}
-
-/// Switches each log to chain replication as soon as it exists.
-async fn form_chains(shared: Rc<Shared>, client: SimClient) {
-    for log in shared.logs.iter() {
-        while client.set_replication_mode(&log.name, ReplicationMode::Chain).await.is_err()
-            && !shared.is_finishing()
-        {
-            time::sleep(RETRY_BACKOFF).await;
-        }
     }
 }
 

@@ -9,7 +9,7 @@ use pyralog_log::limits::SEGMENT_BYTES_MIN;
 use pyralog_runtime::rng::Rng;
 use pyralog_shard::limits::SILENCE;
 use pyralog_wire::message::CounterMode;
-use pyralog_wire::{LogConfig, Retention};
+use pyralog_wire::{LogConfig, ReplicationMode, Retention};
 
 use super::{CounterPlan, Fault, LogPlan, Scenario, Topology, below, draw_counter};
 use crate::protocols::{ProtocolPlan, Workload};
@@ -74,13 +74,12 @@ impl Scenario {
             let of_stores = [Fault::StoreErrors, Fault::StoreAway, Fault::StoreLies];
             faults.extend(of_stores.into_iter().filter(|_| rare.below(3) == 0));
         }
-        Self {
+        let mut scenario = Self {
             world: Topology::Cluster,
             memory_only: false,
             store,
             truncation: false,
             churn,
-            chain: Rng::with_seed(seed ^ 0x63_6861_696e).below(3) == 0,
             ids: false,
             counters: draw_counters(seed),
             shards: 1 + below(&mut rng, 2),
@@ -91,6 +90,22 @@ impl Scenario {
             // A short timeout causes more elections.
             failure_timeout: if rng.below(2) == 0 { SILENCE } else { SILENCE / 4 },
             ..Self::of_servers(seed, servers)
+        };
+        let modes =
+            [ReplicationMode::Chain, ReplicationMode::Copysets, ReplicationMode::Coordinator];
+        scenario.use_mode(modes.get(below(&mut rare, 6)).copied().unwrap_or_default());
+        scenario
+    }
+
+    /// Gives all logs a replication mode, and removes the settings that conflict with it.
+    pub fn use_mode(&mut self, mode: ReplicationMode) {
+        for LogPlan { config, mode: of_log, .. } in &mut self.logs {
+            *of_log = mode;
+            if mode.has_stripes() {
+                config.retention =
+                    Retention { age_ms: config.retention.age_ms, ..Retention::default() };
+                (config.durability, config.is_tiered) = (Durability::Synced, false);
+            }
         }
     }
 
@@ -168,5 +183,6 @@ fn draw_log(rng: &mut Rng, number: u64, least: Durability, has_store: bool) -> L
         ..LogConfig::default()
     };
     let lengths = if rng.below(5) == 0 { Lengths::Large } else { Lengths::Mixed };
-    LogPlan { name: format!("log-{number}"), config, recipe: RecordSpec { lengths, keys: 0 } }
+    let (mode, recipe) = (ReplicationMode::Direct, RecordSpec { lengths, keys: 0 });
+    LogPlan { name: format!("log-{number}"), config, mode, recipe }
 }

@@ -21,17 +21,18 @@ const ATTEMPTS_MAX: usize = 5;
 pub(super) async fn check(shared: &Shared, client: SimClient) {
     check_sequences(shared, &client).await;
     let listed = with_retries(|| client.list_logs("")).await;
-    let logs = match listed {
+    let mut logs = match listed {
         Ok(logs) => logs,
         Err(problem) => {
             note(shared, "list the logs".to_owned(), Err(problem));
             return;
         }
     };
+    logs.retain(|log| !pyralog_wire::name::is_of_stripes(&log.name));
     for plan in &shared.logs {
         // A log whose creation was never acknowledged may not exist. In that case, creating it must succeed now.
         if !logs.iter().any(|log| log.name == plan.name) {
-            let created = with_retries(|| client.create_log(&plan.name, plan.config)).await;
+            let created = with_retries(|| client.create_planned(plan)).await;
             note(shared, format!("create {}", plan.name), created.map(drop));
         }
     }

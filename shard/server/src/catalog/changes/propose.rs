@@ -21,6 +21,7 @@ use crate::partitions::disk_space;
 use crate::request::errors::{refusal, unknown_log};
 use crate::service::busy;
 use crate::shard::Shard;
+use crate::stripes;
 
 /// The first [`FEATURE_LEVEL`] that allows the log names matched by [`is_new_name`].
 const NEW_NAMES_FEATURE_LEVEL: u32 = 2;
@@ -89,6 +90,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     };
     shard.catalog.borrow().check(&command).map_err(|error| refusal(&error))?;
     shard.catalog.borrow().check_size(&command).map_err(|error| refusal(&error))?;
+    stripes::rules::check(&shard.catalog.borrow(), &command)?;
     require_space(shard, &command).await?;
     Ok(command)
 }
@@ -122,6 +124,9 @@ async fn create_command(
     mut config: LogConfig,
     master: Option<&String>,
 ) -> Result<Command, ErrorReply> {
+    if name::is_of_stripes(name) {
+        return Err(name::NameError::Internal.into());
+    }
     let is_internal = name::is_internal(name);
     if is_internal {
         config = if name == name::AUDIT_LOG { LogConfig::audit() } else { LogConfig::internal() };
@@ -170,9 +175,12 @@ fn check_replication_property(shard: &Shard, property: &LogProperty) -> Result<(
             Quorums::from_property(value).is_some(),
             "N/W/R, with W and R from 1 to N",
         ),
-        ReplicationMode::PROPERTY => {
-            ("chain replication", ReplicationMode::from_name(value).is_some(), "direct or chain")
-        }
+        ReplicationMode::PROPERTY => (
+            "this replication mode",
+            ReplicationMode::from_name(value).is_some(),
+            "direct, chain, copysets or coordinator",
+        ),
+        stripes::OWNER_PROPERTY => ("this property", false, "left to the server"),
         _ => return Ok(()),
     };
     require_level(shard, Quorums::FEATURE_LEVEL, feature, ErrorCode::InvalidConfig)?;

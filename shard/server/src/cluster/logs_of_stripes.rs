@@ -1,0 +1,59 @@
+//! Creates and deletes the internal logs that hold [stripes](crate::stripes), and gives them the quorums of their owners.
+
+use pyralog_replication::members::Command;
+use pyralog_wire::message::LogProperty;
+use pyralog_wire::{LogConfig, Retention, name};
+
+use super::Cluster;
+use crate::catalog::changes::part::ChangePart;
+use crate::catalog::{self, LogEntry};
+use crate::stripes::{OWNER_PROPERTY, has_stripes, log_of_stripes, owner_of};
+
+impl Cluster {
+    /// Returns the next change that a log of stripes needs, if any.
+    pub(super) fn next_stripes_change(&self) -> Option<Vec<ChangePart>> {
+        let catalog = self.shard.catalog.borrow();
+        catalog.iter().find_map(|entry| match owner_of(&catalog, entry.id) {
+            Some(owner) if catalog.get(owner).is_none() => Some(vec![
+                ChangePart::Log(catalog::Command::Delete { id: entry.id }),
+                ChangePart::Members(Command::RemovePlacement { log: entry.id }.encode()),
+            ]),
+            None if has_stripes(&catalog, entry.id) => {
+                let stripes = log_of_stripes(&catalog, entry.id);
+                let part =
+                    stripes.map_or_else(|| self.creation(entry), |it| self.new_quorums(entry, it));
+                part.map(|part| vec![part])
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the creation of one stripe per node for each partition of `owner`, as far as the limits allow.
+    fn creation(&self, owner: &LogEntry) -> Option<ChangePart> {
+        let members = self.shard.directory().members();
+        let nodes = u32::try_from(members.by_slot().len()).ok()?;
+        let per_partition = nodes.min(members.limits().partitions / owner.config.partitions);
+        let partitions = per_partition * owner.config.partitions;
+        let config = LogConfig { partitions, retention: Retention::default(), ..owner.config };
+        let property =
+            LogProperty { name: OWNER_PROPERTY.into(), value: owner.id.get().to_string() };
+        let creation =
+            catalog::Command::create(name::of_stripes(owner.id), config, self.shard.wall(), None)
+                .with_properties(&[property]);
+        self.shard.catalog.borrow().check(&creation).ok()?;
+        self.shard.catalog.borrow().check_size(&creation).ok()?;
+        let quorums = members.placement_of(owner.id).map(|it| (it.replicas(), it.writes))?;
+        let place = self.choose_placement(None, partitions, quorums).ok()?.encode();
+        Some(ChangePart::Placed { creation, place })
+    }
+
+    /// Returns a new placement for `stripes` if their owner has another replica count or write quorum.
+    fn new_quorums(&self, owner: &LogEntry, stripes: &LogEntry) -> Option<ChangePart> {
+        let members = self.shard.directory().members();
+        let quorums = |log| members.placement_of(log).map(|it| (it.replicas(), it.writes));
+        let wanted = quorums(owner.id).filter(|it| Some(*it) != quorums(stripes.id))?;
+        let place =
+            self.choose_placement(Some(stripes.id), stripes.config.partitions, wanted).ok()?;
+        Some(ChangePart::Members(Command::SetPlacement { log: stripes.id, place }.encode()))
+    }
+}
