@@ -10,7 +10,7 @@ use pyralog_text::exit::Failure;
 use serde::Serialize;
 
 use crate::scenario::{
-    Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload,
+    Compression, Driver, DurabilityLevel, Partitioner, Proofs, Replication, Storage, Workload,
 };
 
 /// Arguments of `bench`.
@@ -239,6 +239,15 @@ pub struct KeyArgs {
     /// Number of replicas of each partition, in a cluster
     #[arg(long, value_name = "N", requires = "address")]
     pub replicas: Option<u32>,
+    /// Replication mode of the log, in a cluster: direct, chain, copysets or coordinator
+    #[arg(
+        long,
+        value_name = "MODE",
+        value_enum,
+        hide_possible_values = true,
+        requires = "address"
+    )]
+    pub replication: Option<Replication>,
     /// Partitioner for records without a key: sticky, fixed or spread
     #[arg(long, value_name = "WAY", value_enum, hide_possible_values = true)]
     pub partitioner: Option<Partitioner>,

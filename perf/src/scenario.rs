@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 pub use arrivals::{Arrivals, Keys, Payload, Sizes};
 pub use builtin::{BuiltIn, built_in, built_ins};
-pub use keywords::{Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload};
+pub use keywords::{
+    Compression, Driver, DurabilityLevel, Partitioner, Proofs, Replication, Storage, Workload,
+};
 
 /// A benchmark scenario. Invariant after [`Scenario::read`]: every value is in range, and the values are consistent
 /// with each other.
@@ -62,6 +64,9 @@ pub struct Scenario {
     /// The number of replicas of each partition in a cluster, or 0 for the server's default.
     #[serde(skip_serializing_if = "is_zero")]
     pub replicas: u32,
+    /// The replication mode of the log, unless it is the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     /// The partitioner for records without a key.
     pub partitioner: Partitioner,
     /// The durability required to acknowledge an append.
@@ -145,6 +150,7 @@ impl Default for Scenario {
             idle_connections: 0,
             partitions: 1,
             replicas: 0,
+            replication: None,
             partitioner: Partitioner::Sticky,
             durability: DurabilityLevel::Synced,
             storage: Storage::Durable,

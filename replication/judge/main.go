@@ -22,6 +22,9 @@ import (
 
 const clients = 4
 
+// The padding of each record, which makes it large enough to be stored in a stripe.
+var padding = strings.Repeat(" ", 512)
+
 var (
 	program = flag.String("program", "target/debug/pyralog", "the program to test")
 	nodes   = flag.Int("nodes", 3, "the number of nodes")
@@ -115,7 +118,7 @@ func work(c *cluster, client int, began time.Time, done <-chan struct{}) (histor
 		var err error
 		if next.isAppend {
 			next.value = fmt.Sprintf("%d-%d", client, number)
-			_, err = c.runFrom(first, next.value+"\n", "produce", "a", "--timeout", "3s")
+			_, err = c.runFrom(first, next.value+padding+"\n", "produce", "a", "--timeout", "3s")
 		} else {
 			var newest string
 			level := choices[random.IntN(len(choices))]

@@ -179,6 +179,35 @@ pub struct LogOptions {
     pub changeable: LogChanges,
 }
 
+impl From<LogConfig> for LogOptions {
+    /// Returns the options that leave nothing to the server's defaults.
+    fn from(config: LogConfig) -> Self {
+        let LogConfig { retention, compaction, .. } = config;
+        let changeable = LogChanges {
+            durability: Some(config.durability),
+            segment_bytes: Some(config.segment_bytes),
+            memory_bytes_max: Some(config.memory_bytes_max),
+            ttl_ms: Some(config.ttl_ms),
+            key_index: Some(config.key_index),
+            segment_age_ms: Some(config.segment_age_ms),
+            retention_ms: Some(retention.age_ms),
+            retention_bytes: Some(retention.bytes),
+            local_retention_ms: Some(retention.local_age_ms),
+            local_retention_bytes: Some(retention.local_bytes),
+            compaction: Some(compaction.is_on),
+            compaction_lag_ms: Some(compaction.lag_ms),
+            tombstone_ms: Some(compaction.tombstone_ms),
+            is_tiered: Some(config.is_tiered),
+        };
+        Self {
+            partitions: Some(config.partitions),
+            storage: Some(config.storage),
+            integrity: Some(config.integrity),
+            changeable,
+        }
+    }
+}
+
 impl LogOptions {
     /// Applies these options to the server's `defaults`. An in-memory log inherits only the number of partitions,
     /// because the other defaults concern files.

@@ -191,7 +191,12 @@ pub(crate) async fn recreate(
     scenario: &Scenario,
 ) -> Result<(), Failure> {
     remove(client, log).await?;
-    client.create_log(log, log_config(scenario)).await.map_err(|error| to_failure(&error))?;
+    let config = log_config(scenario);
+    let created = match scenario.replication {
+        Some(mode) => client.create_log_in_mode(log, config.into(), mode.into()).await,
+        None => client.create_log(log, config).await,
+    };
+    created.map_err(|error| to_failure(&error))?;
     if scenario.replicas > 0 {
         client.set_replicas(log, scenario.replicas, 0).await.map_err(|error| to_failure(&error))?;
     }

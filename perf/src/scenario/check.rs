@@ -199,6 +199,8 @@ impl Scenario {
             "driver = \"redis\" needs keys: uniform:COUNT or zipf:COUNT,S"
         } else if is_redis && self.replicas > 0 {
             "driver = \"redis\" creates no log: omit replicas"
+        } else if self.replication.is_some() {
+            "the kafka and redis drivers cannot set a replication mode: omit replication"
         } else if self.clients() != self.producers {
             "the kafka and redis drivers open one connection per producer: omit connections"
         } else if self.codec != Compression::None {

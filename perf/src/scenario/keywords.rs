@@ -67,6 +67,31 @@ pub enum Storage {
     Memory,
 }
 
+/// The replication mode of the log.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Replication {
+    /// The leader sends each record to every follower.
+    Direct,
+    /// Each replica passes the records on to the next.
+    Chain,
+    /// The records are spread over sets of replicas that include the leader.
+    Copysets,
+    /// The records are spread over sets of replicas that exclude the leader.
+    Coordinator,
+}
+
+impl From<Replication> for pyralog_client::ReplicationMode {
+    fn from(mode: Replication) -> Self {
+        match mode {
+            Replication::Direct => Self::Direct,
+            Replication::Chain => Self::Chain,
+            Replication::Copysets => Self::Copysets,
+            Replication::Coordinator => Self::Coordinator,
+        }
+    }
+}
+
 /// The partitioner for records without a key.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]

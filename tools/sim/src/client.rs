@@ -34,8 +34,8 @@ use std::rc::Rc;
 
 use fastrand::Rng;
 use pyralog_client::{
-    Client, ClientConfig, ClientError, LogChanges, LogDescription, LogOptions, ReplicationMode,
-    Security, host as surroundings,
+    Client, ClientConfig, ClientError, LogDescription, ReplicationMode, Security,
+    host as surroundings,
 };
 
 use crate::history::{History, RecordId};
@@ -95,20 +95,7 @@ impl SimClient {
         if *mode == ReplicationMode::Direct {
             return self.create_log(name, *config).await;
         }
-        let changeable = LogChanges {
-            durability: Some(config.durability),
-            segment_bytes: Some(config.segment_bytes),
-            segment_age_ms: Some(config.segment_age_ms),
-            retention_ms: Some(config.retention.age_ms),
-            retention_bytes: Some(config.retention.bytes),
-            local_retention_ms: Some(config.retention.local_age_ms),
-            local_retention_bytes: Some(config.retention.local_bytes),
-            is_tiered: Some(config.is_tiered),
-            ..LogChanges::default()
-        };
-        let options =
-            LogOptions { partitions: Some(config.partitions), changeable, ..LogOptions::default() };
-        self.create_log_in_mode(name, options, *mode).await
+        self.create_log_in_mode(name, (*config).into(), *mode).await
     }
 
     /// Connects to the database at `addresses`, and records all events in `history`.

@@ -137,7 +137,11 @@ impl Server {
             member: 0,
             lost: None,
             cluster_history: None,
-            is_old_release: scenario.seed.is_multiple_of(3),
+            is_old_release: scenario.seed.is_multiple_of(3)
+                && scenario
+                    .logs
+                    .iter()
+                    .all(|log| log.mode == pyralog_wire::ReplicationMode::Direct),
             corrupt_manifests,
             sim: Rc::clone(sim),
             id,
