@@ -4,7 +4,11 @@
 //! that copyset's nodes. All nodes of the copyset learn the partition's leader. A
 //! log has no placement if it was created before the cluster was formed. Such a log exists only on the first node and
 //! belongs to no copyset.
+//!
+//! A member is either a storage node or an obelisk node, which only issues ids and belongs to no copyset.
 
+mod encoding;
+mod obelisks;
 mod partition_groups;
 mod recovery;
 mod removal;
@@ -19,8 +23,9 @@ use crate::limits::MEMBERS_MAX;
 use crate::placement;
 use crate::quorum::Quorum;
 use crate::raft::Malformed;
-use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
+use crate::raft::encoding::{decode, encode};
 
+use obelisks::Obelisk;
 use partition_groups::PartitionGroups;
 pub use removal::RemoveNodeError;
 
@@ -164,11 +169,26 @@ pub enum Command {
         /// The node.
         node: NodeId,
     },
+    /// Adds an obelisk node, under the same conditions as [`Command::Join`]. Changes nothing if the node is a member.
+    JoinObelisk {
+        /// The new node.
+        node: NodeId,
+        /// The description that the node gives of itself.
+        info: NodeInfo,
+    },
+    /// Extends an obelisk node's lease on its id slots. A lease is never shortened.
+    LeaseIds {
+        /// The obelisk node.
+        node: NodeId,
+        /// The end of the lease, in milliseconds since 1970.
+        until: u64,
+    },
 }
 
 /// The membership and placement state. It is identical on all nodes that have applied the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
+    /// The storage nodes.
     nodes: BTreeMap<NodeId, Member>,
     /// The slot after the most recently allocated one.
     next_slot: u16,
@@ -190,64 +210,7 @@ pub struct Members {
     /// unable to replicate the existing data.
     limits: NodeLimits,
     groups: PartitionGroups,
-}
-
-encode_fields!(NodeInfo { name, rack, address, shards, key, level, limits, has_store });
-encode_fields!(NodeLimits { batch_bytes, partitions });
-encode_fields!(Member { slot, info, state });
-encode_fields!(LogPlacement { writes, origin, partitions });
-encode_fields!(PartitionPlacement { group, order });
-encode_fields!(Members {
-    nodes,
-    next_slot,
-    copysets,
-    bootstrap_nodes,
-    placements,
-    token,
-    removed,
-    ids_until,
-    first,
-    level,
-    limits,
-    groups
-});
-encode_variants!(Command {
-    1 => Join { node, info },
-    2 => Drain { node, is_drained },
-    3 => Remove { node },
-    4 => SetPlacement { log, place },
-    5 => RemovePlacement { log },
-    6 => Token { token },
-    7 => Ids { until },
-    8 => Imported { node }
-});
-
-impl Encoded for (String, u16) {
-    fn put(&self, bytes: &mut Vec<u8>) {
-        self.0.put(bytes);
-        self.1.put(bytes);
-    }
-
-    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        Ok((String::read(bytes)?, u16::read(bytes)?))
-    }
-}
-
-impl Encoded for MemberState {
-    fn put(&self, bytes: &mut Vec<u8>) {
-        bytes.push(match self {
-            Self::Active => 1,
-            Self::Draining => 2,
-        });
-    }
-
-    fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        match read_tag(bytes)? {
-            1 => Ok(Self::Active),
-            2 => Ok(Self::Draining),
-            _ => Err(Malformed::Field("the state of a member")),
-        }
-    }
+    obelisks: BTreeMap<NodeId, Obelisk>,
 }
 
 impl Command {
@@ -274,6 +237,7 @@ impl Members {
                 }
             }
             Command::Remove { node } if !self.has_any_replica(node) => {
+                self.remove_obelisk(node);
                 self.removed.extend(self.nodes.remove(&node).map(|_| node));
                 for (group, nodes) in &mut self.copysets {
                     nodes.remove(&node);
@@ -306,6 +270,8 @@ impl Members {
                 self.placements.remove(&log);
                 self.groups.forget(log);
             }
+            Command::JoinObelisk { node, info } => self.join_obelisk(node, info),
+            Command::LeaseIds { node, until } => self.extend_id_lease(node, until),
             Command::Imported { node } => self.groups.imported(node),
             Command::Token { token } => self.token = token,
             Command::Ids { until } => {
@@ -325,16 +291,12 @@ impl Members {
         if !self.is_compatible(&info) {
             return;
         }
-        if let Some(member) = self.nodes.get_mut(&node) {
+        let obelisk = self.obelisks.get_mut(&node).map(|it| &mut it.member);
+        if let Some(member) = self.nodes.get_mut(&node).or(obelisk) {
             member.info = info;
             return self.update_level_and_limits();
         }
-        let is_free = |slot: &u16| self.nodes.values().all(|member| member.slot != *slot);
-        let slots = (self.next_slot..MEMBERS_MAX).chain(0..self.next_slot);
-        if let Some(slot) =
-            slots.into_iter().find(is_free).filter(|_| !self.removed.contains(&node))
-        {
-            self.next_slot = (slot + 1) % MEMBERS_MAX;
+        if let Some(slot) = self.allocate_slot(node) {
             self.nodes.insert(node, Member { slot, info, state: MemberState::Active });
             self.first.get_or_insert(node);
             placement::admit(node, &self.nodes, &mut self.copysets);
@@ -346,6 +308,15 @@ impl Members {
         }
     }
 
+    /// Allocates the member slot of a new node. Returns `None` if the cluster is full, or the node was removed.
+    fn allocate_slot(&mut self, node: NodeId) -> Option<u16> {
+        let is_free = |slot: &u16| self.all().all(|(_, member)| member.slot != *slot);
+        let mut slots = (self.next_slot..MEMBERS_MAX).chain(0..self.next_slot);
+        let slot = slots.find(is_free).filter(|_| !self.removed.contains(&node))?;
+        self.next_slot = (slot + 1) % MEMBERS_MAX;
+        Some(slot)
+    }
+
     /// Returns whether a node's feature level and limits allow it to be a member.
     #[must_use]
     pub fn is_compatible(&self, info: &NodeInfo) -> bool {
@@ -354,13 +325,13 @@ impl Members {
 
     /// Recomputes the cluster's feature level and limits, because all members may now run a newer release.
     fn update_level_and_limits(&mut self) {
-        let infos = || self.nodes.values().map(|member| &member.info);
+        let infos = || self.all().map(|(_, member)| &member.info);
         let lowest = infos().map(|info| info.level).min();
+        let limits = infos().map(|info| info.limits).reduce(NodeLimits::smallest);
         let before = self.level;
         self.level = before.max(lowest.unwrap_or_default());
         self.groups.update(before..=self.level, &self.nodes);
-        self.limits =
-            infos().map(|info| info.limits).reduce(NodeLimits::smallest).unwrap_or_default();
+        self.limits = limits.unwrap_or_default();
     }
 
     /// Sets the placement of a newly created log from the output of [`LogPlacement::encode`].
@@ -374,16 +345,16 @@ impl Members {
     /// Returns the member with this id.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&Member> {
-        self.nodes.get(&node)
+        self.nodes.get(&node).or_else(|| self.obelisks.get(&node).map(|it| &it.member))
     }
 
-    /// Returns whether a node is a member and is not drained.
+    /// Returns whether a node is a storage node and is not drained.
     #[must_use]
     pub fn is_active(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|member| member.state == MemberState::Active)
+        self.nodes.get(&node).is_some_and(|member| member.state == MemberState::Active)
     }
 
-    /// Returns the members, sorted by slot.
+    /// Returns the storage nodes, sorted by slot. [`Members::all_by_slot`] includes the obelisk nodes.
     #[must_use]
     pub fn by_slot(&self) -> Vec<(NodeId, &Member)> {
         let mut members: Vec<_> = self.nodes.iter().map(|(node, it)| (*node, it)).collect();

@@ -201,6 +201,9 @@ pub const fn internal_replicas(nodes: usize) -> u32 {
 /// more replicas than the smaller cluster needs.
 #[must_use]
 pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<LogPlacement> {
+    if members.is_obelisk(node) {
+        return None;
+    }
     let replicas = internal_replicas(members.by_slot().len().saturating_sub(1));
     let mut place = members.placement_of(log).filter(|place| place.replicas() > replicas)?.clone();
     for partition in &mut place.partitions {

@@ -4,6 +4,7 @@
 pub mod ankh;
 pub mod clock;
 pub mod counter;
+pub mod lease;
 pub mod limits;
 pub mod minter;
 pub mod minter_file;

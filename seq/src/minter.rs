@@ -229,9 +229,29 @@ impl Minter {
             "requested a block of {count} ids, but the limit is {DEAL_COUNT_MAX}"
         );
         self.ready(u64::from(count), now_ms)?;
+        Ok(self.take_block(count))
+    }
+
+    /// Allocates a block like [`allocate_block`](Self::allocate_block), with all timestamps inside `window_ms`.
+    ///
+    /// # Errors
+    /// Returns `NotReady` if the ids cannot be issued yet, or would not fit in the window.
+    pub fn allocate_within(
+        &mut self,
+        count: u32,
+        window_ms: Range<u64>,
+    ) -> Result<Block, NotReady> {
+        self.ready(count.into(), window_ms.start)?;
+        let end_ms = self.reserved.end.div_ceil(IDS_PER_MS);
+        if end_ms > window_ms.end {
+            return Err(NotReady::Ahead { wait_ms: end_ms - window_ms.end });
+        }
+        Ok(self.take_block(count))
+    }
+
+    fn take_block(&mut self, count: u32) -> Block {
         let first = self.take(count);
-        Ok(Block::new(first.slot(), first.tick(), count)
-            .expect("the block's ticks were just issued"))
+        Block::new(first.slot(), first.tick(), count).expect("the block's ticks were just issued")
     }
 
     /// Returns the high-water mark to write now, if an extension is due. An extension is due if less than half of the

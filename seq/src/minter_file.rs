@@ -12,6 +12,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::mem;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Task, spawn_durable, time};
 
 use crate::clock::{ClockReading, ClockTrust, ClockUnset, DisciplinedClock, State};
+use crate::lease::{LEAD_MS, LeaseTimes};
 use crate::minter::{Minter, NotReady};
 use crate::obelisk_file::{self, ObeliskError, ObeliskFile};
 use crate::pharaoh::{Block, SlotSet};
@@ -80,6 +82,8 @@ pub enum IdGeneratorError {
     Mark(Rc<ObeliskError>),
     /// The `IdGenerator` is closed.
     Closed,
+    /// The lease on the id slots has expired.
+    LeaseExpired,
 }
 
 impl fmt::Display for IdGeneratorError {
@@ -94,6 +98,10 @@ impl fmt::Display for IdGeneratorError {
                 "the high-water mark of ids cannot be written until the server is started again: {error}"
             ),
             Self::Closed => f.write_str("the server is stopping"),
+            Self::LeaseExpired => f.write_str(
+                "the node's lease on its id slots has expired: it needs a quorum of the storage \
+                 nodes, and a correct clock, to renew the lease",
+            ),
         }
     }
 }
@@ -103,7 +111,7 @@ impl std::error::Error for IdGeneratorError {
         match self {
             Self::NotReady(reason) => Some(reason),
             Self::Mark(error) => Some(&**error),
-            Self::Closed => None,
+            Self::Closed | Self::LeaseExpired => None,
         }
     }
 }
@@ -140,6 +148,8 @@ struct Inner {
     /// The clock state at the last reading. Changes of this state are logged.
     state: Cell<State>,
     minter: RefCell<Minter>,
+    /// The wall clock time at which the generator was opened, in milliseconds since the Scarab epoch.
+    opened_ms: u64,
     failure: RefCell<Option<Rc<ObeliskError>>>,
     is_closed: Cell<bool>,
     /// Wakes the keeper task.
@@ -246,6 +256,48 @@ impl IdGenerator {
         }
     }
 
+    /// Allocates a block like [`allocate_block`](Self::allocate_block), under a [lease](crate::lease) that ends at
+    /// `until_unix_ms`. Waits for the clock if that takes at most [`LEAD_MS`].
+    ///
+    /// # Errors
+    /// Returns `LeaseExpired`, or fails like `allocate_block`.
+    pub async fn allocate_leased(
+        &self,
+        count: u32,
+        until_unix_ms: u64,
+    ) -> Result<Block, IdGeneratorError> {
+        let deadline = time::now() + Duration::from_millis(LEAD_MS);
+        loop {
+            let settled = self.inner.settled.listen();
+            let window = self.lease_window(until_unix_ms).ok_or(IdGeneratorError::LeaseExpired)?;
+            match self.inner.call_minter(window.start, |it| it.allocate_within(count, window)) {
+                Err(IdGeneratorError::NotReady(NotReady::NotDurable)) => settled.await,
+                Err(IdGeneratorError::NotReady(NotReady::Ahead { wait_ms }))
+                    if time::now() + Duration::from_millis(wait_ms) <= deadline =>
+                {
+                    time::sleep(Duration::from_millis(wait_ms)).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns whether a lease that ends at `until_unix_ms` has expired.
+    #[must_use]
+    pub fn has_expired(&self, until_unix_ms: u64) -> bool {
+        self.lease_window(until_unix_ms).is_none()
+    }
+
+    fn lease_window(&self, until_unix_ms: u64) -> Option<Range<u64>> {
+        let times = LeaseTimes {
+            opened_ms: self.inner.opened_ms,
+            reading: self.inner.read_clock(),
+            wall_ms: wall_unix_ms().saturating_sub(EPOCH_UNIX_MS),
+            until_ms: until_unix_ms.saturating_sub(EPOCH_UNIX_MS),
+        };
+        times.window()
+    }
+
     /// If a write of the high-water mark is in flight or due, waits for it. Afterwards, retry any request that returned
     /// `NotReady`.
     pub async fn wait_for_mark(&self) {
@@ -303,6 +355,7 @@ impl Inner {
             clock: RefCell::new(clock),
             state: Cell::new(State::Steady),
             minter: RefCell::new(minter),
+            opened_ms: wall_unix_ms().saturating_sub(EPOCH_UNIX_MS),
             failure: RefCell::new(None),
             is_closed: Cell::new(false),
             due: Event::new(),

@@ -11,6 +11,8 @@ mod children;
 mod disk;
 #[path = "obelisk/files.rs"]
 mod files;
+#[path = "obelisk/lease.rs"]
+mod lease;
 #[path = "obelisk/simulation.rs"]
 mod simulation;
 

@@ -8,6 +8,7 @@ use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
     MoveSelection,
 };
+use pyralog_seq::pharaoh::Role;
 use pyralog_shard::data_dir::ExpectedOwner;
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::data_dir::offline::recover::RecoveryMode;
@@ -140,6 +141,7 @@ fn warn_of_loopback(output: Output, server: &ServerConfig) {
 fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     let (server, data) = (session.settings()?.server, data_dir(session, args.data_dir.as_ref())?);
     let failed = |error: pyralog_shard::DataDirError| Failure::failed(error.to_string());
+    let role = args.role.as_ref().and_then(|role| role.parse().ok()).unwrap_or(server.role);
     let joining = JoiningNode::begin(&data).map_err(failed)?;
     let node = ClusterNode {
         node: joining.node(),
@@ -151,9 +153,14 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
         level: membership::FEATURE_LEVEL,
     };
     let client = connect(session, &args.client)?.client;
-    let joined = client.join_cluster(&args.token, node).map_err(|error| explain(&error))?;
+    let joined = if role.stores_records() {
+        client.join_cluster(&args.token, node)
+    } else {
+        client.join_obelisk(&args.token, node)
+    };
+    let joined = joined.map_err(|error| explain(&error))?;
     let (node, count) = (joining.node(), joined.members.len());
-    joining.finish(&joined).map_err(failed)?;
+    joining.finish_as(role, &joined).map_err(failed)?;
     let output = session.output;
     if output.json() {
         return output
@@ -161,7 +168,8 @@ fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     }
     let (done, data) = (output.paint(TextStyle::Good, "joined"), data.display());
     output.line(&format!("{done} a cluster of {count} nodes\n"))?;
-    output.line(&format!("Start the node:  pyralog serve --data-dir {data}"))
+    let flag = if role == Role::All { String::new() } else { format!(" --role {role}") };
+    output.line(&format!("Start the node:  pyralog serve --data-dir {data}{flag}"))
 }
 
 fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failure> {
@@ -224,6 +232,11 @@ pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
     found.filter(is_unique).unwrap_or_else(|| node.to_string())
 }
 
+/// Returns whether a member is an obelisk node. Every other member belongs to a copyset.
+pub(crate) fn is_obelisk(cluster: &ClusterDescription, member: &ClusterMember) -> bool {
+    !cluster.groups.iter().skip(1).any(|copyset| copyset.nodes.contains(&member.node.node))
+}
+
 fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Result<(), Failure> {
     // A server of an earlier release returns an error for this request. Treat that as a report of no problems.
     let health = client.describe_health().unwrap_or_default();
@@ -234,8 +247,12 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
         health.member(member.node.node).map(|it| it.version.as_str()).filter(|it| !it.is_empty())
     };
     if output.json() {
-        let members: Vec<Value> =
-            cluster.members.iter().map(|it| member_json(it, problem(it), version(it))).collect();
+        let members = cluster.members.iter().map(|it| {
+            let mut member = member_json(it, problem(it), version(it));
+            member["obelisk"] = is_obelisk(cluster, it).into();
+            member
+        });
+        let members: Vec<Value> = members.collect();
         let groups = cluster.groups.iter().map(|group| {
             json!({
                 "group": group.group,
@@ -255,6 +272,7 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
         let role = match member {
             _ if leader == Some(member.node.node) => "leader",
             _ if member.is_voter => "voter",
+            _ if is_obelisk(cluster, member) => "obelisk",
             _ => "learner",
         };
         vec![

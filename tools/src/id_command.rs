@@ -67,9 +67,9 @@ pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
     source.next().ok().map(ScarabId::time_unix_ms)
 }
 
-/// Opens an `IdSource`, and waits if the servers are temporarily unavailable. Fails early if there is only one server
-/// and it rejects the request permanently. A rejection is permanent if it is caused by the server's role or by an error
-/// that needs an operator.
+/// Opens an `IdSource`, and waits if the servers are temporarily unavailable. Fails early if there is only one server,
+/// it knows no obelisk node, and it rejects the request permanently. A rejection is permanent if it is caused by the
+/// server's role or by an error that needs an operator.
 fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
     let hasty = IdConfig { wait: config.wait.min(REFUSAL_WAIT), ..config.clone() };
     match source(connected, hasty) {
@@ -77,7 +77,8 @@ fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientErro
             if connected.servers.len() == 1
                 && last.reply().is_some_and(|reply| {
                     reply.is(ErrorCode::WrongRole) || reply.retry == Retry::Never
-                }) =>
+                })
+                && connected.client.find_obelisks().unwrap_or_default().is_empty() =>
         {
             Err(*last)
         }

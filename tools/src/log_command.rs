@@ -197,7 +197,11 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
         return Err(Failure::usage(format!("--read-quorum must be from 1 to {replicas}")));
     }
     let nodes = match client.describe_cluster() {
-        Ok(cluster) => cluster.members.len(),
+        Ok(cluster) => cluster
+            .members
+            .iter()
+            .filter(|it| !crate::cluster_command::is_obelisk(&cluster, it))
+            .count(),
         // Skip the check of the node count. An account that may not describe the cluster may still be allowed to set
         // replicas.
         Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,

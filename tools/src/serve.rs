@@ -190,6 +190,10 @@ fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
         format!("listening {name} {address}{open}")
     };
     let (addresses, mut lines) = (server.addresses(), Vec::new());
+    // An obelisk node of a cluster does not open these ports.
+    if config.role == Role::Obelisk && addresses.kafka.or(addresses.redis).is_none() {
+        return lines;
+    }
     if let Some(kafka) = &config.kafka {
         lines.push(line("kafka", addresses.kafka));
         let told = kafka.describe_advertised(config.shards);

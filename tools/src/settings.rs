@@ -234,6 +234,7 @@ fn server(layers: &Layers) -> ServerConfig {
             seeds: layers.list("cluster.seeds").to_vec(),
             rack: layers.text("cluster.rack").to_owned(),
             balances_leaders: layers.flag("cluster.balance_leaders"),
+            id_lease: layers.duration("cluster.id_lease"),
             beat: layers.duration("cluster.beat"),
             silence: layers.duration("cluster.silence"),
             ..ClusterConfig::default()

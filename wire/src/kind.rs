@@ -199,8 +199,12 @@ kinds! {
     ListMoves = 121,
     /// Between nodes: returns the end offset of a replica, for a quorum read.
     ProbeReplica = 122,
+    /// Adds an obelisk node, which only issues ids, to the cluster.
+    JoinObelisk = 123,
     /// Returns the health of each member, as the responding node sees it.
     DescribeHealth = 124,
+    /// Returns the client addresses of the cluster's obelisk nodes.
+    FindObelisks = 125,
 }
 
 impl Kind {
@@ -248,7 +252,7 @@ impl Kind {
     /// Returns whether this kind concerns the cluster. A node that is not in a cluster rejects such requests.
     #[must_use]
     pub const fn is_about_cluster(self) -> bool {
-        self.number() >= Self::Consensus.number()
+        self.number() >= Self::Consensus.number() && !matches!(self, Self::FindObelisks)
     }
 
     /// Returns whether only cluster nodes may send this kind, on the inter-node port.

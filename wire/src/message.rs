@@ -60,7 +60,7 @@ pub use groups::{
 };
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
 pub use health::{ClusterHealth, DescribeHealth, MemberCondition, Relay, Relaying};
-pub use ids::{DealIds, IdsDealt};
+pub use ids::{DealIds, FindObelisks, IdsDealt, JoinObelisk, ObelisksFound};
 pub use keys::{FetchKey, KeyFetched};
 pub use leases::{
     AppendFenced, AskLease, Fence, LeaseAction, LeaseAnswered, LeaseInfo, LeasePage, ListLeases,
@@ -273,7 +273,9 @@ messages! {
     MovePartition => MovePartition, MoveStarted;
     ListMoves => ListMoves, MovePage;
     ProbeReplica => ProbeReplica, ReplicaProbed;
+    JoinObelisk => JoinObelisk, ClusterJoined;
     DescribeHealth => DescribeHealth, ClusterHealth;
+    FindObelisks => FindObelisks, ObelisksFound;
 }
 
 /// Appends an error reply to `out`. `kind` is the number of the request's kind, or 0 for a connection error.

@@ -28,13 +28,9 @@ pub(super) struct PartitionGroups {
     first_voters: BTreeMap<PartitionKey, Vec<NodeId>>,
 }
 
-/// The encoding is empty if the value is the default, so earlier releases can read it until the switch. A first voter is
-/// an index into a list of nodes, which keeps the largest possible state within the size of a snapshot.
+/// A first voter is an index into a list of nodes, which keeps the largest possible state within the size of a snapshot.
 impl Encoded for PartitionGroups {
     fn put(&self, bytes: &mut Vec<u8>) {
-        if *self == Self::default() {
-            return;
-        }
         let nodes: BTreeSet<NodeId> = self.first_voters.values().flatten().copied().collect();
         let indexes: BTreeMap<NodeId, u32> = nodes.iter().copied().zip(0..).collect();
         let shorten = |voters: &[NodeId]| voters.iter().map(|it| indexes[it]).collect::<Vec<_>>();
@@ -45,9 +41,6 @@ impl Encoded for PartitionGroups {
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {
-        if bytes.is_empty() {
-            return Ok(Self::default());
-        }
         let (importing, nodes) = (Encoded::read(bytes)?, Vec::<NodeId>::read(bytes)?);
         let expand = |(key, indexes): (PartitionKey, Vec<u32>)| {
             let voters = indexes.into_iter().map(|at| nodes.get(at as usize).copied());

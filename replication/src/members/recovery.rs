@@ -9,6 +9,9 @@ impl Members {
     /// Removes every member except `survivor`, which becomes the only replica of every partition, even if it lacks the
     /// partition's records.
     pub fn keep_only(&mut self, survivor: NodeId) {
+        while let Some(node) = self.obelisks.keys().next().copied() {
+            self.remove_obelisk(node);
+        }
         self.removed
             .extend(self.nodes.extract_if(.., |node, _| *node != survivor).map(|(node, _)| node));
         for member in self.nodes.values_mut() {

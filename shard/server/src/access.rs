@@ -136,7 +136,14 @@ async fn authorize_request(
     audit::certificate_login(shard, visitor);
     let standing = match visitor.current_authorization(shard) {
         // A joining node authenticates with the cluster token instead of an account.
-        Err(_) if matches!(request, Request::Ping(_) | Request::JoinCluster(_)) => None,
+        Err(_)
+            if matches!(
+                request,
+                Request::Ping(_) | Request::JoinCluster(_) | Request::JoinObelisk(_)
+            ) =>
+        {
+            None
+        }
         standing => Some(standing?),
     };
     if let Some(standing) = &standing {

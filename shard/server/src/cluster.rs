@@ -26,6 +26,7 @@ mod leading;
 mod logs_of_stripes;
 mod members;
 mod moves;
+mod obelisks;
 mod objects;
 mod partition_groups;
 mod raft_logs;
@@ -239,6 +240,7 @@ impl Cluster {
             Box::pin(Rc::clone(self).switch_to_partition_groups()),
             Box::pin(Rc::clone(self).publish_global_leader()),
             Box::pin(Rc::clone(self).commit_id_marks()),
+            Box::pin(Rc::clone(self).renew_id_leases()),
         ];
         spawn(Rc::clone(self).track_endpoints()).detach(); // Ends with the core.
         spawn(Rc::clone(self).replicate_restored_logs()).detach(); // Ends with the core.

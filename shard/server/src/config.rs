@@ -98,6 +98,8 @@ pub struct ClusterConfig {
     pub rack: String,
     /// Whether this node, as a coordinator, returns leaderships to their preferred nodes.
     pub balances_leaders: bool,
+    /// The duration of the leases on id slots that this node, as the cluster's leader, grants to obelisk nodes.
+    pub id_lease: Duration,
     /// The interval between heartbeats.
     pub beat: Duration,
     /// The time without a response after which a node counts as unresponsive, and other nodes take over its leadership.
@@ -297,6 +299,7 @@ impl Default for ClusterConfig {
             seeds: Vec::new(),
             rack: String::new(),
             balances_leaders: true,
+            id_lease: Duration::from_hours(24),
             beat: limits::BEAT,
             silence: limits::SILENCE,
             abilities: NodeLimits {

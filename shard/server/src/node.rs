@@ -148,6 +148,10 @@ impl Node {
         if let Some(data) = data.as_ref().filter(|_| member.is_some()) {
             let first =
                 membership::prepare_member_start(data.path()).map_err(StartError::DataDir)?;
+            if first.is_obelisk {
+                config.check_obelisk_member().map_err(StartError::Config)?;
+                (config.kafka, config.redis) = (None, None);
+            }
             config.ids = first.ids(config.ids);
             config.validate().map_err(StartError::Config)?;
         }

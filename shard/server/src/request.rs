@@ -108,6 +108,7 @@ pub(crate) fn try_execute_immediately(
         Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
         Request::DescribeProperties(describe) => Some(logs::properties(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
+        Request::FindObelisks(_) => Some(Ok(shard.find_obelisks())),
         Request::DealIds(deal) => shard.issue_ids_now(*deal),
         Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),
         _ => None,

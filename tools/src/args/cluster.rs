@@ -53,7 +53,8 @@ pub(crate) struct ClusterInitArgs {
 Prepares an empty data directory; start the node with `serve`.
 
 Examples:
-  pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --set cluster.listen=10.0.0.2:7500")]
+  pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --set cluster.listen=10.0.0.2:7500
+  pyralog cluster join --server 10.0.0.1:7400 --token 5f0c9a --data-dir /var/lib/pyralog --role obelisk")]
 pub(crate) struct ClusterJoinArgs {
     /// The join token that `pyralog cluster init` printed
     #[arg(long, value_name = "TOKEN")]
@@ -61,6 +62,9 @@ pub(crate) struct ClusterJoinArgs {
     /// The new node's data directory; it must be empty or not exist [setting server.data_dir]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// Role of the new node; an obelisk node only issues ids [setting server.role]
+    #[arg(long, value_name = "ROLE", value_parser = ["all", "pyramid", "obelisk"])]
+    pub(crate) role: Option<String>,
     /// Options for connecting to a node of the cluster.
     #[command(flatten)]
     pub(crate) client: ClientArgs,

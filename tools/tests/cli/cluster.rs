@@ -1,5 +1,7 @@
 //! Tests of cluster administration: join tokens, removing members, and describing partitions.
 
+mod ring;
+
 use std::path::PathBuf;
 
 use rustix::process::Signal;

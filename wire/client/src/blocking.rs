@@ -179,6 +179,8 @@ waits! { Client(&self) {
     list_moves(selection: crate::MoveSelection) -> Vec<crate::PartitionMove>;
     join_cluster(token: &str, node: ClusterNode) -> ClusterJoined;
     change_member(node: u64, change: MemberChange) -> ClusterDescription;
+    join_obelisk(token: &str, node: ClusterNode) -> ClusterJoined;
+    find_obelisks() -> Vec<crate::ShardAddress>;
     renew_token() -> ();
     rights() -> Rights;
     accounts() -> Vec<Account>;

@@ -6,9 +6,9 @@ use pyralog_formats::ids::PartitionId;
 use pyralog_wire::limits::{LIST_PAGE_MOVES_MAX, REPLICAS_MAX};
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
-    DescribeHealth, DescribePartition, JoinCluster, ListMoves, ListReplicas, LogPartition,
-    LogReplicas, MemberChange, MoveLeader, MovePartition, MoveSelection, PartitionDescription,
-    PartitionMove, RenewToken, SetReplicas,
+    DescribeHealth, DescribePartition, FindObelisks, JoinCluster, JoinObelisk, ListMoves,
+    ListReplicas, LogPartition, LogReplicas, MemberChange, MoveLeader, MovePartition,
+    MoveSelection, PartitionDescription, PartitionMove, RenewToken, SetReplicas, ShardAddress,
 };
 use pyralog_wire::{Quorums, ReplicationMode};
 
@@ -206,14 +206,30 @@ impl Client {
     ) -> Result<ClusterJoined, ClientError> {
         let (number, request) = (node.node, JoinCluster::with_token(token, node));
         let joined = self.call(request, RetrySafety::Idempotent).await?;
-        let joined = answer!(JoinCluster, joined, "the members of a cluster")?;
-        if joined.knows(token, number) {
-            Ok(joined)
-        } else {
-            Err(ClientError::Unexpected {
-                expected: "a proof that the server knows the join token",
-            })
-        }
+        verified(answer!(JoinCluster, joined, "the members of a cluster")?, token, number)
+    }
+
+    /// Adds an obelisk node to the cluster: a member that issues ids, but stores no records and never votes.
+    ///
+    /// # Errors
+    /// Fails like [`Client::join_cluster`], and if a member runs a release without obelisk nodes.
+    pub async fn join_obelisk(
+        &self,
+        token: &str,
+        node: ClusterNode,
+    ) -> Result<ClusterJoined, ClientError> {
+        let (number, request) = (node.node, JoinObelisk::with_token(token, node));
+        let joined = self.call(request, RetrySafety::Idempotent).await?;
+        verified(answer!(JoinObelisk, joined, "the members of a cluster")?, token, number)
+    }
+
+    /// Returns the addresses of the cores of the cluster's obelisk nodes. An id source finds them by itself.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub async fn find_obelisks(&self) -> Result<Vec<ShardAddress>, ClientError> {
+        let found = self.call(FindObelisks {}, RetrySafety::Idempotent).await?;
+        Ok(answer!(FindObelisks, found, "the addresses of obelisk nodes")?.shards)
     }
 
     /// Generates a new join token. The members store it in their data directories; see `pyralog cluster token`.
@@ -239,4 +255,10 @@ impl Client {
         let changed = self.call(request, RetrySafety::Idempotent).await?;
         answer!(ChangeMember, changed, "the description of a cluster")
     }
+}
+
+/// Checks that the response to the join request of `node` comes from a server that knows the token.
+fn verified(joined: ClusterJoined, token: &str, node: u64) -> Result<ClusterJoined, ClientError> {
+    let expected = "a proof that the server knows the join token";
+    if joined.knows(token, node) { Ok(joined) } else { Err(ClientError::Unexpected { expected }) }
 }

@@ -6,7 +6,7 @@
 //! - The state machine keeps a connection to every node, so that it can fail over immediately. After a node fails, the
 //!   state machine backs off exponentially with jitter, and then sends the node one probe request (a single-step
 //!   circuit breaker). Each request goes to the available node with the fewest requests in flight, and ties are broken
-//!   randomly.
+//!   randomly. The obelisk nodes of a cluster are preferred to the configured addresses.
 //! - If a request takes longer than the node's recent 99th percentile latency, a second request is sent to another node
 //!   (a *hedge*; Dean and Barroso, *The Tail at Scale*, 2013). After twice that delay, a third node gets a request.
 //!   Every response is used, because blocks never overlap.
@@ -200,15 +200,16 @@ pub enum Command {
 }
 
 /// The state of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ConnectionState {
+    #[default]
     Down,
     Connecting,
     Up,
 }
 
 /// The state of one configured address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Node {
     line: ConnectionState,
     /// The id of the most recent connection or connection attempt.
@@ -252,6 +253,8 @@ pub struct Fleet {
     rng: Rng,
     now: Duration,
     nodes: Vec<Node>,
+    /// The number of configured addresses. The remaining `nodes` are obelisk nodes.
+    configured: usize,
     leases: Vec<Lease>,
     /// All in-flight requests. This includes requests for a lease that is already fulfilled, because the ids in their
     /// responses are used too.
@@ -276,18 +279,12 @@ impl Fleet {
             "invalid block size {}",
             policy.block
         );
-        let node = || Node {
-            line: ConnectionState::Down,
-            connection: 0,
-            failures: 0,
-            backoff_until: Duration::ZERO,
-            latencies: Latencies::default(),
-        };
         Self {
             policy,
             rng,
             now: Duration::ZERO,
-            nodes: std::iter::repeat_with(node).take(members).collect(),
+            nodes: std::iter::repeat_with(Node::default).take(members).collect(),
+            configured: members,
             leases: Vec::new(),
             out: BTreeMap::new(),
             attempts: 0,
@@ -296,6 +293,13 @@ impl Fleet {
             ledger: SlotLedger::new(members),
             failed: false,
         }
+    }
+
+    /// Adds the address of an obelisk node. The next event connects to it.
+    pub fn add_obelisk(&mut self) -> Member {
+        self.nodes.push(Node::default());
+        self.ledger.add_member();
+        Member(self.nodes.len() - 1)
     }
 
     /// Returns the number of callers waiting for fresh ids. At most [`FRESH_LEASES_MAX`] may be submitted at a time.
@@ -559,8 +563,8 @@ impl Fleet {
     }
 
     /// Chooses a node for a lease. The node must be connected, must not be in backoff, and must not already have a
-    /// request for this lease. Prefers nodes that have no unusually slow request in flight, and among those, the nodes
-    /// with the fewest requests in flight. Ties are broken randomly.
+    /// request for this lease. Prefers nodes that have no unusually slow request in flight, then obelisk nodes, and then
+    /// the nodes with the fewest requests in flight. Ties are broken randomly.
     fn choose(&mut self, index: usize) -> Option<Member> {
         let asked: Vec<Member> =
             self.leases[index].out.iter().map(|a| self.out[a].member).collect();
@@ -575,7 +579,7 @@ impl Fleet {
             }
             let usual = node.latencies.hedge_delay();
             let slow = self.out_at(member).any(|(_, out)| out.sent + usual <= self.now);
-            Some(((slow, owed), member))
+            Some(((slow, member.0 < self.configured, owed), member))
         };
         let mut free: Vec<_> = (0..self.nodes.len()).map(Member).filter_map(rank).collect();
         let best = free.iter().map(|(rank, _)| *rank).min()?;

@@ -214,7 +214,8 @@ pub struct IdSource {
 
 impl IdSource {
     /// Creates a source that leases ids from `addresses` (`host:port`), which are nodes of one cluster or several
-    /// shards of one node. Waits until the first block has arrived.
+    /// shards of one node. The source also finds the cluster's obelisk nodes, and prefers them. Waits until the first
+    /// block has arrived.
     ///
     /// # Errors
     /// Returns [`ClientError::NoIds`] if no node issues ids within [`IdConfig::wait`]. Returns

@@ -99,6 +99,7 @@ impl Request {
             | Self::Relay(_)
             | Self::DescribeCluster(_)
             | Self::DescribeHealth(_)
+            | Self::FindObelisks(_)
             | Self::RenewToken(_)
             | Self::ListMoves(_)
             | Self::ChangeMember(_) => Ok(()),
@@ -188,6 +189,7 @@ impl Request {
                 in_range("logs", it.except.len() as u64, 0, NAMES_PER_REQUEST_MAX as u64)
             }
             Self::JoinCluster(join) => join.node.check(),
+            Self::JoinObelisk(it) => it.join.node.check(),
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Messages of the id service, which allocates ranges of Scarab ids. They have a fixed size and no pointers.
+//! Messages of the id service, which allocates ranges of Scarab ids.
 
 use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{JoinCluster, ShardAddress};
 
 /// Requests a range of ids that is never issued to any other client. A client that needs many ids requests a block and
 /// generates ids from it locally. Unused ids are lost.
@@ -21,4 +23,22 @@ pub struct IdsDealt {
     pub first_tick: u64,
     /// The count of allocated numbers, which equals the requested count.
     pub count: u32,
+}
+
+/// Adds an obelisk node to the cluster: a member that issues ids, but stores no records and never votes.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct JoinObelisk {
+    /// The node, with the proof of [`JoinObelisk::with_token`].
+    pub join: JoinCluster,
+}
+
+/// Requests the addresses of the obelisk nodes. Its body is empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct FindObelisks {}
+
+/// The response to a [`FindObelisks`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ObelisksFound {
+    /// The cores of all obelisk nodes that have ever started. The list is empty outside a cluster.
+    pub shards: Vec<ShardAddress>,
 }

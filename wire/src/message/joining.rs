@@ -7,9 +7,10 @@
 
 use blake3::{Hash, Hasher, derive_key};
 
-use super::{ClusterJoined, ClusterNode, JoinCluster, NodeAbilities};
+use super::{ClusterJoined, ClusterNode, JoinCluster, JoinObelisk, NodeAbilities};
 
 const JOIN_REQUEST_CONTEXT: &str = "pyralog cluster, version 1: a node asks to join";
+const JOIN_OBELISK_CONTEXT: &str = "pyralog cluster, version 1: an obelisk node asks to join";
 const JOIN_RESPONSE_CONTEXT: &str =
     "pyralog cluster, version 1: the members that a new node gets to know";
 
@@ -27,6 +28,22 @@ impl JoinCluster {
     pub fn knows(&self, token: &str) -> bool {
         !token.is_empty()
             && Hash::from(self.proof) == hash(JOIN_REQUEST_CONTEXT, token, [0; 3], [&self.node])
+    }
+}
+
+impl JoinObelisk {
+    /// Creates the join request of a new obelisk node. Its proof is not valid for a storage node.
+    #[must_use]
+    pub fn with_token(token: &str, node: ClusterNode) -> Self {
+        let proof = hash(JOIN_OBELISK_CONTEXT, token, [0; 3], [&node]).into();
+        Self { join: JoinCluster { proof, node, abilities: NodeAbilities::default() } }
+    }
+
+    /// Returns whether the request proves that the node has `token`.
+    #[must_use]
+    pub fn knows(&self, token: &str) -> bool {
+        let JoinCluster { proof, node, .. } = &self.join;
+        !token.is_empty() && Hash::from(*proof) == hash(JOIN_OBELISK_CONTEXT, token, [0; 3], [node])
     }
 }
 

@@ -115,6 +115,9 @@ impl AuditedChange {
             Request::MoveLeader(lead) => format!("{}/{}", lead.name, lead.partition),
             Request::MovePartition(it) => format!("{}/{} to {:?}", it.name, it.partition, it.to),
             Request::JoinCluster(join) => format!("{} at {}", join.node.name, join.node.address),
+            Request::JoinObelisk(it) => {
+                format!("{} at {}", it.join.node.name, it.join.node.address)
+            }
             Request::ChangeMember(change) => format!("{:?} {}", change.change, change.node),
             Request::RenewToken(_) => String::new(),
             _ => return None,

@@ -143,6 +143,8 @@ impl PermissionChecker<'_> {
             | Request::ListCounters(_)
             | Request::ListLeases(_)
             | Request::DealIds(_)
+            | Request::FindObelisks(_)
+            | Request::JoinObelisk(_)
             | Request::JoinCluster(_) => Ok(()),
 
             Request::Metadata(Metadata { names }) | Request::MeasureLogs(MeasureLogs { names }) => {

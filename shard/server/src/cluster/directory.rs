@@ -11,7 +11,7 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::{NodeId, PartitionKey};
-use pyralog_replication::members::Members;
+use pyralog_replication::members::{Member, Members};
 use pyralog_wire::message::{LogRoute, ShardAddress};
 use pyralog_wire::{Request, Response};
 
@@ -227,17 +227,12 @@ impl Directory {
         node.filter(|node| *node != self.local_node).map_or(ServingNode::Local, ServingNode::Remote)
     }
 
-    /// Returns the client addresses of all cores of all members.
+    /// Returns the client addresses of all cores of the storage nodes and of this node.
     pub(crate) fn shards(&self) -> Vec<ShardAddress> {
         let members = self.members.borrow();
-        let shards = members.by_slot().into_iter().flat_map(|(_, member)| {
-            (0..).zip(&member.info.shards).map(|(core, (host, port))| ShardAddress {
-                shard: number(member.slot, core),
-                port: *port,
-                host: host.clone(),
-            })
-        });
-        shards.collect()
+        let is_listed = |node: NodeId| node == self.local_node || !members.is_obelisk(node);
+        let listed = members.all_by_slot().into_iter().filter(|(node, _)| is_listed(*node));
+        listed.flat_map(|(_, member)| shards_of(member)).collect()
     }
 
     /// Returns the core, on whichever node, to which clients should send requests for each partition of a log.
@@ -295,6 +290,15 @@ impl Directory {
         let members = self.members.borrow();
         number(members.get(self.local_node).map_or(0, |member| member.slot), core)
     }
+}
+
+/// Returns the client addresses of a member's cores.
+pub(super) fn shards_of(member: &Member) -> impl Iterator<Item = ShardAddress> {
+    (0..).zip(&member.info.shards).map(|(core, (host, port))| ShardAddress {
+        shard: number(member.slot, core),
+        port: *port,
+        host: host.clone(),
+    })
 }
 
 /// Returns the cluster-wide number of a core. The cores of the first node keep their standalone numbers.

@@ -130,8 +130,10 @@ impl Cluster {
         // Once all other nodes have been tried, one confirmation is enough, because a copyset may have a quorum even if
         // the global Raft group has none.
         let has_tried_all = others.iter().all(|it| self.health(*it) != Health::Unknown);
+        let members = self.shard.directory().members();
+        let storing = witnesses.iter().filter(|it| !members.is_obelisk(**it)).count();
         let has_heard_enough =
-            !witnesses.is_empty() && (witnesses.len() >= voters.len() / 2 || has_tried_all);
+            !witnesses.is_empty() && (storing >= voters.len() / 2 || has_tried_all);
         let is_only_voter = others.is_empty() || voters.iter().eq([&self.host.node]);
         let was_confirmed = self.shard.directory().view().is_confirmed;
         (was_confirmed || has_heard_enough || is_only_voter) && !self.is_outdated()
@@ -199,6 +201,7 @@ impl Cluster {
         let version = self.shard.catalog.borrow().version();
         let is_fit = |node: &NodeId| {
             view.healthy.contains(node)
+                && !self.shard.directory().members().is_obelisk(*node)
                 && !view.relays.contains_key(node)
                 && self.links.report(*node).is_some_and(|it| it.accounts_version <= version)
         };
@@ -224,10 +227,10 @@ impl Cluster {
     /// Returns the other members.
     pub(super) fn peers(&self) -> Vec<NodeId> {
         let members = self.shard.directory().members();
-        members.by_slot().iter().map(|it| it.0).filter(|node| *node != self.host.node).collect()
+        members.all_by_slot().iter().map(|it| it.0).filter(|node| *node != self.host.node).collect()
     }
 
-    /// Returns the members that should not receive new replicas now.
+    /// Returns the storage nodes that should not receive new replicas now.
     pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
         let (members, view) = (self.shard.directory().members(), self.shard.directory().view());
         let is_available = |node: &NodeId| {
@@ -279,7 +282,10 @@ impl Cluster {
         }
         let was_led =
             state.last_leader_seen.is_some_and(|led| time::now().since(led) < self.grace());
-        if !directory.view().without_quorum.is_empty() {
+        if self.is_obelisk() {
+            // An obelisk node needs no quorum while its lease lasts.
+            problems.extend(self.shard.id_lease_problem());
+        } else if !directory.view().without_quorum.is_empty() {
             let names: Vec<_> =
                 directory.view().unreachable.iter().map(|it| self.name(*it)).collect();
             problems.push(format!(
@@ -312,7 +318,8 @@ impl Cluster {
             }
         }
         let directory = self.shard.directory();
-        for entry in self.shard.catalog.borrow().iter().filter(|_| !directory.is_standby()) {
+        let knows_leaders = !directory.is_standby() && !self.is_obelisk();
+        for entry in self.shard.catalog.borrow().iter().filter(|_| knows_leaders) {
             let is_leaderless =
                 |partition: &u32| match directory.serving_node(entry.id, (*partition).into()) {
                     ServingNode::Local => false,
@@ -331,7 +338,7 @@ impl Cluster {
     pub(super) fn name(&self, node: NodeId) -> String {
         let members = self.shard.directory().members();
         let is_unique = |name: &&String| {
-            members.by_slot().iter().filter(|it| it.1.info.name == **name).count() == 1
+            members.all_by_slot().iter().filter(|it| it.1.info.name == **name).count() == 1
         };
         let name = members.get(node).map(|member| &member.info.name);
         name.filter(is_unique).map_or_else(|| node.to_string(), String::clone)

@@ -255,7 +255,7 @@ impl Shard {
             }
         }
         let links = self.links.as_ref()?;
-        for (node, _) in directory.members().by_slot() {
+        for (node, _) in directory.members().all_by_slot() {
             let is_reached =
                 node == directory.local_node || matches!(links.health(node), Health::Alive { .. });
             found.nodes_reached += u64::from(is_reached);

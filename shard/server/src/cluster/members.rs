@@ -187,11 +187,21 @@ impl Cluster {
         node: ClusterNode,
         abilities: NodeAbilities,
     ) -> Result<(), ErrorReply> {
-        let (info, node) = (info_of(&node, abilities), NodeId::new(node.node));
+        self.register_with(|node, info| Command::Join { node, info }, &node, abilities).await
+    }
+
+    /// Commits the command that `join` creates for a node, and checks that the node is a member afterwards.
+    pub(super) async fn register_with(
+        &self,
+        join: fn(NodeId, NodeInfo) -> Command,
+        node: &ClusterNode,
+        abilities: NodeAbilities,
+    ) -> Result<(), ErrorReply> {
+        let (info, node) = (info_of(node, abilities), NodeId::new(node.node));
         if let Some(text) = release_incompatibility(&self.shard.directory().members(), &info) {
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
-        self.commit_change(&[ChangePart::Members(Command::Join { node, info }.encode())]).await?;
+        self.commit_change(&[ChangePart::Members(join(node, info).encode())]).await?;
         let members = self.shard.directory().members();
         if members.get(node).is_some() {
             return Ok(());
@@ -269,7 +279,7 @@ impl Cluster {
             address: it.info.address.clone(),
             key: PeerKey(it.info.key),
         };
-        members.by_slot().into_iter().map(address).collect()
+        members.all_by_slot().into_iter().map(address).collect()
     }
 
     /// Persists the members' addresses for the next start, because a restarted node must be able to find another
@@ -335,7 +345,7 @@ impl Cluster {
 
     fn members_but<const N: usize>(&self, gone: [NodeId; N]) -> BTreeSet<NodeId> {
         let members = self.shard.directory().members();
-        members.by_slot().iter().map(|it| it.0).filter(|node| !gone.contains(node)).collect()
+        members.all_by_slot().iter().map(|it| it.0).filter(|node| !gone.contains(node)).collect()
     }
 
     /// Makes `nodes` the members of a Raft group and `voters` its voters, if this node leads it. Returns `false` if the

@@ -126,6 +126,7 @@ impl Cluster {
         for node in to.iter().filter(|it| !current.order.contains(it)) {
             let problem = match () {
                 () if members.get(*node).is_none() => "is not a member",
+                () if members.is_obelisk(*node) => "is an obelisk node, and stores no records",
                 () if unavailable.contains(node) && !previous.contains(node) => "is unavailable",
                 () if !copyset.contains(node) && !is_retiring => {
                     "is outside the partition's copyset"

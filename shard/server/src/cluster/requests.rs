@@ -31,6 +31,8 @@ use crate::service::{CoreReply, Outcome, Payload, busy};
 use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
+pub(super) const INVALID_TOKEN: &str = "the token is not valid for this cluster: use the one that `pyralog cluster token` shows on a member";
+
 /// Executes a cluster request.
 pub(crate) async fn answer(
     shard: &Rc<Shard>,
@@ -77,6 +79,7 @@ pub(crate) async fn answer(
         Request::JoinCluster(join) => {
             cluster.handle_join_request(join, is_from_node).await.map(Response::JoinCluster)
         }
+        Request::JoinObelisk(it) => cluster.admit_obelisk(it).await.map(Response::JoinObelisk),
         Request::ChangeMember(change) => {
             cluster.change_member(change).await.map(Response::ChangeMember)
         }
@@ -126,7 +129,7 @@ impl Cluster {
         let global = ClusterGroup {
             group: GroupId::GLOBAL.get(),
             leader: self.leader().map(NodeId::get),
-            nodes: members.by_slot().iter().map(|(node, _)| node.get()).collect(),
+            nodes: members.all_by_slot().iter().map(|(node, _)| node.get()).collect(),
             partitions: 0,
         };
         let copysets = members.copysets().map(|(group, nodes)| {
@@ -146,7 +149,7 @@ impl Cluster {
         ClusterDescription {
             cluster: self.shard.identity.cluster_id,
             node: self.host.node.get(),
-            members: members.by_slot().into_iter().map(member).collect(),
+            members: members.all_by_slot().into_iter().map(member).collect(),
             groups: [global].into_iter().chain(copysets).collect(),
         }
     }
@@ -356,25 +359,35 @@ impl Cluster {
         join: JoinCluster,
         is_from_node: bool,
     ) -> Result<ClusterJoined, ErrorReply> {
-        self.until(|| !self.machine.is_new()).await;
-        if self.machine.is_new() {
-            return Err(busy("the node has not received the state of its cluster yet"));
-        }
         let node = NodeId::new(join.node.node);
-        if self.shard.directory().members().removed().contains(&node) {
-            let text = "the node was removed from the cluster: join with an empty data directory";
-            return Err(ErrorReply::new(ErrorCode::UnknownNode, text));
-        }
+        self.require_joinable(node).await?;
         let is_known = self.shard.directory().members().get(node).is_some();
         let has_token = join.knows(self.shard.directory().members().token());
         if !has_token && !is_known && join.proof == [0; 32] {
             return Err(busy("this node does not know that member yet"));
         }
         if !(has_token || is_from_node && is_known) {
-            let text = "the token is not valid for this cluster: use the one that `pyralog cluster token` shows on a member";
-            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+            return Err(ErrorReply::new(ErrorCode::InvalidConfig, INVALID_TOKEN));
         }
         self.register_member(join.node, join.abilities).await?;
+        self.welcome(node).await
+    }
+
+    /// Checks that this node has the state of its cluster, and that `node` was not removed.
+    pub(super) async fn require_joinable(&self, node: NodeId) -> Result<(), ErrorReply> {
+        self.until(|| !self.machine.is_new()).await;
+        if self.machine.is_new() {
+            return Err(busy("the node has not received the state of its cluster yet"));
+        }
+        if self.shard.directory().members().removed().contains(&node) {
+            let text = "the node was removed from the cluster: join with an empty data directory";
+            return Err(ErrorReply::new(ErrorCode::UnknownNode, text));
+        }
+        Ok(())
+    }
+
+    /// Returns the response for a node that has joined.
+    pub(super) async fn welcome(&self, node: NodeId) -> Result<ClusterJoined, ErrorReply> {
         let ids_after_unix_ms = self.ids_until().await?;
         let members = self.shard.directory().members();
         let slot = members.get(node).map_or(0, |member| member.slot);
@@ -382,7 +395,11 @@ impl Cluster {
         let joined = ClusterJoined {
             cluster: self.shard.identity.cluster_id,
             slot,
-            members: members.by_slot().into_iter().map(|(node, it)| node_of(node, it)).collect(),
+            members: members
+                .all_by_slot()
+                .into_iter()
+                .map(|(node, it)| node_of(node, it))
+                .collect(),
             ids_after_unix_ms,
             proof: [0; 32],
         };

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use pyralog_log::limits::TIER_CACHE_BYTES_MIN;
+use pyralog_seq::clock::DOWN_MS_MAX;
+use pyralog_seq::pharaoh::SlotSet;
 use pyralog_seq::scarab;
 use pyralog_wire::limits as wire;
 
@@ -160,6 +162,21 @@ impl MemoryConfig {
     }
 }
 
+impl ServerConfig {
+    /// Checks the settings of a node that joined its cluster as an obelisk node.
+    pub(crate) fn check_obelisk_member(&self) -> Result<(), ConfigError> {
+        let (key, value, remedy) = if self.role.stores_records() {
+            ("server.role", self.role.to_string(), "start it with --role obelisk")
+        } else if self.ids.slots != SlotSet::ALL {
+            ("ids.slots", self.ids.slots.to_string(), "it leases its slots, so remove the setting")
+        } else {
+            return Ok(());
+        };
+        let problem = format!("this node joined its cluster as an obelisk node: {remedy}");
+        Err(ConfigError { key, value, problem })
+    }
+}
+
 impl ClusterConfig {
     fn validate(&self, shards: usize) -> Result<(), ConfigError> {
         let last = u64::from(u16::MAX) - u64::try_from(shards).unwrap_or(u64::MAX);
@@ -184,6 +201,7 @@ impl ClusterConfig {
             return Err(ConfigError { key: "cluster.seeds", value: seed.clone(), problem });
         }
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        within("cluster.id_lease", ms(self.id_lease), 10_000, DOWN_MS_MAX, "ms")?;
         within("cluster.beat", ms(self.beat), 1, 60_000, "ms")?;
         // Several heartbeats may be lost before a node counts as unresponsive.
         within("cluster.silence", ms(self.silence), 6 * ms(self.beat), 600_000, "ms")

@@ -23,7 +23,7 @@ use pyralog_runtime::file::{blocking, write_small_atomic};
 use pyralog_runtime::net::NodeIdentity;
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::{rng, time};
-use pyralog_seq::pharaoh::SlotSet;
+use pyralog_seq::pharaoh::{Role, SlotSet};
 use pyralog_seq::scarab::Slot;
 use pyralog_wire::message::{ClusterJoined, ClusterNode};
 use serde::{Deserialize, Serialize};
@@ -42,6 +42,7 @@ const FILE_NEW: &str = "first.toml.new";
 /// A node's bootstrap information: what it knows about its cluster before it contacts another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "the keys of a stored file")]
 pub(crate) struct BootstrapInfo {
     /// The join token, as last seen by this node. The first node proposes it to the cluster.
     #[serde(default)]
@@ -66,6 +67,9 @@ pub(crate) struct BootstrapInfo {
     /// inherited its id slots.
     #[serde(default)]
     pub(crate) was_removed: bool,
+    /// Whether the node joined as an obelisk node. The key is omitted if false, because earlier releases reject it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_obelisk: bool,
 }
 
 impl BootstrapInfo {
@@ -207,6 +211,14 @@ impl JoiningNode {
     /// Fails on an I/O error, which leaves the directory unusable. In that case, remove the node from the cluster and
     /// try again with an empty directory.
     pub fn finish(self, joined: &ClusterJoined) -> Result<(), DataDirError> {
+        self.finish_as(Role::All, joined)
+    }
+
+    /// Completes the data directory like [`JoiningNode::finish`], for a node that joined with this role.
+    ///
+    /// # Errors
+    /// Fails like `finish`.
+    pub fn finish_as(self, role: Role, joined: &ClusterJoined) -> Result<(), DataDirError> {
         let known = |member: &ClusterNode| KnownMember {
             node: member.node,
             address: member.address.clone(),
@@ -218,6 +230,7 @@ impl JoiningNode {
             members: others.map(known).collect(),
             slot: joined.slot,
             ids_after_unix_ms: joined.ids_after_unix_ms,
+            is_obelisk: !role.stores_records(),
             ..BootstrapInfo::default()
         };
         write(self.data_dir.path(), &first)?;

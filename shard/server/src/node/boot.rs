@@ -150,7 +150,8 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
 /// Fails if the data directory has logs but the node's role does not store records. Such a node would hide those logs.
 fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
     let (role, logs) = (shard.config.role, catalog.len());
-    if role.stores_records() || logs == 0 {
+    // The catalog of an obelisk node in a cluster lists logs that other nodes store.
+    if role.stores_records() || logs == 0 || shard.cluster().is_some_and(|it| it.is_obelisk()) {
         return Ok(());
     }
     let plural = if logs == 1 { "log" } else { "logs" };

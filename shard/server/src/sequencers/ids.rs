@@ -181,13 +181,27 @@ impl Shard {
 
     /// Issues ids to a client, and waits for the disk if necessary.
     pub(crate) async fn issue_ids(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
-        let block =
-            self.mint()?.allocate_block(deal.count).await.map_err(|error| mint_error(&error))?;
+        let mint = self.mint()?;
+        let block = match self.id_lease().map_err(busy)? {
+            Some(until) => mint.allocate_leased(deal.count, until).await,
+            None => mint.allocate_block(deal.count).await,
+        };
+        let block = block.map_err(|error| mint_error(&error))?;
         Ok(Response::DealIds(IdsDealt {
             slot: block.slot().get(),
             first_tick: block.first().get(),
             count: block.count(),
         }))
+    }
+
+    /// Returns the reason why this node's lease on its id slots does not allow it to issue ids now.
+    pub(crate) fn id_lease_problem(&self) -> Option<String> {
+        let until = match self.id_lease() {
+            Ok(until) => until?,
+            Err(problem) => return Some(problem.to_owned()),
+        };
+        let has_expired = self.ids.mint.borrow().as_ref()?.has_expired(until);
+        has_expired.then(|| IdGeneratorError::LeaseExpired.to_string())
     }
 
     fn mint(self: &Rc<Self>) -> Result<Rc<IdGenerator>, ErrorReply> {
@@ -253,6 +267,7 @@ fn mint_error(error: &IdGeneratorError) -> ErrorReply {
         IdGeneratorError::Mark(cause) if cause.is_retryable() => {
             later(ErrorCode::NoSpace, BUSY_RETRY)
         }
+        IdGeneratorError::LeaseExpired => later(ErrorCode::Busy, IDS_RETRY),
         IdGeneratorError::Closed => ErrorCode::ShuttingDown.into(),
         _ => ErrorReply::new(ErrorCode::StorageFailed, error.to_string()),
     }

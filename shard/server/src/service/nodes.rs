@@ -83,6 +83,7 @@ impl Shard {
             // non-member sends a join request without a valid token, this node must therefore reject the request
             // instead of forwarding it.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
+            Request::JoinObelisk(join) => join.knows(directory.members().token()),
             Request::ExportCatalog(_) => self.cluster()?.has_live_quorum(),
             Request::ListMoves(list) => list.selection != MoveSelection::Local,
             _ => is_change(request) || self.needs_current_catalog(request),

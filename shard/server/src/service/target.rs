@@ -101,6 +101,7 @@ impl<'r> RequestTarget<'r> {
             | Request::ListMoves(_)
             | Request::CountReplicas(_)
             | Request::JoinCluster(_)
+            | Request::JoinObelisk(_)
             | Request::ChangeMember(_)
             | Request::RenewToken(_) => Self::Cluster,
             Request::Hello(_)
@@ -119,6 +120,7 @@ impl<'r> RequestTarget<'r> {
             | Request::MeasureLogs(_)
             | Request::FindReplicas(_)
             | Request::DealIds(_)
+            | Request::FindObelisks(_)
             | Request::ListCounters(_)
             | Request::Beat(_)
             | Request::Relay(_)

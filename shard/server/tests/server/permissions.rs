@@ -180,6 +180,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         }
         .into(),
         pyralog_wire::message::DescribeHealth {}.into(),
+        pyralog_wire::message::FindObelisks {}.into(),
     ]
 }
 
@@ -219,9 +220,10 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
     let server = start(config);
     let ann = enable_accounts(&server, &[]);
     let requests = requests(ann.create_log("a", LogConfig::memory()).unwrap().id, "none");
-    // These three kinds of request are sent before a login and carry their own credentials, so they are not tried.
+    // These kinds of request are sent before a login and carry their own credentials, so they are not tried.
     let is_tried = |kind: &&Kind| {
-        !kind.is_for_nodes() && ![Kind::Hello, Kind::Login, Kind::JoinCluster].contains(kind)
+        !kind.is_for_nodes()
+            && ![Kind::Hello, Kind::Login, Kind::JoinCluster, Kind::JoinObelisk].contains(kind)
     };
     assert!(requests.iter().map(Request::kind).eq(Kind::ALL.iter().filter(is_tried).copied()));
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use pyralog_client::{ClientConfig, ClientError, ClusterNode, PartitionReplicas, Security};
 use pyralog_runtime::sim::{Crash, NodeId, Simulation};
 use pyralog_runtime::{MachineConfig, spawn, time};
+use pyralog_seq::pharaoh::Role;
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::{ClusterConfig, DataConfig, Node, ServerConfig};
 use pyralog_sim::client::{Identity, SimClient};
@@ -34,8 +35,10 @@ pub(crate) struct Cluster {
     pub(crate) level: u32,
     /// The number of cores with which the next node starts.
     pub(crate) shards: usize,
+    /// The nodes that join and start as obelisk nodes.
+    pub(crate) obelisks: Vec<usize>,
     nodes: Vec<Option<(Node, Jobs)>>,
-    token: String,
+    pub(crate) token: String,
 }
 
 impl Cluster {
@@ -50,8 +53,16 @@ impl Cluster {
         let first = sim.add_node("n0");
         let founded = sim.on_node(first, || membership::found(Path::new(DATA))).unwrap();
         let (ids, token) = (vec![founded.identity.node_id], founded.token);
-        let mut cluster =
-            Self { sim, machines: vec![first], ids, level, shards: 2, nodes: vec![None], token };
+        let mut cluster = Self {
+            sim,
+            machines: vec![first],
+            ids,
+            level,
+            shards: 2,
+            obelisks: Vec::new(),
+            nodes: vec![None],
+            token,
+        };
         cluster.boot(0);
         cluster.grow_to(count);
         cluster
@@ -73,15 +84,21 @@ impl Cluster {
                 level: membership::FEATURE_LEVEL,
             };
             self.ids.push(joining.node());
-            let token = self.token.clone();
-            let joined =
-                self.run_client(0, async move |client| client.join_cluster(&token, info).await);
-            self.sim.on_node(machine, || joining.finish(&joined.unwrap())).unwrap();
+            let (token, role) = (self.token.clone(), self.role(at));
+            let joined = self.run_client(0, async move |client| match role {
+                Role::Obelisk => client.join_obelisk(&token, info).await,
+                _ => client.join_cluster(&token, info).await,
+            });
+            self.sim.on_node(machine, || joining.finish_as(role, &joined.unwrap())).unwrap();
             self.machines.push(machine);
             self.nodes.push(None);
             self.boot(at);
         }
         self.wait(3);
+    }
+
+    fn role(&self, at: usize) -> Role {
+        if self.obelisks.contains(&at) { Role::Obelisk } else { Role::All }
     }
 
     pub(crate) fn boot(&mut self, at: usize) {
@@ -99,6 +116,7 @@ impl Cluster {
             node_name: format!("n{at}"),
             listen: ([0, 0, 0, 0], 7400).into(),
             shards: self.shards,
+            role: self.role(at),
             pin: false,
             data: DataConfig::Dir(DATA.into()),
             http: None,
@@ -106,6 +124,7 @@ impl Cluster {
             cluster: ClusterConfig {
                 listen: listen(7500),
                 feature_level: self.level,
+                id_lease: Duration::from_secs(32),
                 ..ClusterConfig::default()
             },
             ..ServerConfig::default()

@@ -8,6 +8,7 @@ mod groups;
 mod leases;
 mod moves;
 mod read_levels;
+mod ring;
 mod transactions;
 
 use std::time::Duration;

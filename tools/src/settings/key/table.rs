@@ -154,6 +154,9 @@ keys! {
     /// Return the leadership of partitions to their preferred nodes when the nodes lead unequal
     /// shares. Use the same value on all nodes.
     "cluster.balance_leaders" = "true", Kind::Flag;
+    /// Duration of an obelisk node's lease on its id slots, which is about how long the node
+    /// issues ids without a quorum of storage nodes. Use the same value on all nodes.
+    "cluster.id_lease" = "1d", Kind::Duration { min_ns: 10_000_000_000, max_ns: 30 * DAY_NS };
     /// Heartbeat interval. Use the same value on all nodes.
     "cluster.beat" = "150ms", Kind::Duration { min_ns: 1_000_000, max_ns: 60_000_000_000 };
     /// Time without a response after which a node counts as unresponsive and others take over as

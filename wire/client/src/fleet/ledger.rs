@@ -74,6 +74,10 @@ impl SlotLedger {
         Self { members: vec![None; members], began: None, slots: BTreeMap::new() }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.members.push(None);
+    }
+
     /// Records a handshake with the node at an address.
     ///
     /// # Errors

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use pyralog_formats::pharaoh::Block;
-use pyralog_wire::message::{DealIds, Reply, Response, Welcome};
+use pyralog_wire::message::{DealIds, FindObelisks, Reply, Response, Welcome};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{FreshIdsRequest, IdConfig, IdSourceErrors, Shared};
-use crate::directory::ClusterId;
+use crate::directory::{ClusterId, node_of};
 use crate::error::ClientError;
 use crate::fleet::{
     Answer, Attempt, Claim, Command, Conflict, Event, Fleet, Identity, Member, Ticket,
@@ -21,6 +21,23 @@ use crate::host::{Host, Job};
 use crate::hub::connect_timeout_error;
 use crate::limits::{ADDRESSES_MAX, FRESH_LEASES_MAX};
 use crate::link::{self, AttemptToken, Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
+
+/// The minimum time between two requests for the addresses of the obelisk nodes. An idle source sends none.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
+/// The token of such a request. The tokens of requests for ids start with 0.
+const DISCOVERY: AttemptToken = (1, 0, 0);
+
+/// The obelisk nodes that the task has learned of.
+struct Discovery {
+    /// The address index of each node, by its member slot. A cluster has a fixed number of member slots.
+    members: BTreeMap<u16, Member>,
+    /// The cluster of the first connection.
+    cluster: Option<u64>,
+    /// The earliest time of the next request.
+    due: Duration,
+    /// A random number that selects one core of each node, so that different programs use different cores.
+    seed: usize,
+}
 
 /// The result of a connection attempt.
 struct ConnectResult {
@@ -60,7 +77,9 @@ pub(super) fn start(
     let host = Arc::clone(&shared.host);
     // The random number generator supplies jitter and breaks ties. Seed it with entropy, so that programs that start
     // together do not make the same choices.
-    let fleet = Fleet::new(config.policy(), addresses.len(), Rng::with_seed(host.entropy()));
+    let mut rng = Rng::with_seed(host.entropy());
+    let seed = rng.usize(..usize::from(u16::MAX));
+    let fleet = Fleet::new(config.policy(), addresses.len(), rng);
     let keeper = IdLeaseTask {
         lines: addresses.iter().map(|_| None).collect(),
         addresses,
@@ -74,6 +93,7 @@ pub(super) fn start(
         connecting,
         answer,
         commands: Vec::new(),
+        discovery: Discovery { members: BTreeMap::new(), cluster: None, due: Duration::ZERO, seed },
     };
     host.spawn(Box::pin(keeper.run(Inbox { handles, connected, responses, alarm: None })));
 }
@@ -145,6 +165,7 @@ struct IdLeaseTask {
     connecting: mpsc::Sender<ConnectResult>,
     answer: mpsc::UnboundedSender<(AttemptToken, RequestResult)>,
     commands: Vec<Command>,
+    discovery: Discovery,
 }
 
 impl IdLeaseTask {
@@ -156,6 +177,7 @@ impl IdLeaseTask {
             // Account for the ids that handles have taken in the meantime.
             self.count();
             match wake {
+                LeaseEvent::Response(DISCOVERY, ending) => self.discovered(ending),
                 LeaseEvent::Response((_, attempt, _), ending) => {
                     let (attempt, answer) = (Attempt(attempt), self.answer_of(ending));
                     self.handle(Event::Answered { attempt, answer });
@@ -169,7 +191,38 @@ impl IdLeaseTask {
                 LeaseEvent::Timer => self.handle(Event::Tick),
                 LeaseEvent::HandlesDropped => return,
             }
+            self.discover();
         }
+    }
+
+    /// Requests the addresses of the obelisk nodes from any connected node, if a request is due.
+    fn discover(&mut self) {
+        let now = self.now();
+        if now >= self.discovery.due
+            && let Some(line) = self.lines.iter().flatten().next()
+        {
+            self.discovery.due = now + DISCOVERY_INTERVAL;
+            let reply_to = ReplyTo::Queue(DISCOVERY, self.answer.clone());
+            line.link.send(Outgoing { request: FindObelisks {}.into(), payload: None, reply_to });
+        }
+    }
+
+    /// Adds new obelisk nodes to the fleet, and updates the addresses of the known ones. A failure is ignored, because
+    /// a server of an earlier release rejects the request.
+    fn discovered(&mut self, ending: RequestResult) {
+        let Ok(Reply::Done(Response::FindObelisks(found))) = ending.map(|it| it.reply) else {
+            return;
+        };
+        for cores in found.shards.chunk_by(|one, next| node_of(one.shard) == node_of(next.shard)) {
+            let core = &cores[self.discovery.seed % cores.len()];
+            let member = self.discovery.members.entry(node_of(core.shard)).or_insert_with(|| {
+                self.addresses.push(String::new());
+                self.lines.push(None);
+                self.fleet.add_obelisk()
+            });
+            self.addresses[member.0] = format!("{}:{}", core.host, core.port);
+        }
+        self.handle(Event::Tick);
     }
 
     async fn next(&mut self, inbox: &mut Inbox) -> LeaseEvent {
@@ -267,6 +320,14 @@ impl IdLeaseTask {
 
     fn dialled(&mut self, dialled: ConnectResult) {
         let ConnectResult { member, connection, result } = dialled;
+        let is_discovered = self.discovery.members.values().any(|it| *it == member);
+        let cluster = result.as_ref().ok().map(|(_, welcome)| welcome.cluster);
+        if is_discovered && cluster != self.discovery.cluster {
+            // The node is down, or another cluster has taken over its address. The user did not configure the address,
+            // so neither case is reported as an error.
+            return self.handle(Event::Disconnected { member, connection });
+        }
+        self.discovery.cluster = self.discovery.cluster.or(cluster);
         match result {
             Ok((link, welcome)) => {
                 let watched = link.clone();

@@ -91,6 +91,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("set-replicas", SetReplicas { name: name(), replicas: 3, quorum: 2 }.into(), 0),
         ("move-leader", MoveLeader { name: name(), partition, to: Some(NODE) }.into(), 0),
         ("join-cluster", JoinCluster::with_token("secret", node()).into(), 0),
+        ("join-obelisk", JoinObelisk::with_token("secret", node()).into(), 0),
+        ("find-obelisks", FindObelisks {}.into(), 0),
         ("change-member", ChangeMember { node: NODE, change: MemberChange::Remove }.into(), 0),
         ("move-partition", MovePartition { name: name(), partition, to: vec![NODE, 2] }.into(), 0),
         (
@@ -158,6 +160,8 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("replicas-listed", Response::ListReplicas(replicas()), 0),
         ("replicas-set", Response::SetReplicas(replicas()), 0),
         ("leader-moved", Response::MoveLeader(replicas()), 0),
+        ("obelisk-joined", Response::JoinObelisk(joined.clone()), 0),
+        ("obelisks-found", Response::FindObelisks(ObelisksFound { shards: node().shards }), 0),
         ("cluster-joined", Response::JoinCluster(joined), 0),
         ("member-changed", Response::ChangeMember(description()), 0),
         ("move-started", Response::MovePartition(MoveStarted {}), 0),

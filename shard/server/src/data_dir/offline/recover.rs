@@ -105,6 +105,9 @@ async fn recover_groups(
             "this node has never received the state of its cluster: restore a backup".to_owned()
         );
     }
+    if global.members.is_obelisk(survivor) {
+        return Err("an obelisk node stores no records: recover a storage node".to_owned());
+    }
     let report = report(&global, data, survivor);
     if mode == RecoveryMode::DryRun {
         return Ok(report);
@@ -164,7 +167,7 @@ fn report(global: &GlobalState, data: &Path, survivor: NodeId) -> RecoveryReport
             partitions: (0..entry.config.partitions).map(PartitionId::new).map(folder).collect(),
         }
     };
-    let others = members.by_slot().into_iter().filter(|(node, _)| *node != survivor);
+    let others = members.all_by_slot().into_iter().filter(|(node, _)| *node != survivor);
     RecoveryReport {
         removed: others.map(|(_, member)| member.info.name.clone()).collect(),
         logs: catalog

@@ -1,0 +1,70 @@
+//! Tests of obelisk nodes.
+
+use pyralog_client::{ClusterNode, ErrorCode, MemberChange};
+use pyralog_runtime::sim::Crash;
+use pyralog_shard::data_dir::membership::FEATURE_LEVEL;
+
+use crate::cluster::Cluster;
+
+const OBELISK: usize = 3;
+
+fn two_tiers(seed: u64) -> Cluster {
+    let mut cluster = Cluster::start(seed, 3);
+    cluster.obelisks.push(OBELISK);
+    cluster.grow_to(4);
+    cluster
+}
+
+/// Requests ids from the obelisk node.
+fn take_ids(cluster: &Cluster) -> Result<(), Option<ErrorCode>> {
+    let take = async |client: pyralog_sim::client::SimClient| Ok(client.deal_ids(None, 100).await);
+    cluster.run_isolated_client(OBELISK, take).unwrap()
+}
+
+#[test]
+fn an_obelisk_node_issues_ids_until_its_lease_ends_and_again_after_a_renewal() {
+    let mut cluster = two_tiers(1);
+    cluster.wait(40);
+    (0..=OBELISK).for_each(|at| cluster.crash(at, Crash::Power));
+    cluster.boot(OBELISK);
+    cluster.wait(20);
+    assert_eq!(take_ids(&cluster), Ok(()));
+    // The node is ready, and only warns of the other nodes.
+    assert!(cluster.problems(OBELISK).lines().all(|it| it.ends_with("does not respond")));
+    cluster.wait(12);
+    assert_eq!(take_ids(&cluster), Err(Some(ErrorCode::Busy)));
+    assert!(cluster.problems(OBELISK).contains("lease on its id slots has expired"));
+    (0..2).for_each(|at| cluster.boot(at));
+    cluster.wait(8);
+    assert_eq!(take_ids(&cluster), Ok(()));
+}
+
+#[test]
+fn a_removed_obelisk_node_that_is_cut_off_stops_at_the_end_of_its_lease() {
+    let cluster = two_tiers(2);
+    (0..OBELISK).for_each(|at| cluster.sever(at, OBELISK));
+    cluster.wait(3);
+    let node = cluster.ids[OBELISK];
+    let remove = async move |client: pyralog_sim::client::SimClient| {
+        client.change_member(node, MemberChange::Remove).await
+    };
+    assert_eq!(cluster.run_client(0, remove).unwrap().members.len(), 3);
+    assert_eq!(take_ids(&cluster), Ok(()));
+    cluster.wait(32);
+    assert_eq!(take_ids(&cluster), Err(Some(ErrorCode::Busy)));
+}
+
+#[test]
+fn an_obelisk_node_needs_the_token_and_members_that_support_it() {
+    let cluster = Cluster::start_at_level(3, 1, FEATURE_LEVEL - 1);
+    for (token, expected) in [("wrong", "token is not valid"), (&cluster.token, "upgrade all")] {
+        let (name, rack, address) = Default::default();
+        let (shards, level) = (Vec::new(), FEATURE_LEVEL);
+        let node = ClusterNode { node: 9, name, rack, address, shards, key: [0; 32], level };
+        let token = token.to_owned();
+        let joined =
+            cluster.run_client(0, async move |client| client.join_obelisk(&token, node).await);
+        let refusal = joined.unwrap_err().to_string();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+}
