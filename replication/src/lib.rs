@@ -9,6 +9,7 @@ pub mod counters;
 pub mod epochs;
 pub mod failover;
 pub mod follower;
+pub mod gossip;
 pub mod ids;
 pub mod leader;
 pub mod limits;

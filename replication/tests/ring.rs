@@ -1,5 +1,8 @@
-//! Tests of the membership of obelisk nodes.
+//! Tests of the membership of obelisk nodes, and of gossip.
 #![expect(clippy::unwrap_used, reason = "a test binary")]
+
+#[path = "ring/gossip.rs"]
+mod gossip;
 
 use std::collections::BTreeSet;
 

@@ -205,6 +205,10 @@ kinds! {
     DescribeHealth = 124,
     /// Returns the client addresses of the cluster's obelisk nodes.
     FindObelisks = 125,
+    /// Returns the placement, the gossiped liveness and the load of each member, and counts of the logs.
+    DescribeRing = 126,
+    /// Between nodes: delivers a packet of gossip.
+    Gossip = 127,
 }
 
 impl Kind {
@@ -259,7 +263,7 @@ impl Kind {
     #[must_use]
     pub const fn is_for_nodes(self) -> bool {
         self.is_about_cluster() && self.number() < Self::DescribeCluster.number()
-            || matches!(self, Self::ProbeReplica)
+            || matches!(self, Self::ProbeReplica | Self::Gossip)
     }
 }
 

@@ -23,6 +23,7 @@ pub mod moves;
 pub mod node;
 pub mod proofs;
 pub mod properties;
+mod ring;
 pub mod scrub;
 pub mod spaces;
 pub mod transactions;
@@ -83,6 +84,7 @@ pub use proofs::{
     KeyHandedOver, ProveConsistency, ProveRecord, Proven, ReadTree, TreeCopied, TreeRead,
 };
 pub use properties::{ConfigureLog, DescribeProperties, LogProperties, LogProperty};
+pub use ring::{DescribeRing, Gossip, GossipReceived, GossipState, RingDescription, RingMember};
 pub use scrub::{DamagedRange, Scrub, Scrubbed};
 pub use spaces::{
     AlterSpace, AskSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
@@ -276,6 +278,8 @@ messages! {
     JoinObelisk => JoinObelisk, ClusterJoined;
     DescribeHealth => DescribeHealth, ClusterHealth;
     FindObelisks => FindObelisks, ObelisksFound;
+    DescribeRing => DescribeRing, RingDescription;
+    Gossip => Gossip, GossipReceived;
 }
 
 /// Appends an error reply to `out`. `kind` is the number of the request's kind, or 0 for a connection error.

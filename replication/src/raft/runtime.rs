@@ -125,9 +125,9 @@ impl<F> fmt::Debug for Timeout<F> {
     }
 }
 
-/// The random number generator for openraft's timeouts.
+/// The random number generator for openraft's timeouts and for gossip.
 #[derive(Debug)]
-pub struct CoreRng(rng::Rng);
+pub struct CoreRng(pub(crate) rng::Rng);
 
 impl rand_core::TryRng for CoreRng {
     type Error = Infallible;

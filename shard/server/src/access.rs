@@ -225,7 +225,12 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
     let is_own = matches!(
         kind,
-        Kind::Ping | Kind::Stats | Kind::Health | Kind::DescribeCluster | Kind::DescribeHealth
+        Kind::Ping
+            | Kind::Stats
+            | Kind::Health
+            | Kind::DescribeCluster
+            | Kind::DescribeHealth
+            | Kind::DescribeRing
     );
     while !is_own && shard.is_catching_up() {
         if time::now() >= deadline {

@@ -19,6 +19,7 @@ mod directory;
 mod disk;
 pub(crate) mod endpoints;
 mod global_state;
+mod gossip;
 mod health;
 mod internal_logs;
 mod isolated;
@@ -33,6 +34,7 @@ mod raft_logs;
 mod requests;
 pub(crate) mod restored;
 mod retirement;
+mod ring;
 mod rollback;
 mod seeds;
 mod sequences;
@@ -46,6 +48,7 @@ use std::rc::{Rc, Weak};
 
 use futures_util::future::{LocalBoxFuture, select};
 use pyralog_links::{Health, Links};
+use pyralog_replication::gossip::Gossip;
 use pyralog_replication::ids::{GroupId, NodeId};
 use pyralog_replication::raft::{Group, Host, Timing, Transport, Unreachable};
 use pyralog_runtime::buffer::Slice;
@@ -90,6 +93,8 @@ pub(crate) struct Cluster {
     reports: leading::PendingEpochReports,
     disk: RefCell<disk::DiskHealth>,
     assessment: RefCell<health::HealthAssessment>,
+    /// The liveness and the load of the members. It is advisory, and only reports may read it.
+    gossip: RefCell<Gossip>,
     /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
     placement_lock: FairLock,
     /// Notified when there is a change to the cluster state that this node's decisions depend on.
@@ -184,6 +189,7 @@ impl Cluster {
             reports: leading::PendingEpochReports::default(),
             disk: RefCell::new(disk::DiskHealth::new(config.silence)),
             assessment: RefCell::default(),
+            gossip: RefCell::new(gossip::new(shard)),
             placement_lock: FairLock::default(),
             changed,
             clocks: RefCell::new(clocks),
@@ -241,6 +247,8 @@ impl Cluster {
             Box::pin(Rc::clone(self).publish_global_leader()),
             Box::pin(Rc::clone(self).commit_id_marks()),
             Box::pin(Rc::clone(self).renew_id_leases()),
+            Box::pin(Rc::clone(self).drive_gossip()),
+            Box::pin(Rc::clone(self).sample_load()),
         ];
         spawn(Rc::clone(self).track_endpoints()).detach(); // Ends with the core.
         spawn(Rc::clone(self).replicate_restored_logs()).detach(); // Ends with the core.

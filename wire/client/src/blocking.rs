@@ -167,6 +167,7 @@ waits! { Client(&self) {
     ask_coordinator(request: Vec<u8>) -> Vec<u8>;
     describe_cluster() -> ClusterDescription;
     describe_health() -> crate::ClusterHealth;
+    describe_ring() -> crate::RingDescription;
     list_replicas(log: &str) -> LogReplicas;
     describe_partition(log: &str, partition: impl Into<PartitionId>) -> PartitionDescription;
     set_replicas(log: &str, replicas: u32, quorum: u32) -> LogReplicas;

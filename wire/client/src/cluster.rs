@@ -6,9 +6,10 @@ use pyralog_formats::ids::PartitionId;
 use pyralog_wire::limits::{LIST_PAGE_MOVES_MAX, REPLICAS_MAX};
 use pyralog_wire::message::{
     ChangeMember, ClusterDescription, ClusterHealth, ClusterJoined, ClusterNode, DescribeCluster,
-    DescribeHealth, DescribePartition, FindObelisks, JoinCluster, JoinObelisk, ListMoves,
-    ListReplicas, LogPartition, LogReplicas, MemberChange, MoveLeader, MovePartition,
-    MoveSelection, PartitionDescription, PartitionMove, RenewToken, SetReplicas, ShardAddress,
+    DescribeHealth, DescribePartition, DescribeRing, FindObelisks, JoinCluster, JoinObelisk,
+    ListMoves, ListReplicas, LogPartition, LogReplicas, MemberChange, MoveLeader, MovePartition,
+    MoveSelection, PartitionDescription, PartitionMove, RenewToken, RingDescription, SetReplicas,
+    ShardAddress,
 };
 use pyralog_wire::{Quorums, ReplicationMode};
 
@@ -33,6 +34,15 @@ impl Client {
     pub async fn describe_health(&self) -> Result<ClusterHealth, ClientError> {
         let described = self.call(DescribeHealth {}, RetrySafety::Idempotent).await?;
         answer!(DescribeHealth, described, "the health of a cluster")
+    }
+
+    /// Returns the placement, the gossiped liveness and the load of each member, and counts of the logs.
+    ///
+    /// # Errors
+    /// Fails with a connection, timeout or server error.
+    pub async fn describe_ring(&self) -> Result<RingDescription, ClientError> {
+        let described = self.call(DescribeRing {}, RetrySafety::Idempotent).await?;
+        answer!(DescribeRing, described, "the overview of a cluster")
     }
 
     /// Returns the nodes that store the replicas of a log, and the leader of each partition.

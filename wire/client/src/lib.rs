@@ -134,6 +134,7 @@ pub use pyralog_wire::message::{
     ReplicaDescription, ReplicaStatus, Scrubbed, ShardAddress, ShardStats, SpaceConfig, SpaceInfo,
     SpaceStats, StoreInfo, TreeInfo, WrappedKey,
 };
+pub use pyralog_wire::message::{GossipState, RingDescription, RingMember};
 pub use pyralog_wire::name::{AUDIT_LOG, VIEWS_LOG, is_internal};
 pub use pyralog_wire::resp::Reply;
 pub use pyralog_wire::rights::{Grant, Permission, Rights, Scope};

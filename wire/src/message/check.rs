@@ -100,6 +100,8 @@ impl Request {
             | Self::DescribeCluster(_)
             | Self::DescribeHealth(_)
             | Self::FindObelisks(_)
+            | Self::DescribeRing(_)
+            | Self::Gossip(_)
             | Self::RenewToken(_)
             | Self::ListMoves(_)
             | Self::ChangeMember(_) => Ok(()),

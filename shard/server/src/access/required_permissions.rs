@@ -239,6 +239,7 @@ impl PermissionChecker<'_> {
             | Request::Health(_)
             | Request::DescribeCluster(_)
             | Request::ListMoves(_)
+            | Request::DescribeRing(_)
             | Request::DescribeHealth(_) => on_server(Read),
             Request::MoveLeader(_) | Request::MovePartition(_) | Request::ChangeMember(_) => {
                 on_server(Manage)
@@ -272,6 +273,7 @@ impl PermissionChecker<'_> {
             | Request::CopyTree(_)
             | Request::CountReplicas(_)
             | Request::ProbeReplica(_)
+            | Request::Gossip(_)
             | Request::ReadReplica(_) => Err(ErrorCode::NodesOnly.into()),
         }
     }

@@ -62,6 +62,8 @@ pub(crate) async fn answer(
             Ok(Response::DescribeEndpoints(cluster.describe_endpoints(request)))
         }
         Request::DescribeHealth(_) => Ok(Response::DescribeHealth(cluster.describe_health())),
+        Request::DescribeRing(_) => Ok(Response::DescribeRing(cluster.describe_ring())),
+        Request::Gossip(it) => cluster.receive_gossip(&it.packet).map(Response::Gossip),
         Request::ListReplicas(ListReplicas { name }) => {
             cluster.replicas(&name, is_from_node).await.map(Response::ListReplicas)
         }

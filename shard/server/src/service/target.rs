@@ -102,6 +102,8 @@ impl<'r> RequestTarget<'r> {
             | Request::CountReplicas(_)
             | Request::JoinCluster(_)
             | Request::JoinObelisk(_)
+            | Request::DescribeRing(_)
+            | Request::Gossip(_)
             | Request::ChangeMember(_)
             | Request::RenewToken(_) => Self::Cluster,
             Request::Hello(_)

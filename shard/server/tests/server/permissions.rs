@@ -181,6 +181,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         .into(),
         pyralog_wire::message::DescribeHealth {}.into(),
         pyralog_wire::message::FindObelisks {}.into(),
+        pyralog_wire::message::DescribeRing {}.into(),
     ]
 }
 

@@ -1,6 +1,6 @@
-//! Tests of obelisk nodes.
+//! Tests of obelisk nodes and of gossip.
 
-use pyralog_client::{ClusterNode, ErrorCode, MemberChange};
+use pyralog_client::{ClusterNode, ErrorCode, GossipState, LogConfig, MemberChange, RingMember};
 use pyralog_runtime::sim::Crash;
 use pyralog_shard::data_dir::membership::FEATURE_LEVEL;
 
@@ -67,4 +67,33 @@ fn an_obelisk_node_needs_the_token_and_members_that_support_it() {
         let refusal = joined.unwrap_err().to_string();
         assert!(refusal.contains(expected), "{refusal}");
     }
+}
+
+/// Returns the members as a node describes them.
+fn ring(cluster: &Cluster, at: usize) -> Vec<RingMember> {
+    cluster.run_isolated_client(at, async |client| client.describe_ring().await).unwrap().members
+}
+
+#[test]
+fn gossip_spreads_liveness_and_load() {
+    use GossipState::{Alive, Down};
+    let mut cluster = two_tiers(4);
+    let config = LogConfig { partitions: 6, ..LogConfig::default() };
+    cluster.run_client(0, async move |client| client.create_log("a", config).await).unwrap();
+    let states = |ring: Vec<RingMember>| ring.iter().map(|it| it.gossip).collect::<Vec<_>>();
+    cluster.crash(1, Crash::Process);
+    cluster.wait(15);
+    let members = ring(&cluster, OBELISK);
+    let led = members.iter().flat_map(|it| &it.load).filter(|it| it.name == "partitions_led");
+    assert_eq!(led.map(|it| it.value).sum::<u64>(), 6);
+    assert_eq!(states(members), [Alive, Down, Alive, Alive]);
+    cluster.boot(1);
+    cluster.wait(5);
+    (0..4).for_each(|at| assert_eq!(states(ring(&cluster, at)), [Alive; 4]));
+}
+
+#[test]
+fn gossip_is_off_below_its_feature_level() {
+    let cluster = Cluster::start_at_level(5, 1, FEATURE_LEVEL - 1);
+    assert_eq!(ring(&cluster, 0)[0].gossip, GossipState::Off);
 }

@@ -30,6 +30,18 @@ fn health() -> ClusterHealth {
     ClusterHealth { life: LIFE, disk_latency_ms: 12, accounts_version: 7, members: vec![member] }
 }
 
+fn ring() -> RingDescription {
+    let member = RingMember {
+        node: NODE,
+        replicas: 12,
+        id_lease_unix_ms: Some(1_800_000_000_000),
+        gossip: GossipState::Suspect,
+        load: vec![Gauge { name: "connections".to_owned(), value: 5 }],
+    };
+    let members = vec![member];
+    RingDescription { members, logs: 3, partitions: 9, chain_logs: 1, has_lease_log: true }
+}
+
 fn node() -> ClusterNode {
     ClusterNode {
         node: NODE,
@@ -93,6 +105,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ("join-cluster", JoinCluster::with_token("secret", node()).into(), 0),
         ("join-obelisk", JoinObelisk::with_token("secret", node()).into(), 0),
         ("find-obelisks", FindObelisks {}.into(), 0),
+        ("describe-ring", DescribeRing {}.into(), 0),
+        ("gossip", Gossip { packet: vec![7; 12] }.into(), 0),
         ("change-member", ChangeMember { node: NODE, change: MemberChange::Remove }.into(), 0),
         ("move-partition", MovePartition { name: name(), partition, to: vec![NODE, 2] }.into(), 0),
         (
@@ -160,6 +174,8 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("replicas-listed", Response::ListReplicas(replicas()), 0),
         ("replicas-set", Response::SetReplicas(replicas()), 0),
         ("leader-moved", Response::MoveLeader(replicas()), 0),
+        ("ring-described", Response::DescribeRing(ring()), 0),
+        ("gossip-received", Response::Gossip(GossipReceived {}), 0),
         ("obelisk-joined", Response::JoinObelisk(joined.clone()), 0),
         ("obelisks-found", Response::FindObelisks(ObelisksFound { shards: node().shards }), 0),
         ("cluster-joined", Response::JoinCluster(joined), 0),
