@@ -1,5 +1,7 @@
 //! `pyralog cluster`: creates a cluster, shows its status, and changes its members.
 
+mod ring;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ use crate::output::{Output, TextStyle};
 use crate::session::Session;
 use crate::stopwatch::pause;
 use crate::{cluster_recover, inspect};
+
+use ring::RingStatus;
 
 /// The number of times that a running node's data directory is polled for a new token. At the poll interval below, this
 /// takes 10 s in total.
@@ -183,16 +187,17 @@ fn data_dir(session: &Session, given: Option<&PathBuf>) -> Result<PathBuf, Failu
 }
 
 fn status(session: &Session, args: &ClusterStatusArgs) -> Result<(), Failure> {
-    let client = connect(session, &args.client)?.client;
-    let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
-    print(session.output, &client, &cluster)
+    let connected = connect(session, &args.client)?;
+    let cluster = connected.client.describe_cluster().map_err(|error| explain(&error))?;
+    let ring = RingStatus::fetch(&connected, &cluster);
+    print(session.output, &connected.client, &cluster, ring.as_ref())
 }
 
 fn change(session: &Session, args: &ClusterNodeArgs, change: MemberChange) -> Result<(), Failure> {
     let client = connect(session, &args.client)?.client;
     let cluster = client.describe_cluster().map_err(|error| explain(&error))?;
     let changed = client.change_member(find(&cluster, &args.node)?, change);
-    print(session.output, &client, &changed.map_err(|error| explain(&error))?)
+    print(session.output, &client, &changed.map_err(|error| explain(&error))?, None)
 }
 
 fn remove(session: &Session, args: &ClusterRemoveArgs) -> Result<(), Failure> {
@@ -203,7 +208,7 @@ fn remove(session: &Session, args: &ClusterRemoveArgs) -> Result<(), Failure> {
         mover.execute(&mover.list(MoveSelection::Retire { node })?, &args.limit)?;
     }
     let changed = mover.client.change_member(node, MemberChange::Remove);
-    print(session.output, &mover.client, &changed.map_err(|error| explain(&error))?)
+    print(session.output, &mover.client, &changed.map_err(|error| explain(&error))?, None)
 }
 
 /// Returns the id of the node whose name or id is `called`.
@@ -237,7 +242,12 @@ pub(crate) fn is_obelisk(cluster: &ClusterDescription, member: &ClusterMember) -
     !cluster.groups.iter().skip(1).any(|copyset| copyset.nodes.contains(&member.node.node))
 }
 
-fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Result<(), Failure> {
+fn print(
+    output: Output,
+    client: &Client,
+    cluster: &ClusterDescription,
+    ring: Option<&RingStatus>,
+) -> Result<(), Failure> {
     // A server of an earlier release returns an error for this request. Treat that as a report of no problems.
     let health = client.describe_health().unwrap_or_default();
     let problem = |member: &ClusterMember| {
@@ -261,11 +271,13 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
                 "partitions": group.partitions,
             })
         });
-        return output.document(&json!({
-            "cluster": cluster.cluster,
-            "members": members,
-            "groups": groups.collect::<Vec<_>>(),
-        }));
+        let groups: Vec<Value> = groups.collect();
+        let mut status =
+            json!({ "cluster": cluster.cluster, "members": members, "groups": groups });
+        if let Some(ring) = ring {
+            status["ring"] = ring.json();
+        }
+        return output.document(&status);
     }
     let leader = cluster.groups.first().and_then(|global| global.leader);
     let row = |member: &ClusterMember| {
@@ -290,7 +302,8 @@ fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Resul
         &["RACK", "ID"],
         &["NAME", "ID", "STATE", "ROLE", "ADDRESS", "RACK", "VERSION"],
         &rows,
-    )
+    )?;
+    ring.map_or(Ok(()), |ring| ring.print(output))
 }
 
 /// Returns a one-word summary of a member's health and state.

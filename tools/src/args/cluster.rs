@@ -15,7 +15,7 @@ pub(crate) enum ClusterCommand {
     Join(ClusterJoinArgs),
     /// Show or replace the token that new nodes need to join
     Token(ClusterTokenArgs),
-    /// Show the members and their health
+    /// Show the members with their health and load, and count the logs and leases
     Status(ClusterStatusArgs),
     /// Move all leadership away from a node before stopping it temporarily
     Drain(ClusterNodeArgs),

@@ -1,11 +1,11 @@
-//! Tests of obelisk nodes in a cluster.
+//! Tests of obelisk nodes in a cluster, and of the Shen Ring patterns in its status.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use pyralog_client::IdConfig;
-use pyralog_client::blocking::IdSource;
-use serde_json::Value;
+use pyralog_client::blocking::{Client, IdSource};
+use pyralog_client::{ClientConfig, IdConfig, LeaseConfig};
+use serde_json::{Value, json};
 
 use super::{Cluster, eventually, run_on_node};
 use crate::process::{RunningTestServer, run};
@@ -101,4 +101,35 @@ fn an_obelisk_node_stores_nothing_and_can_be_removed_while_it_runs() {
     cluster.until(|members| members[OBELISK]["health"] == "alive");
     run_on_node(first, &["cluster", "remove", "ids"]).text();
     assert_eq!(obelisk.wait().0, 0);
+}
+
+#[test]
+fn the_status_shows_the_five_patterns_even_without_a_quorum() {
+    let mut cluster = Cluster::three();
+    let obelisk = cluster.add_obelisk();
+    let ring = || run_on_node(&obelisk, &["cluster", "status", "--json"]).json()["ring"].take();
+    assert_eq!(ring()["cartouche"]["held"], 0);
+    assert_eq!(ring()["ankh"]["nodes"][0]["replicas"], 0, "the status has created no log");
+
+    run_on_node(&cluster.nodes[0], &["log", "create", "a", "--partitions", "4"]).text();
+    let client = Client::connect([cluster.nodes[0].address()], ClientConfig::default()).unwrap();
+    eventually(|| client.set_log_property("a", "pyralog.replication", Some("chain")).is_ok());
+    let config = LeaseConfig { ttl: std::time::Duration::from_mins(10), ..LeaseConfig::default() };
+    let lease = client.acquire_lease("job", config).unwrap();
+    eventually(|| {
+        let ring = ring();
+        let nodes = ring["sundial"]["nodes"].as_array().unwrap();
+        let has_load = |it: &Value| it["load"]["disk_free_bytes"].as_u64() > Some(0);
+        nodes.iter().all(has_load) && ring["cartouche"]["held"] == 1
+    });
+    assert_eq!(ring()["shen"], json!({ "logs": 1, "partitions": 4 }));
+    drop(lease);
+
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
+    let status = || run_on_node(&obelisk, &["cluster", "status"]).text();
+    eventually(|| status().contains("Sundial    gossip     1 of 4 nodes alive"));
+    let status = status();
+    for line in ["on 3 storage nodes", "unknown, because", "Ouroboros  chains     1 log\n"] {
+        assert!(status.contains(line), "{status}");
+    }
 }
