@@ -176,6 +176,7 @@ fn a_removed_replica_is_replaced_on_a_running_node() {
     loaded.kill([2, 3]);
     loaded.cluster.wait(3);
     loaded.change(2, MemberChange::Remove).unwrap();
+    loaded.cluster.wait(1); // A follower applies the removal after the leader has responded.
     let replicas = loaded.cluster.partitions(4, "a").remove(0).replicas;
     assert!(replicas.iter().any(|it| it.node == loaded.cluster.ids[4]), "{replicas:?}");
 }
