@@ -171,6 +171,21 @@ fn tls(layers: &Layers) -> TlsConfig {
     }
 }
 
+fn cluster(layers: &Layers) -> ClusterConfig {
+    ClusterConfig {
+        listen: layers.address("cluster.listen").expect("cluster.listen cannot be `off`"),
+        advertised: Some(layers.text("cluster.advertised").to_owned())
+            .filter(|host| !host.is_empty()),
+        seeds: layers.list("cluster.seeds").to_vec(),
+        rack: layers.text("cluster.rack").to_owned(),
+        balances_leaders: layers.flag("cluster.balance_leaders"),
+        id_lease: layers.duration("cluster.id_lease"),
+        beat: layers.duration("cluster.beat"),
+        silence: layers.duration("cluster.silence"),
+        ..ClusterConfig::default()
+    }
+}
+
 fn server(layers: &Layers) -> ServerConfig {
     let shards: usize = layers.number("server.shards");
     let node_id = layers.integer("server.node_id");
@@ -227,18 +242,7 @@ fn server(layers: &Layers) -> ServerConfig {
             compaction_dirty_percent: u32::try_from(layers.integer("compaction.dirty_percent"))
                 .unwrap_or(u32::MAX),
         },
-        cluster: ClusterConfig {
-            listen: layers.address("cluster.listen").expect("cluster.listen cannot be `off`"),
-            advertised: Some(layers.text("cluster.advertised").to_owned())
-                .filter(|host| !host.is_empty()),
-            seeds: layers.list("cluster.seeds").to_vec(),
-            rack: layers.text("cluster.rack").to_owned(),
-            balances_leaders: layers.flag("cluster.balance_leaders"),
-            id_lease: layers.duration("cluster.id_lease"),
-            beat: layers.duration("cluster.beat"),
-            silence: layers.duration("cluster.silence"),
-            ..ClusterConfig::default()
-        },
+        cluster: cluster(layers),
         tier: tier(layers),
         checkpoint_interval: layers.duration("integrity.checkpoint_interval"),
         log_defaults: log_defaults(layers),
