@@ -193,6 +193,11 @@ impl Mover {
     }
 
     fn names(&self, nodes: &[u64]) -> String {
-        nodes.iter().map(|node| name_of(&self.cluster, *node)).collect::<Vec<_>>().join(", ")
+        // A partition lists a removed node until the replacement has caught up, but the cluster has forgotten its name.
+        let name = |node: &u64| {
+            let is_member = self.cluster.members.iter().any(|it| it.node.node == *node);
+            if is_member { name_of(&self.cluster, *node) } else { "(removed)".to_owned() }
+        };
+        nodes.iter().map(name).collect::<Vec<_>>().join(", ")
     }
 }
