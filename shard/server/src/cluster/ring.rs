@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pyralog_replication::gossip::{Liveness, NodeLoad};
 use pyralog_replication::ids::NodeId;
+use pyralog_wire::ReplicationMode;
 use pyralog_wire::message::{Gauge, GossipState, RingDescription, RingMember};
 use pyralog_wire::name::is_internal;
 
@@ -32,8 +33,9 @@ impl Cluster {
         };
         let catalog = self.shard.catalog.borrow();
         let logs = || catalog.iter().filter(|log| !is_internal(&log.name));
-        let is_chain =
-            |log: &&LogEntry| catalog.property(log.id, "pyralog.replication") == Some("chain");
+        let is_chain = |log: &&LogEntry| {
+            ReplicationMode::of_log(catalog.properties(log.id)) == ReplicationMode::Chain
+        };
         RingDescription {
             members: members.all_by_slot().into_iter().map(|(node, _)| member(node)).collect(),
             logs: logs().count() as u64,
