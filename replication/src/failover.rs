@@ -181,6 +181,8 @@ struct ElectionRound {
     /// The earliest time to propose the next leader, or to repeat the proposal.
     propose: Monotonic,
     replies: BTreeMap<NodeId, Reply>,
+    /// The incarnation of each node when it was last asked to seal.
+    incarnations: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -329,9 +331,15 @@ impl Failover {
                 plan.wake_at(pace.next);
                 return;
             }
-            let replies = BTreeMap::new();
-            case.round =
-                Some(ElectionRound { epoch, cause: reason, started: now, propose: now, replies });
+            let (replies, incarnations) = Default::default();
+            case.round = Some(ElectionRound {
+                epoch,
+                cause: reason,
+                started: now,
+                propose: now,
+                replies,
+                incarnations,
+            });
         }
         let favourite = partition.desired.order[0];
         if let Some(leader) = plan.advance(partition, case)

@@ -100,13 +100,17 @@ impl<'a> Plan<'a> {
                 Some(Reply::Pending | Reply::Sealed(_)) => continue,
             };
             self.wake_at(retry);
-            if retry <= now && self.incarnation_of(*node).is_some() {
+            if let Some(incarnation) = self.incarnation_of(*node).filter(|_| retry <= now) {
+                round.incarnations.insert(*node, incarnation);
                 self.seals.entry(*node).or_default().push((key, round.epoch));
                 round.replies.insert(*node, Reply::Pending);
             }
         }
         let leader = self.choose_leader(partition, case, &sets)?;
-        let incarnation = self.incarnation_of(leader)?;
+        // Elect the process that has reported its log. If the node has restarted since, an in-memory replica has lost
+        // that log. The epoch then has no leader, and the next election queries the replica again.
+        let sealed_by = case.round.as_ref()?.incarnations.get(&leader).copied();
+        let incarnation = sealed_by.or(self.incarnation_of(leader))?;
         let newest = self.next_quorum(partition);
         let mut quorums = if partition.current.is_none() { sets } else { Vec::new() };
         quorums.retain(|set| set != newest);
