@@ -27,6 +27,7 @@ mod append;
 mod config;
 mod group;
 mod memory;
+mod memory_replica;
 mod proofs;
 mod read;
 mod read_error;

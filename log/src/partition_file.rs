@@ -11,6 +11,7 @@ mod background;
 mod compaction;
 mod keys;
 mod manifest;
+mod memory_replica;
 mod progress;
 mod reader;
 mod replica;
@@ -52,6 +53,7 @@ use crate::tier::Tier;
 pub use compaction::{CompactError, RecordCount};
 pub use keys::{KeyIndexStats, LatestKeyRecord};
 use manifest::ManifestStore;
+use memory_replica::MemoryReplica;
 use reader::Readers;
 pub use reader::{ReadAhead, SegmentFileLocation};
 pub use scrub::{Checksums, ReplicaReadFn, ScrubReport};
@@ -137,6 +139,8 @@ struct PartitionShell {
     /// The read-ahead blocks, shared by all partitions of the core.
     ahead: Rc<ReadAhead>,
     files: Option<PartitionFiles>,
+    /// The manifest of an in-memory partition in a cluster.
+    memory_replica: Option<MemoryReplica>,
     /// Notified when the writer task has work.
     work: Event,
     /// Notified when the watermarks or the phase change.
@@ -213,12 +217,14 @@ impl Partition {
     ) -> Result<(Self, RecoveryReport), OpenError> {
         config.check()?;
         let settings = settings_of(&config);
-        let mut has_compaction_progress = false;
+        let (mut has_compaction_progress, mut memory_replica) = (false, None);
         let (mut machine, files, report) = match &config.storage {
             Storage::Memory { .. } => {
                 let key = StampKey::new(rng::entropy_u64(), config.log, config.partition);
                 let report = RecoveryReport { clean: true, ..RecoveryReport::default() };
-                (PartitionStateMachine::in_memory(settings, key), None, report)
+                let mut machine = PartitionStateMachine::in_memory(settings, key);
+                memory_replica = Box::pin(MemoryReplica::open(&config, &mut machine)).await?;
+                (machine, None, report)
             }
             Storage::Durable { dir, recycle } => {
                 let mut opened = Box::pin(recovery_file::open(&config, dir, recycle)).await?;
@@ -236,7 +242,9 @@ impl Partition {
         };
         machine.use_unwritten_budget(&sink.unwritten());
         let (high, position) = (machine.watermarks().high, machine.head().position.get());
-        let complete_from = replica::complete_from(&config, files.as_ref(), &report);
+        let manifest = files.as_ref().map(|it| &it.manifest);
+        let manifest = manifest.or(memory_replica.as_ref().map(|it| &it.manifest));
+        let complete_from = replica::complete_from(&config, manifest, &report);
         let proofs = config.proofs.clone().filter(|_| files.is_some());
         let shell = Rc::new(PartitionShell {
             log: config.log,
@@ -246,6 +254,7 @@ impl Partition {
             ahead: sink.read_ahead(),
             sink,
             files,
+            memory_replica,
             work: Event::new(),
             changed: Event::new(),
             writer_progress: Event::new(),
@@ -454,6 +463,9 @@ impl Partition {
         shell.machine.borrow_mut().abandon();
         shell.deliver();
         shell.finish().await;
+        if let Some(replica) = &shell.memory_replica {
+            return Ok(replica.delete().await?);
+        }
         let Some(files) = &shell.files else { return Ok(()) };
         // Delete the metadata files before the segments. If the deletion is interrupted, recovery then accepts the
         // remaining segments.
@@ -495,9 +507,9 @@ impl PartitionShell {
             changed.await;
         }
         self.background.close().await;
-        if let Some(files) = &self.files {
+        if let Some((manifest, _)) = self.replica_state() {
             // A manifest write in flight must not land after the directory has been reopened or deleted.
-            files.manifest.wait_for_manifest_writes().await;
+            manifest.wait_for_manifest_writes().await;
         }
     }
 

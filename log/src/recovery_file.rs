@@ -50,6 +50,7 @@ use crate::transactions::Transactions;
 pub(crate) use advisory::{Window, read_index};
 use advisory::{read_checkpoint, read_damages, remove_temporary};
 pub use quarantine::QUARANTINE_NAME;
+pub(crate) use resync::sync_parent_directory;
 pub(crate) use space::open;
 
 /// A recovered partition.

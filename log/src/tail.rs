@@ -275,6 +275,42 @@ impl Tail {
         group.end.since(group.base)
     }
 
+    /// Evicts the groups that end at or below `offset`.
+    pub(crate) fn evict_before(&mut self, offset: Offset) {
+        while let Some(group) = self.groups.pop_front_if(|group| group.end <= offset) {
+            if let Body::Own(_, held) = group.body {
+                self.used_bytes -= held;
+            }
+        }
+        self.drop_chunks();
+    }
+
+    /// Returns the end offset of the oldest groups that together have `bytes`, or whose arrival time `is_expired`.
+    /// Considers only the groups that end at or below `limit`.
+    pub(crate) fn end_of_oldest(
+        &self,
+        bytes: u64,
+        is_expired: impl Fn(Monotonic) -> bool,
+        limit: Offset,
+    ) -> Option<Offset> {
+        let until = self.groups.front()?.bytes_before + bytes;
+        let is_due = |group: &&TailGroup| {
+            group.end <= limit && (group.bytes_before < until || is_expired(group.arrived))
+        };
+        self.groups.iter().take_while(is_due).last().map(|group| group.end)
+    }
+
+    /// Removes every batch at or above `end`, which must be a batch boundary but may be inside a group.
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        let split = self.group_of(end).map(|at| &self.groups[at]).filter(|it| it.base < end);
+        let Some(&TailGroup { base, arrived, .. }) = split else { return self.roll_back(end) };
+        let mut kept = Vec::new();
+        let offsets = self.read(base, end, usize::MAX, &mut kept);
+        assert_eq!(offsets.map(|it| it.1), Some(end), "the offset is a batch boundary");
+        self.roll_back(base);
+        self.copy(GroupSpan { base, end, arrived }, &kept[0]);
+    }
+
     /// Evicts the oldest groups that end at or below `disk`, until the tail holds at most `budget` bytes.
     pub(crate) fn shrink(&mut self, budget: u64, disk: Offset) {
         while self.used_bytes > budget && self.oldest_end().is_some_and(|end| end <= disk) {

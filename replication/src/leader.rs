@@ -237,6 +237,11 @@ impl LeaderHandle {
     /// again.
     pub fn retry_followers(&self) {
         self.leader.retry_now.notify_all();
+        if self.leader.partition.is_in_memory() {
+            // A restarted follower is empty, and an idle leader would not notice. Resending the commit point reveals it.
+            self.leader.peers.iter().for_each(|peer| peer.sent_commit.set(Offset::MAX));
+            self.leader.moved.notify_all();
+        }
     }
 }
 
@@ -401,6 +406,12 @@ impl Leader {
         while self.partition.leads(*epoch) {
             let (stepped, removed) = (self.partition.stepped(), self.removed.listen());
             self.advance();
+            // Start one eviction at a time. Under load, the followers would never reach a target that keeps moving.
+            if self.removing.get() <= self.partition.watermarks().low
+                && let Some(end) = self.partition.eviction_end()
+            {
+                self.removing.set(end);
+            }
             self.publish_log_state();
             if let Some(low) = self.removable() {
                 if let Err(error) = self.partition.truncate_before(low).await {
@@ -408,7 +419,9 @@ impl Leader {
                         .resign(&format!("the leader cannot remove records: {error}"))
                         .await;
                 }
-                tracing::info!(partition = ?self.partition, %low, "removed the oldest records");
+                if !self.partition.is_in_memory() {
+                    tracing::info!(partition = ?self.partition, %low, "removed the oldest records");
+                }
                 self.removed.notify_all();
                 continue;
             }

@@ -140,6 +140,8 @@ impl PartitionStateMachine {
                 self.acknowledged(acks, level) < original.next_offset
                     && self.dependent_appends.len() >= REPEATS_WAITING_MAX
             }
+            // A transaction marker must not wait, because its open transaction can delay the eviction.
+            None if self.awaits_eviction() && first.header().outcome().is_none() => true,
             None => !ids.ready(records),
         };
         // A client that receives `Busy` retries with the same bytes, so verify them only when the append can proceed.
@@ -156,7 +158,7 @@ impl PartitionStateMachine {
         self.make_room(batches.len(), level)?;
         self.append_time = self.append_time.max(now.wall);
         let base_offset = self.end;
-        self.copy_and_seal_batches(batches, ids, now.monotonic);
+        self.copy_and_seal_batches(batches, ids, now.arrival());
         let taken = self.end.since(base_offset);
         assert_eq!(taken, records + skipped, "the offsets must match the checked headers");
         if count > 1 && self.role == Role::Leader {
@@ -216,9 +218,10 @@ impl PartitionStateMachine {
     }
 
     /// Returns the maximum size of an append. For an in-memory log, this is at most a quarter of the memory budget, so
-    /// that an append never causes its own records to be evicted.
+    /// that an append never causes its own records to be evicted. A follower receives several appends at once.
     fn append_bytes_max(&self) -> usize {
-        let quarter = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 4);
+        let memory = self.settings.memory.filter(|_| self.role != Role::Follower);
+        let quarter = memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 4);
         usize::try_from(quarter).unwrap_or(usize::MAX).min(APPEND_BYTES_MAX)
     }
 

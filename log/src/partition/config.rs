@@ -71,6 +71,9 @@ pub struct PartitionConfig {
     /// becomes a follower or the leader, even when it is opened for the first time. If false, it stays idle only if it
     /// has previously sealed an epoch.
     pub is_replica: bool,
+    /// The directory for the manifest of an in-memory partition that may get replicas. It is created when the partition
+    /// becomes a replica.
+    pub replica_dir: Option<PathBuf>,
     /// Whether the records are stored on disk or only in memory.
     pub storage: Storage,
 }
@@ -118,6 +121,7 @@ impl PartitionConfig {
             },
             tiering: Tiering { is_enabled: false, local_age: Duration::ZERO, local_bytes: 0 },
             is_replica: false,
+            replica_dir: None,
             storage,
         }
     }

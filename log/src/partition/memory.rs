@@ -18,7 +18,8 @@ impl PartitionStateMachine {
     pub(super) fn move_group_to_tail(&mut self, group: WriteGroup) {
         let span = GroupSpan { base: group.base, end: group.end, arrived: group.arrived };
         self.recent_group_bytes = group.body_len() as u64;
-        if Tail::prefers_copy(group.body_len(), group.capacity()) {
+        // A replica always copies, so that the same records use about the same memory on all replicas.
+        if self.is_memory_replica() || Tail::prefers_copy(group.body_len(), group.capacity()) {
             self.tail.copy(span, group.body());
         } else {
             let (body, capacity) = group.freeze();
@@ -29,6 +30,9 @@ impl PartitionStateMachine {
     /// Evicts the oldest write groups of an in-memory log until the log fits its memory budget.
     pub(super) fn evict_over_budget(&mut self) {
         let Some((bytes_max, _)) = self.settings.memory else { return };
+        if self.is_memory_replica() {
+            return;
+        }
         while self.memory_bytes() > bytes_max && self.tail.oldest_end().is_some() {
             self.stats.evicted_records += self.tail.evict();
         }
@@ -54,15 +58,14 @@ impl PartitionStateMachine {
     }
 
     /// Returns the time since the newest record of the oldest write group arrived. The monotonic clock is used because
-    /// append times may be inaccurate. Every record has a monotonic arrival time, because in-memory records never
-    /// outlive the process.
-    fn age(&self, now: ClockReadings) -> Option<Duration> {
+    /// append times may be inaccurate.
+    pub(super) fn age(&self, now: ClockReadings) -> Option<Duration> {
         let gathering = self.queue.front().map(|group| group.arrived);
         let oldest = self.tail.oldest_arrival().or(gathering)?;
-        Some(now.monotonic.since(oldest))
+        Some(now.arrival().since(oldest))
     }
 
-    fn memory_bytes(&self) -> u64 {
+    pub(super) fn memory_bytes(&self) -> u64 {
         let gathering: usize = self.queue.iter().map(WriteGroup::capacity).sum();
         self.tail.held_bytes() + gathering as u64
     }

@@ -13,7 +13,7 @@ use super::{
     AppendError, AppendTimes, ClockReadings, ClosedSegment, OpenError, PartitionPhase,
     PartitionStateMachine, TruncateError,
 };
-use crate::batch::{Batch, HEADER_BYTES, Items, seal_after_gap};
+use crate::batch::{Batch, BatchHeader, HEADER_BYTES, Items, seal_after_gap};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::layout::FormatError;
@@ -113,7 +113,7 @@ pub enum ReplicaError {
         /// The offset at which the log restarts.
         end: Offset,
     },
-    /// The partition has no files: in-memory logs cannot be replicated.
+    /// The partition is in memory, and has no directory for the state of a replica.
     InMemory,
     /// The partition cannot accept the records now.
     Append(AppendError),
@@ -151,7 +151,9 @@ impl fmt::Display for ReplicaError {
             Self::NeedsSessions { end } => {
                 write!(formatter, "the replica needs the producer sessions before offset {end}")
             }
-            Self::InMemory => formatter.write_str("an in-memory log cannot have replicas"),
+            Self::InMemory => {
+                formatter.write_str("the in-memory partition is not part of a cluster")
+            }
             Self::Append(error) => error.fmt(formatter),
             Self::Truncate(error) => error.fmt(formatter),
             Self::Sessions(error) => {
@@ -323,12 +325,16 @@ impl PartitionStateMachine {
         if first != self.end {
             return Err(out_of_turn);
         }
-        self.make_room(bytes, level)?;
-        for batch in Items::new(batches).batches() {
-            self.push_sealed(&batch.expect("the batch was verified above"), now);
+        let verified =
+            Items::new(batches).batches().map(|it| it.expect("the batch was verified above"));
+        if self.is_memory() {
+            verified.for_each(|batch| self.push_to_tail(&batch, now));
+        } else {
+            self.make_room(bytes, level)?;
+            verified.for_each(|batch| self.push_sealed(&batch, now));
+            self.record_group_durability(bytes, level);
         }
         assert_eq!(self.end, end, "exactly the verified batches were appended");
-        self.record_group_durability(bytes, level);
         self.settle_transactions();
         Ok(self.end)
     }
@@ -350,14 +356,20 @@ impl PartitionStateMachine {
         }
         let batches_crc = crc32c::crc32c_append(batches_crc, &stored[..HEADER_BYTES]);
         head.index.observe(&header, position);
-        self.sessions.restore(&header);
-        self.transactions.note(&header);
         group.batches_crc = batches_crc;
-        (group.end, group.arrived) = (header.next_offset(), now.monotonic);
+        (group.end, group.arrived) = (header.next_offset(), now.arrival());
+        self.note_replicated(&header, batch.bytes().len());
+    }
+
+    /// Advances the log past a batch of `bytes` from the leader.
+    pub(super) fn note_replicated(&mut self, header: &BatchHeader, bytes: usize) {
+        self.append_time = self.append_time.max(header.owner.append_time);
+        self.sessions.restore(header);
+        self.transactions.note(header);
         self.end = header.next_offset();
         self.stats.batches += 1;
         self.stats.records += u64::from(header.record_count);
-        self.stats.bytes += batch.bytes().len() as u64;
+        self.stats.bytes += bytes as u64;
     }
 }
 

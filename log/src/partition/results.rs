@@ -254,6 +254,9 @@ pub trait Completions {
         let _ = sample;
     }
 
+    /// Reports that an in-memory partition has removed records, so that it may accept appends again.
+    fn freed_memory(&self) {}
+
     /// Reports that a partition ran out of disk space or could not reopen its file, and is rejecting appends for now.
     /// It is called for each attempt.
     fn starved(&self, fault: StorageFault) {

@@ -102,10 +102,13 @@ impl PartitionStateMachine {
         if self.tail.end() < low {
             self.seal_memory_group();
         }
-        while self.tail.oldest_end().is_some_and(|end| end <= low) {
-            self.tail.evict();
-        }
+        self.tail.evict_before(low);
         self.low = self.low.max(low);
-        self.stats.removed_records += self.low.since(before);
+        // A replica cannot distinguish a truncation from an eviction, which is far more common.
+        if self.is_memory_replica() {
+            self.stats.evicted_records += self.low.since(before);
+        } else {
+            self.stats.removed_records += self.low.since(before);
+        }
     }
 }

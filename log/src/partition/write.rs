@@ -80,9 +80,13 @@ impl PartitionStateMachine {
             PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
             PartitionPhase::DiskFull(_, retry_at) if now.monotonic < retry_at => return None,
             _ if self.is_memory() => {
-                self.expire(now);
+                if self.is_memory_replica() {
+                    self.seal_memory_group(); // The leader sends only the records in the tail.
+                } else {
+                    self.expire(now);
+                }
                 if self.phase == PartitionPhase::Closing {
-                    self.phase = PartitionPhase::Closed;
+                    self.enter_closed_phase();
                 }
                 return None;
             }
@@ -146,6 +150,7 @@ impl PartitionStateMachine {
             PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
             PartitionPhase::DiskFull(_, retry_at) if pending => return Some(until(retry_at)),
             PartitionPhase::DiskFull(_, retry_at) => until(retry_at),
+            _ if self.is_memory_replica() => return self.expiry_check_in(now),
             _ if self.is_memory() => return self.expires_in(now),
             _ if self.in_flight.is_some() => return None,
             _ => Duration::ZERO,

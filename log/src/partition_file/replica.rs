@@ -4,14 +4,15 @@
 //! epoch, and a pending truncation. To truncate, the replica stores the new end offset in the manifest, then closes and
 //! reopens the partition. Recovery performs the actual truncation, because it must be able to finish an interrupted
 //! truncation anyway. No client waits for the reopening, because after a failover only a former leader or its followers
-//! have records to truncate.
+//! have records to truncate. An in-memory replica truncates its log directly.
 
 use std::rc::Rc;
 
-use pyralog_runtime::channel::{FairLockGuard, GateGuard};
+use pyralog_runtime::channel::{FairLock, FairLockGuard, GateGuard};
 use pyralog_runtime::{IoError, file};
 
-use super::{Partition, PartitionFiles, now};
+use super::manifest::ManifestStore;
+use super::{Partition, PartitionShell, now};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::limits::EPOCHS_MAX;
@@ -26,11 +27,19 @@ use crate::sessions::{Sessions, sessions_name};
 
 /// A guard for a change of the replica's role. The partition does not close while the guard is held.
 struct RoleChangeGuard<'a> {
-    files: &'a PartitionFiles,
+    manifest: &'a ManifestStore,
     /// An upper bound on the sealed epochs. No epoch after this one is sealed.
     sealed: Epoch,
     pass: GateGuard,
     _turn: FairLockGuard,
+}
+
+impl PartitionShell {
+    /// Returns the manifest and the lock for role changes, unless the partition cannot be a replica.
+    pub(super) fn replica_state(&self) -> Option<(&ManifestStore, &FairLock)> {
+        let in_memory = self.memory_replica.as_ref().map(|it| (&it.manifest, &it.role_change));
+        self.files.as_ref().map(|it| (&it.manifest, &it.role_change)).or(in_memory)
+    }
 }
 
 impl Partition {
@@ -70,12 +79,11 @@ impl Partition {
     /// Returns whether this replica takes part in an epoch after `epoch`, or may be elected to lead one.
     #[must_use]
     pub fn is_beyond(&self, epoch: Epoch) -> bool {
-        let Some(files) = &self.shell.files else { return false };
+        let Some((manifest, role_change)) = self.shell.replica_state() else { return false };
         let is_beyond = |it: &ReplicaState| {
             it.sealed >= epoch || it.epochs.last().is_some_and(|newest| newest.epoch > epoch)
         };
-        files.role_change.try_take().is_none()
-            || files.manifest.get().replica.as_ref().is_some_and(is_beyond)
+        role_change.try_take().is_none() || manifest.get().replica.as_ref().is_some_and(is_beyond)
     }
 
     /// Returns whether the partition rejects all records until it is reopened, because its file has failed or it is
@@ -94,8 +102,8 @@ impl Partition {
     pub fn history(&self) -> History {
         let Watermarks { low, end, .. } = self.watermarks();
         let mut history = History { epochs: Vec::new(), low, end, stored: Offset::ZERO };
-        if let Some(files) = &self.shell.files {
-            let manifest = files.manifest.get();
+        if let Some((manifest, _)) = self.shell.replica_state() {
+            let manifest = manifest.get();
             history.stored = manifest.remote.last().map_or(Offset::ZERO, |remote| remote.end);
             history.epochs =
                 manifest.replica.as_ref().map_or_else(Vec::new, |replica| replica.epochs.clone());
@@ -139,7 +147,7 @@ impl Partition {
         self.enter(Role::Idle, epoch);
         // Sync before the election uses this log. If a replica were elected on the basis of unsynced records, a power
         // failure could make it lose committed records.
-        self.flush(Durability::Synced).await?;
+        self.sync_files().await?;
         Ok(())
     }
 
@@ -162,7 +170,7 @@ impl Partition {
         self.stand_down();
         // Sync, so that the end offset is stable and can become the epoch's start offset. The log cannot grow, because
         // the replica is idle. Once it is synced, it cannot be rolled back on a full disk either.
-        self.flush(Durability::Synced).await?;
+        self.sync_files().await?;
         let start = self.watermarks().end;
         let add = |replica: &mut ReplicaState, _: &mut Offset| {
             // Drop the epochs that have no record on this replica: either nothing was appended in them, or this replica
@@ -175,6 +183,7 @@ impl Partition {
         };
         self.persist_replica_state(&change, epoch, add).await?;
         self.enter(Role::Leader, epoch);
+        self.shell.work.notify_all(); // The writer task keeps the timer for expired records.
         self.shell.complete_from.set(Offset::ZERO);
         Ok(())
     }
@@ -225,24 +234,36 @@ impl Partition {
                 tracing::error!(partition = ?self, %epoch, "the replica cannot follow its leader: {refused}");
                 return Err(refused);
             }
-            if self.reached(Durability::Synced) < at {
+            let is_in_memory = self.is_in_memory();
+            if is_in_memory {
+                // Truncate first, because the leader's epochs must never describe other records than the leader's.
+                shell.machine.borrow_mut().truncate_memory_end(common);
+            } else if self.reached(Durability::Synced) < at {
                 // Sync first, because recovery treats missing records before the truncation point as corruption.
                 self.flush(Durability::Synced).await?;
             }
             let incarnation = shell.machine.borrow().incarnation();
-            let cut = (begins_anew || at < end).then_some(PendingTruncation { at, incarnation });
-            if cut.is_some() {
-                store_sessions(change.files, at, begins_anew, sessions).await?;
-            }
+            let cut = (!is_in_memory && (begins_anew || at < end))
+                .then_some(PendingTruncation { at, incarnation });
+            let restarts =
+                begins_anew || cut.is_some() && change.manifest.get().is_empty_before(at);
+            let sessions = if restarts {
+                self.stage_sessions(at, sessions).await?
+            } else {
+                Sessions::default()
+            };
             let adopt = |replica: &mut ReplicaState, low: &mut Offset| {
                 replica.epochs.clone_from(&leader.epochs);
                 replica.truncation = cut;
-                if begins_anew {
+                if begins_anew && !is_in_memory {
                     (*low, replica.local) = (leader.low.max(*low), at);
                 }
             };
             // Do not seal this epoch, because the replica may need to follow the same epoch again after a restart.
             self.persist_replica_state(&change, change.sealed, adopt).await?;
+            if begins_anew && is_in_memory {
+                shell.machine.borrow_mut().restart_memory_at(at, sessions);
+            }
             let partition = if cut.is_some() {
                 let (log, partition) = (shell.log, shell.partition);
                 tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "truncating records that the leader does not have");
@@ -287,8 +308,8 @@ impl Partition {
     /// Fails if the partition is not a leader or follower in this epoch.
     pub fn commit(&self, epoch: Epoch, offset: Offset) -> Result<(), ReplicaError> {
         let shell = &self.shell;
-        let files = shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
-        let began = files.manifest.get().epoch_began();
+        let (manifest, _) = shell.replica_state().ok_or(ReplicaError::InMemory)?;
+        let began = manifest.get().epoch_began();
         let offset = if offset < began { Offset::ZERO } else { offset };
         shell.machine.borrow_mut().commit(epoch, offset)?;
         shell.deliver();
@@ -319,6 +340,24 @@ impl Partition {
         self.truncate_before(low).await.map_err(ReplicaError::Truncate)
     }
 
+    /// Returns the leader's sessions for a log that restarts at `at`. A log in files also stores them, for its recovery.
+    async fn stage_sessions(
+        &self,
+        at: Offset,
+        shared: Option<(Offset, &[u8])>,
+    ) -> Result<Sessions, ReplicaError> {
+        if at == Offset::ZERO {
+            return Ok(Sessions::default());
+        }
+        let (_, bytes) =
+            shared.filter(|(end, _)| *end == at).ok_or(ReplicaError::NeedsSessions { end: at })?;
+        let sessions = Sessions::from_shared(bytes).map_err(ReplicaError::Sessions)?;
+        if let Some(files) = &self.shell.files {
+            file::write_small_atomic(files.dir.join(sessions_name(at)), bytes.to_vec()).await?;
+        }
+        Ok(sessions)
+    }
+
     /// Waits for earlier role changes to finish, then starts a change for the epoch `asked`. `sealed` is the highest
     /// epoch that may already be sealed. Fails if a later epoch is sealed, or if `sealed` is `None`, which means that
     /// no epoch precedes `asked`.
@@ -327,12 +366,15 @@ impl Partition {
         asked: Epoch,
         sealed: Option<Epoch>,
     ) -> Result<RoleChangeGuard<'_>, ReplicaError> {
-        let files = self.shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
-        let turn = files.role_change.take().await;
+        let (manifest, role_change) = self.shell.replica_state().ok_or(ReplicaError::InMemory)?;
+        let turn = role_change.take().await;
         let pass = self.shell.background.enter().ok_or(AppendError::Closed)?;
-        let current = files.manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
+        if let Some(replica) = &self.shell.memory_replica {
+            Box::pin(replica.create_directory()).await?;
+        }
+        let current = manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
         match sealed.filter(|sealed| current <= *sealed) {
-            Some(sealed) => Ok(RoleChangeGuard { files, sealed, pass, _turn: turn }),
+            Some(sealed) => Ok(RoleChangeGuard { manifest, sealed, pass, _turn: turn }),
             None => Err(ReplicaError::Epoch { asked, current }),
         }
     }
@@ -341,18 +383,24 @@ impl Partition {
     /// truncation is cancelled, unless `change` sets it again.
     async fn persist_replica_state(
         &self,
-        RoleChangeGuard { files, .. }: &RoleChangeGuard<'_>,
+        RoleChangeGuard { manifest, .. }: &RoleChangeGuard<'_>,
         sealed: Epoch,
         change: impl FnOnce(&mut ReplicaState, &mut Offset),
     ) -> Result<(), IoError> {
-        let committed = self.committed();
-        let update = files.manifest.update(|manifest| {
+        // The commit point of an in-memory replica would be wrong after a restart.
+        let committed = if self.is_in_memory() { Offset::ZERO } else { self.committed() };
+        let update = manifest.update(|manifest| {
             let replica = manifest.replica.get_or_insert_default();
             (replica.sealed, replica.truncation) = (sealed, None);
             replica.committed = replica.committed.max(committed);
             change(replica, &mut manifest.low);
         });
         update.await
+    }
+
+    /// Syncs all records, unless the log is in memory.
+    async fn sync_files(&self) -> Result<(), AppendError> {
+        if self.is_in_memory() { Ok(()) } else { self.flush(Durability::Synced).await }
     }
 
     fn enter(&self, role: Role, epoch: Epoch) {
@@ -407,23 +455,6 @@ impl Partition {
     }
 }
 
-/// Stores the sessions that recovery adopts, if a truncation at `at` leaves the log without local records.
-async fn store_sessions(
-    files: &PartitionFiles,
-    at: Offset,
-    begins_anew: bool,
-    sessions: Option<(Offset, &[u8])>,
-) -> Result<(), ReplicaError> {
-    let is_emptied = begins_anew || files.manifest.get().is_empty_before(at);
-    if !is_emptied || at == Offset::ZERO {
-        return Ok(());
-    }
-    let (_, sessions) =
-        sessions.filter(|(end, _)| *end == at).ok_or(ReplicaError::NeedsSessions { end: at })?;
-    Sessions::from_shared(sessions).map_err(ReplicaError::Sessions)?;
-    Ok(file::write_small_atomic(files.dir.join(sessions_name(at)), sessions.to_vec()).await?)
-}
-
 /// Returns the previous epoch, if there is one.
 fn previous_epoch(epoch: Epoch) -> Option<Epoch> {
     epoch.get().checked_sub(1).map(Epoch::new)
@@ -443,10 +474,10 @@ pub(super) fn init_replica_state(config: &PartitionConfig, opened: &mut Recovere
 /// record that it ever acknowledged.
 pub(super) fn complete_from(
     config: &PartitionConfig,
-    files: Option<&PartitionFiles>,
+    manifest: Option<&ManifestStore>,
     report: &RecoveryReport,
 ) -> Offset {
-    let replica = files.and_then(|files| files.manifest.get().replica.clone());
+    let replica = manifest.and_then(|manifest| manifest.get().replica.clone());
     let had_others = replica.as_ref().is_some_and(|replica| !replica.epochs.is_empty());
     let may_lack = had_others && !report.clean && config.durability < Durability::Synced
         || replica.is_some_and(|replica| replica.is_missing_records);

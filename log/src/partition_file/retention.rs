@@ -40,6 +40,7 @@ impl Partition {
                 self.raise_low(files, offset).await?;
             } else {
                 shell.machine.borrow_mut().truncate_memory(offset);
+                shell.sink.freed_memory();
             }
             shell.changed.notify_all();
             Ok(self.watermarks().low)
@@ -54,9 +55,13 @@ impl Partition {
     pub async fn permit_truncation(&self, offset: Offset) -> Result<(), TruncateError> {
         let marks = self.watermarks();
         // A follower may delete up to the commit point instead of the high watermark. Its high watermark can lag,
-        // because it may not yet know the outcome of transactions whose records the leader has already deleted.
-        let is_follower = self.shell.machine.borrow().role() == Role::Follower;
-        if offset > if is_follower { self.committed() } else { marks.high } {
+        // because it may not yet know the outcome of transactions whose records the leader has already deleted. An
+        // in-memory log also evicts the records of open transactions.
+        let passes_transactions = {
+            let machine = self.shell.machine.borrow();
+            machine.role() == Role::Follower || machine.is_memory_replica()
+        };
+        if offset > if passes_transactions { self.committed() } else { marks.high } {
             return Err(TruncateError::OutOfRange { low: marks.low, high: marks.high });
         }
         if offset <= marks.low || self.shell.files.is_none() {

@@ -53,7 +53,7 @@ async fn write_synced(head: &SegmentFile, piece: &BlockRewrite) -> Result<(), Io
 }
 
 /// Makes the name of a directory durable, as [`file::create_dir_all`] does for a directory that it creates.
-pub(super) async fn sync_parent_directory(dir: &Path) -> Result<(), IoError> {
+pub(crate) async fn sync_parent_directory(dir: &Path) -> Result<(), IoError> {
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
     match file::sync_dir(above.unwrap_or(Path::new("."))).await {
         // A parent that cannot be opened cannot be synced, so the durability of the name is left to the file system.
