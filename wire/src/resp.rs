@@ -6,6 +6,9 @@ use std::borrow::Cow;
 /// The key of the record that marks the deletion of all keys in a partition.
 pub const FLUSH_KEY: &[u8] = b"\xFFf";
 
+/// The header of a record that repeats the current value of its key, and is therefore not a change.
+pub const COPY_HEADER: &str = "copy";
+
 /// The key prefix of records that hold collection elements.
 pub const ELEMENT: &[u8] = b"\xFFe";
 

@@ -20,4 +20,4 @@ pub mod transfers;
 pub use commands::dump::file::{RdbError, RdbFile, RdbItem};
 pub use commands::dump::import::{DumpedKey, DumpedValue};
 pub use owner::{LEASE_LAPSED, PartitionPosition, PartitionResponse, SpacePartition, Ticket};
-pub use table::{Changes, HASH_BITS, UnrecognizedRecordError};
+pub use table::{Changes, HASH_BITS, RewriteAction, UnrecognizedRecordError};

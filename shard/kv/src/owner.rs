@@ -7,7 +7,7 @@ mod waiters;
 use std::time::Duration;
 
 use pyralog_formats::batch::RecordView;
-use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_wire::message::{AskSpace, SpaceAnswered, SpaceConfig, SpaceStats};
 
 use crate::channels::Channels;
@@ -18,7 +18,7 @@ use crate::limits::STEP_COMMANDS_MAX;
 use crate::reply::ReplyWriter;
 use crate::request::{self, RequestHeader};
 use crate::scripts::Scripts;
-use crate::table::{Changes, JournalMode, Table, UnrecognizedRecordError};
+use crate::table::{Changes, JournalMode, RewriteAction, Table, UnrecognizedRecordError};
 use crate::transfers::{Transfers, UNSPLIT_BYTES_MAX};
 pub(crate) use context::CommandContext;
 use waiters::{Waiter, Waiters};
@@ -357,10 +357,25 @@ impl SpacePartition {
         self.channels.outbox.take()
     }
 
-    /// Returns whether any [changes](Self::changes) are waiting to be appended.
+    /// Returns whether any [changes](Self::changes) are waiting to be appended, or a step of a rewrite is due.
     #[must_use]
     pub fn has_changes(&self) -> bool {
-        !self.table.journal.is_empty()
+        !self.table.journal.is_empty() || self.table.is_rewrite_due()
+    }
+
+    /// Makes the partition bound its log by [rewriting](Self::rewrite_log) it. Call this before the replay of a log that
+    /// has `log_bytes` of records from the offset `low` on.
+    pub fn enable_rewrites(&mut self, log_bytes: u64, low: Offset) {
+        self.table.enable_rewrites(log_bytes);
+        if low > Offset::ZERO {
+            self.table.expect_rewrite();
+        }
+    }
+
+    /// Runs the next step of a rewrite of the log, if one is due. Call this before each call of [`Self::changes`], when
+    /// all earlier batches are appended.
+    pub fn rewrite_log(&mut self) -> Option<RewriteAction> {
+        self.table.rewrite_log()
     }
 
     /// Removes and returns the next batch of records to append.

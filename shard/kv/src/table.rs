@@ -19,6 +19,7 @@ mod journal;
 mod list;
 mod load;
 mod pages;
+mod rewrite;
 mod sorted;
 mod store;
 pub(crate) mod stream;
@@ -39,6 +40,7 @@ pub(crate) use journal::{ChangedKey, ElementJournal, Journal, JournalMode};
 pub(crate) use list::List;
 pub use load::UnrecognizedRecordError;
 use pages::Difference;
+pub use rewrite::RewriteAction;
 pub(crate) use sorted::Sorted;
 use store::{NewValue, Object, Store};
 pub(crate) use value::{CollectionType, Hashes, Lists, Sets, SortedSets, Streams};
@@ -105,6 +107,8 @@ pub(crate) struct Table {
     pub(crate) journal: Journal,
     reclamation: eviction::ReclamationState,
     loading: Option<Box<load::LoadState>>,
+    /// The state of the log's rewrites, if the table is replicated in memory.
+    rewriter: Option<Box<rewrite::LogRewriter>>,
     /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
     pub(crate) budget: usize,
@@ -138,6 +142,7 @@ impl Table {
             journal: Journal::new(keeps, first, random.u64(1..)),
             reclamation: eviction::ReclamationState::default(),
             loading: (keeps == JournalMode::Everything).then(|| load::LoadState::new(first).into()),
+            rewriter: None,
             undo: None,
             budget: usize::MAX,
             evict: Eviction::Refuse,
@@ -406,7 +411,10 @@ impl Table {
         let moved = is_moved.then(|| self.take(place)).flatten();
         let new = match (&text, moved) {
             (Ok(text), _) => NewValue::Text(text),
-            (Err(_), Some(object)) => NewValue::Collection(object.id, object.value),
+            (Err(_), Some(object)) => {
+                self.note_renamed(to);
+                NewValue::Collection(object.id, object.value)
+            }
             (Err(number), None) => {
                 let (id, value) = (self.random.u64(..), self.store.object(*number).value.clone());
                 value.write_elements(&mut self.journal.elements(to, id));

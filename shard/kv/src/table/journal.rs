@@ -6,6 +6,7 @@
 //! | a collection | the key | its id, 16 hex digits | `type`, `expires` |
 //! | an element of a collection | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for a stream entry; `order`, `expires` for a hash field |
 //! | a flush of all keys | `FF 'f'` | empty | |
+//! | the end of a [rewrite](super::rewrite) | `FF 'r'` | empty | |
 //!
 //! Reserved record keys start with the byte `FF`, which never occurs in UTF-8 text. A user key that starts with `FF` is
 //! therefore prefixed with `FF 'k'`. Elements are stored under the collection's id, so renaming or deleting a
@@ -88,6 +89,8 @@ pub(crate) struct Journal {
     full: VecDeque<Changes>,
     /// The total size of the batches in `full`.
     pub(crate) waiting_bytes: usize,
+    /// The total size of the batches that were ever added to `full`.
+    pub(super) queued_bytes: u64,
     /// The uncommitted records of the current transaction or script, if one is running.
     pub(super) staged: Option<Staged>,
     /// Whether every node that may load the log supports transactional batches, paged values and field expiry.
@@ -132,6 +135,7 @@ impl Journal {
             builder,
             has_flush: false,
             waiting_bytes: 0,
+            queued_bytes: 0,
             full,
             staged: None,
             is_upgraded: true,
@@ -243,7 +247,20 @@ impl Journal {
 
     fn queue(&mut self, changes: Changes) {
         self.waiting_bytes += changes.batch.len();
+        self.queued_bytes += changes.batch.len() as u64;
         self.full.push_back(changes);
+    }
+
+    /// Returns about the total size of all records that were ever written.
+    pub(super) fn position(&self) -> u64 {
+        self.queued_bytes + if self.builder.is_empty() { 0 } else { self.builder.bytes() as u64 }
+    }
+
+    /// Closes the current batch, and returns the new [`Self::position`]. It must be called between commands.
+    pub(super) fn end_batch(&mut self) -> u64 {
+        self.end_command();
+        self.close_batch();
+        self.queued_bytes
     }
 
     fn close_batch(&mut self) {

@@ -12,14 +12,15 @@ use std::fmt;
 
 use pyralog_formats::batch::RecordView;
 use pyralog_formats::ids::Offset;
-use pyralog_wire::resp::{ELEMENT, integer, key_of_record, record_key};
+use pyralog_wire::resp::{ELEMENT, FLUSH_KEY, integer, key_of_record, record_key};
 
 use super::Table;
 use super::cells::CellHeader;
 use super::fields::{FIELD_EXPIRY_MAX, Fields};
 use super::journal::{EXPIRES, JournalMode, ORDER, TYPE};
 use super::pages::{PAGED, PagedValue};
-use super::store::{NewValue, Object};
+use super::rewrite::REWRITTEN_KEY;
+use super::store::{NewValue, Object, Store};
 use super::value::{Collection as _, StoredElement, StoredElements, Value};
 use crate::limits::{PAGED_VALUE_BYTES_MAX, STEP_KEYS_MAX, VALUE_BYTES_MAX};
 
@@ -48,6 +49,8 @@ impl std::error::Error for UnrecognizedRecordError {}
 pub(super) struct LoadState {
     /// The version assigned to every loaded key.
     version: u64,
+    /// Whether the replayed records may lack keys or elements, because they follow a truncation.
+    is_partial: bool,
     settled: BTreeSet<Box<[u8]>>,
     /// The object number of each collection that has a key, by collection id.
     attached: BTreeMap<u64, usize>,
@@ -92,6 +95,18 @@ fn parse_id(value: &[u8]) -> Option<u64> {
 impl Table {
     pub(crate) fn is_loading(&self) -> bool {
         self.loading.is_some()
+    }
+
+    /// Notes that the log was truncated. Its records then count only if they include a whole rewrite or a flush.
+    pub(crate) fn expect_rewrite(&mut self) {
+        if let Some(loading) = &mut self.loading {
+            loading.is_partial = true;
+        }
+    }
+
+    /// Discards everything that has been replayed.
+    fn unload_all(&mut self, loading: &mut LoadState) {
+        (self.store, *loading) = (Store::new(self.store.seed), LoadState::new(loading.version));
     }
 
     /// Returns whether commands may use a key, because it was loaded early or loading has finished.
@@ -145,6 +160,13 @@ impl Table {
 
     fn try_replay(&mut self, loading: &mut LoadState, record: &RecordView<'_>) -> Option<()> {
         let (stored_key, mut value) = (record.key?, record.value);
+        if stored_key == FLUSH_KEY {
+            self.unload_all(loading);
+        }
+        if [FLUSH_KEY, REWRITTEN_KEY].contains(&stored_key) {
+            loading.is_partial = false;
+            return Some(());
+        }
         if key_of_record(stored_key).is_some_and(|key| loading.settled.contains(key)) {
             return Some(());
         }
@@ -274,6 +296,11 @@ impl Table {
     pub(crate) fn finish_loading(&mut self) -> Result<bool, UnrecognizedRecordError> {
         if !self.is_loading() {
             return Ok(false);
+        }
+        // The replicas that had the whole log have restarted. An empty cache is better than one with partial values.
+        if self.loading.as_ref().is_some_and(|loading| loading.is_partial) {
+            self.with_load_state(Self::unload_all);
+            self.flush();
         }
         if self.with_load_state(Self::complete_one).ok_or(UnrecognizedRecordError(None))? {
             return Ok(true);

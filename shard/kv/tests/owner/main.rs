@@ -8,6 +8,7 @@ mod compatibility;
 mod large;
 mod memory;
 mod recovery;
+mod rewrite;
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Watches the keys of a key-value space for changes by reading its log.
 
-use pyralog_wire::resp::{FLUSH_KEY, key_of_record};
+use pyralog_wire::resp::{COPY_HEADER, FLUSH_KEY, key_of_record};
 
 use super::Space;
 use crate::config::{ConsumerConfig, StartFrom};
@@ -42,6 +42,7 @@ impl KeyWatcher {
     /// in-memory space retains only a short history.
     pub async fn changes(&mut self) -> Result<Vec<KeyChange>, ClientError> {
         let change = |record: FetchedRecord<'_>| match (record.key?, record.value) {
+            _ if record.headers.first(COPY_HEADER).is_some() => None,
             (FLUSH_KEY, _) => Some(KeyChange::Flushed),
             (key, Some(_)) => Some(KeyChange::Set(key_of_record(key)?.to_vec())),
             (key, None) => Some(KeyChange::Removed(key_of_record(key)?.to_vec())),
