@@ -74,7 +74,7 @@ async fn copy(leader: &Partition, follower: &Partition, epoch: Epoch, offset: u6
 async fn leader_and_follower(configs: &[PartitionConfig; 2]) -> (Partition, Partition) {
     let (leader, follower) = (open(&configs[0]).await, open(&configs[1]).await);
     leader.lead(FIRST).await.unwrap();
-    let follower = follower.follow(FIRST, &leader.history()).await.unwrap();
+    let follower = follower.follow_leader(FIRST, &leader.history(), None).await.unwrap();
     for value in [b"0", b"1", b"2"] {
         assert!(matches!(append(&leader, value), ImmediateAppendResult::Pending));
     }
@@ -87,7 +87,7 @@ fn a_restarted_replica_still_rejects_the_leader_of_a_sealed_epoch() {
     run(|configs| async move {
         let (leader, follower) = leader_and_follower(&configs).await;
         follower.seal(FIRST).await.unwrap();
-        let followed = restart(&follower).await.follow(FIRST, &leader.history()).await;
+        let followed = restart(&follower).await.follow_leader(FIRST, &leader.history(), None).await;
         assert!(matches!(followed, Err(ReplicaError::Epoch { current: FIRST, .. })));
         assert!(restart(&leader).await.lead(FIRST).await.is_err());
     });
@@ -100,7 +100,7 @@ fn a_restarted_replica_lacks_records_until_it_has_reached_the_end_of_its_leader(
         assert!(follower.has_all_acknowledged_records());
         let follower = restart(&restart(&follower).await).await;
         assert_eq!(follower.history().rank(), (Epoch::ZERO, Offset::ZERO));
-        let follower = follower.follow(FIRST, &leader.history()).await.unwrap();
+        let follower = follower.follow_leader(FIRST, &leader.history(), None).await.unwrap();
         for offset in 0..3 {
             assert!(!follower.has_all_acknowledged_records());
             copy(&leader, &follower, FIRST, offset).await;
@@ -115,7 +115,7 @@ fn a_former_leader_truncates_its_log_within_a_write_group() {
         let (old, new) = leader_and_follower(&configs).await;
         new.lead(SECOND).await.unwrap();
         assert!(matches!(append(&new, b"other"), ImmediateAppendResult::Pending));
-        let old = old.follow(SECOND, &new.history()).await.unwrap();
+        let old = old.follow_leader(SECOND, &new.history(), None).await.unwrap();
         copy(&new, &old, SECOND, 1).await;
         let bytes = async |partition: &Partition| {
             let read = partition.read_appended(Offset::ZERO, 1 << 20).await.unwrap();

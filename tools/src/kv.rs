@@ -110,7 +110,11 @@ fn create(session: &Session, args: &KvCreateArgs) -> Result<(), Failure> {
         master: args.encrypt.clone(),
         ..CreateSpace::new(name, changed(&args.rest, SpaceConfig::default()))
     };
-    let created = explain_result(connect(session, client)?.client.create_space(create))?;
+    let client = connect(session, client)?.client;
+    let created = explain_result(match args.replicas {
+        Some(replicas) => client.create_replicated_space(create, replicas),
+        None => client.create_space(create),
+    })?;
     show(session.output, "created", &created)
 }
 

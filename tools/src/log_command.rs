@@ -220,14 +220,12 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
         return Err(Failure::usage(text).hint("add nodes, or request fewer replicas"));
     }
     let is_unshared = config.compaction.is_on || config.integrity != Integrity::None;
-    let problem = match config.storage {
-        LogStorage::Memory => "logs in memory cannot have replicas: create a durable log",
-        LogStorage::Durable if config.is_tiered && is_unshared => {
-            "a log in the object store cannot have replicas if it is compacted or has proofs"
-        }
-        LogStorage::Durable => return Ok(()),
-    };
-    if replicas > 1 { Err(Failure::usage(problem)) } else { Ok(()) }
+    let problem = "a log in the object store cannot have replicas if it is compacted or has proofs";
+    if replicas > 1 && config.is_tiered && is_unshared {
+        Err(Failure::usage(problem))
+    } else {
+        Ok(())
+    }
 }
 
 /// Sets the replication mode, the replica count and the quorums of the log, if the flags specify them.

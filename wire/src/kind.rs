@@ -121,6 +121,8 @@ kinds! {
     ListSpaces = 58,
     /// Executes commands on a partition of a key-value space.
     AskSpace = 59,
+    /// Creates a key-value space with a given number of replicas.
+    CreateReplicatedSpace = 60,
     /// Creates a counter.
     CreateCounter = 64,
     /// Allocates numbers from a counter.

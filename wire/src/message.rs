@@ -87,8 +87,8 @@ pub use properties::{ConfigureLog, DescribeProperties, LogProperties, LogPropert
 pub use ring::{DescribeRing, Gossip, GossipReceived, GossipState, RingDescription, RingMember};
 pub use scrub::{DamagedRange, Scrub, Scrubbed};
 pub use spaces::{
-    AlterSpace, AskSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
-    SpaceList, SpaceStats,
+    AlterSpace, AskSpace, CreateReplicatedSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered,
+    SpaceConfig, SpaceInfo, SpaceList, SpaceStats,
 };
 pub use transactions::{
     AppendInTransaction, FindStableOffset, LogPartition, OffsetSnapshot, PartitionOffset,
@@ -235,6 +235,7 @@ messages! {
     AlterSpace => AlterSpace, LogDescription;
     ListSpaces => ListSpaces, SpaceList;
     AskSpace => AskSpace, SpaceAnswered;
+    CreateReplicatedSpace => CreateReplicatedSpace, LogDescription;
     DealIds => DealIds, IdsDealt;
     CreateCounter => CreateCounter, CounterInfo;
     TakeNumbers => TakeNumbers, NumbersTaken;

@@ -9,6 +9,7 @@ pub(crate) mod disk_space;
 pub(crate) mod growth;
 pub(crate) mod housekeeping;
 mod leaving;
+mod memory_replicas;
 mod reopening;
 pub(crate) mod scrubber;
 pub(crate) mod tier_owner;
@@ -50,6 +51,7 @@ use crate::service::leader_wait::LeaderWaitQueue;
 use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
 use crate::stripes::{Striping, has_stripes};
+pub(crate) use memory_replicas::{check_first_replicas, require_memory_replicas};
 use wire_stats::{compaction_info, store_info, tree_info};
 
 type Key = (LogId, PartitionId);
@@ -331,10 +333,6 @@ pub(crate) fn recycle_directory(data: &Path) -> PathBuf {
     data.join("recycle").join(RECYCLE_SHARED)
 }
 
-fn ttl(config: &LogConfig) -> Option<Duration> {
-    (config.ttl_ms > 0).then(|| Duration::from_millis(config.ttl_ms))
-}
-
 /// Returns the retention and segment age settings of a log.
 fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
     let bound = |value: u64| (value > 0).then_some(value);
@@ -462,9 +460,11 @@ impl Shard {
         let directory = self.directory.as_ref();
         let is_replica = directory.is_some_and(|directory| directory.is_replicated(entry.id));
         let config = partition_config(entry, partition, storage);
+        let replica_dir = self.replica_directory(entry, partition);
         let opened = async {
             let key = self.key_of(entry.id).await?;
-            let config = PartitionConfig { tail_bytes, proofs, key, is_replica, ..config };
+            let config =
+                PartitionConfig { tail_bytes, proofs, key, is_replica, replica_dir, ..config };
             let opened =
                 Partition::open_in(config, Rc::new(ShardCompletions::new(self)), self.tier.clone());
             opened.await.map_err(|error| error.to_string())
@@ -501,10 +501,10 @@ impl Shard {
                 dir: log_directory(data, entry.id).join(partition.to_string()),
                 recycle: recycle_directory(data),
             },
-            _ => Storage::Memory {
-                bytes_max: entry.config.memory_bytes_max,
-                ttl: ttl(&entry.config),
-            },
+            _ => {
+                let (bytes_max, ttl) = self.memory_limits(entry);
+                Storage::Memory { bytes_max, ttl }
+            }
         }
     }
 
@@ -522,7 +522,7 @@ impl Shard {
         let mut problems = Vec::new();
         let memory = match entry.config.storage {
             LogStorage::Durable => None,
-            LogStorage::Memory => Some((entry.config.memory_bytes_max, ttl(&entry.config))),
+            LogStorage::Memory => Some(self.memory_limits(entry)),
         };
         let LogConfig { durability, segment_bytes, .. } = entry.config;
         let (lifecycle, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));

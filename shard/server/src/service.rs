@@ -100,6 +100,7 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::CreateLogWith
         | Kind::CreateEncryptedLog
         | Kind::CreateSpace
+        | Kind::CreateReplicatedSpace
         | Kind::AlterLog
         | Kind::ConfigureLog
         | Kind::AddPartitions
@@ -448,6 +449,7 @@ impl Shard {
             Kind::TruncateLog if pending.visitor().is_some() => {
                 stripes::rules::protect(self, &subject)
             }
+            Kind::CreateReplicatedSpace => crate::partitions::require_memory_replicas(self),
             _ if matches!(request.level(), ReadLevel::Quorum | ReadLevel::Bounded { .. }) => {
                 request::replica_reads::require_support(self)
             }

@@ -492,9 +492,9 @@ impl Shard {
     }
 
     fn partition_snapshot(&self, owned: &OwnedPartition) -> PartitionSnapshot {
-        let is_shared = self.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
-        let is_led = !is_shared || owned.led_epoch().is_some();
-        PartitionSnapshot { is_led, ..owned.snapshot(self.index) }
+        let is_led = !self.is_replicated(owned.log()) || owned.led_epoch().is_some();
+        let is_refilling = self.is_refilling(owned);
+        PartitionSnapshot { is_led, is_refilling, ..owned.snapshot(self.index) }
     }
 
     /// Returns the metrics of this core.

@@ -123,7 +123,8 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         None => {}
     }
     shard.catalog.borrow().space(owned.log())?;
-    let (config, is_lasting) = (owned.config(), owned.config().storage == LogStorage::Durable);
+    let config = owned.config();
+    let is_lasting = config.storage == LogStorage::Durable || shard.is_replicated(owned.log());
     let place =
         PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
     let state = SpacePartition::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
@@ -163,8 +164,8 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     }
 }
 
-/// Notes that a client is reading a partition. If the partition belongs to an in-memory key-value space, that key-value
-/// space starts logging which keys change.
+/// Notes that a client is reading a partition. If the partition belongs to an unreplicated in-memory key-value space,
+/// that space starts logging which keys change.
 pub(crate) fn enable_change_logging(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
     if shard.serves(owned)
         && let Some(table) = table(shard, owned)
@@ -240,8 +241,13 @@ impl Table {
         self.epoch.is_some() && answer.version > 0
     }
 
+    /// Returns whether the log holds the keys, so that the table can be reloaded from it.
     fn is_lasting(&self) -> bool {
         self.kept.get() < u64::MAX
+    }
+
+    fn has_files(&self) -> bool {
+        self.owned.config().storage == LogStorage::Durable
     }
 
     /// Returns whether a request was cancelled.
@@ -279,7 +285,7 @@ impl Table {
         let began = time::now();
         let mut owner = self.owner.borrow_mut();
         let config = shard.catalog.borrow().space(self.owned.log()).copied().unwrap_or_default();
-        let is_frozen = self.is_lasting() && shard.partitions.space.problem().is_some();
+        let is_frozen = self.has_files() && shard.partitions.space.problem().is_some();
         owner.prepare(config, shard.wall(), is_frozen);
         let is_upgraded = is_upgraded(shard);
         owner.set_upgraded(is_upgraded);

@@ -95,17 +95,23 @@ fn eviction(word: String) -> Eviction {
 Examples:
   pyralog kv create cache --memory 4GiB --evict lru --ttl 30m
   pyralog kv create sessions --durability synced --database 0
+  pyralog kv create carts --memory 1GiB --evict lru --replicas 3
   pyralog kv create jobs --durability written --partitions 1 --database 1
 
 A space is a log of the same name: `log delete` deletes it, and grants refer to it as log:NAME.")]
 pub(crate) struct KvCreateArgs {
     /// Durability level at which a change is acknowledged; with `memory` the space is empty after a restart
+    /// of all its replicas
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, default_value = "memory")]
     pub(crate) durability: DurabilityArg,
     /// Number of partitions, which cannot be changed later; all keys of a transaction or script must be in one
     /// partition [default: one per core]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) partitions: Option<u32>,
+    /// Number of nodes that keep each partition, so that the keys survive a failover [default: 1 with `memory`
+    /// durability, otherwise up to 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) replicas: Option<u32>,
     /// Encrypt the space's log at rest with this master key of the server
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt: Option<String>,

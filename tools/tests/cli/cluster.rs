@@ -463,3 +463,19 @@ fn nodes_reach_each_other_by_host_name() {
     cluster.until(|members| members.len() == 3 && members.iter().all(is_named));
     replicate(&cluster.nodes[0], "one\n");
 }
+
+#[test]
+fn replicas_in_memory_keep_records_and_keys_when_their_leader_is_killed() {
+    let mut cluster = Cluster::three();
+    let first = &cluster.nodes[0];
+    run_on_node(first, &["log", "create", "a", "--memory", "--replicas", "3"]).text();
+    run_on_node(first, &["kv", "create", "s", "--partitions", "1", "--replicas", "3"]).text();
+    for log in ["a", "s"] {
+        run_on_node(first, &["partition", "transfer", log, "0", "--to", "node-2"]).text();
+    }
+    first.run_with(&["produce", "a"], b"1\n2\n").text();
+    run_on_node(first, &["kv", "put", "s", "key", "value"]).text();
+    cluster.nodes.pop().unwrap().kill();
+    assert_eq!(run_on_node(&cluster.nodes[0], &["consume", "a"]).text(), "1\n2\n");
+    assert_eq!(run_on_node(&cluster.nodes[0], &["kv", "get", "s", "key"]).text(), "value\n");
+}

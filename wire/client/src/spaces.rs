@@ -19,8 +19,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{
-    self, AlterSpace, AskSpace, CreateSpace, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
-    SpaceStats,
+    self, AlterSpace, AskSpace, CreateReplicatedSpace, CreateSpace, ListSpaces, SpaceAnswered,
+    SpaceConfig, SpaceInfo, SpaceStats,
 };
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
 use pyralog_wire::{ErrorCode, Retry};
@@ -48,6 +48,24 @@ impl Client {
         let config = create.config;
         let log =
             answer!(CreateSpace, self.call(create, RetrySafety::NotIdempotent).await?, "a space")?;
+        let (partitions, durability) = (log.config.partitions, log.config.durability);
+        Ok(SpaceInfo { name, log: log.id, partitions, durability, config })
+    }
+
+    /// Creates a key-value space with `replicas` replicas, of which a majority stores each change. An in-memory space
+    /// can get its first replicas only this way.
+    ///
+    /// # Errors
+    /// Fails like [`Client::create_space`], if the cluster has too few nodes, or if a node runs an earlier release.
+    pub async fn create_replicated_space(
+        &self,
+        space: CreateSpace,
+        replicas: u32,
+    ) -> Result<SpaceInfo, ClientError> {
+        let (name, config) = (checked_log_name(&space.name)?, space.config);
+        let create = CreateReplicatedSpace { space, replicas };
+        let created = self.call(create, RetrySafety::NotIdempotent).await?;
+        let log = answer!(CreateReplicatedSpace, created, "a space")?;
         let (partitions, durability) = (log.config.partitions, log.config.durability);
         Ok(SpaceInfo { name, log: log.id, partitions, durability, config })
     }

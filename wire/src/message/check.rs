@@ -14,9 +14,9 @@ use crate::limits::{
     PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, REPLICAS_MAX,
 };
 use crate::message::{
-    AskLease, ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom,
-    FollowLeader, GroupHeartbeat, Hello, LeaseAction, LogProperty, MemberIntent, ReadTree, Request,
-    SetReplicas, Transact, TransactionStep,
+    AskLease, ClusterNode, ConfigureLog, ConnectionLimits, CopyTree, CreateSpace, EpochBegan,
+    Fetch, FetchFrom, FollowLeader, GroupHeartbeat, Hello, LeaseAction, LogProperty, MemberIntent,
+    ReadTree, Request, SetReplicas, Transact, TransactionStep,
 };
 use crate::name::{self, NameError};
 
@@ -136,9 +136,10 @@ impl Request {
             }
             Self::ConfigureLog(configure) => configure.check(),
             Self::DescribeProperties(describe) => Ok(name::check_existing(&describe.name)?),
-            Self::CreateSpace(create) => {
-                name::check(&create.name)?;
-                create.master.as_deref().map_or(Ok(()), check_master_key_name)
+            Self::CreateSpace(create) => create.check(),
+            Self::CreateReplicatedSpace(create) => {
+                create.space.check()?;
+                in_range("replicas", create.replicas.into(), 1, REPLICAS_MAX.into())
             }
             Self::AlterSpace(alter) => Ok(name::check_changeable(&alter.name)?),
             Self::RewrapKey(rewrap) => {
@@ -273,6 +274,13 @@ impl SetReplicas {
         name::check_existing(&self.name)?;
         in_range("replicas", self.replicas.into(), 1, REPLICAS_MAX.into())?;
         in_range("quorum", self.quorum.into(), 0, self.replicas.into())
+    }
+}
+
+impl CreateSpace {
+    fn check(&self) -> Result<(), ErrorReply> {
+        name::check(&self.name)?;
+        self.master.as_deref().map_or(Ok(()), check_master_key_name)
     }
 }
 

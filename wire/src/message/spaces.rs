@@ -99,6 +99,15 @@ impl CreateSpace {
     }
 }
 
+/// Creates a key-value space with a given number of replicas. This is the only way to replicate an in-memory space.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct CreateReplicatedSpace {
+    /// The space.
+    pub space: CreateSpace,
+    /// The number of replicas of each partition. The write quorum is a majority of them.
+    pub replicas: u32,
+}
+
 /// Replaces the configuration of a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AlterSpace {

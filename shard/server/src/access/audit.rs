@@ -93,6 +93,7 @@ impl AuditedChange {
                 format!("{} with {}", create.name, create.master)
             }
             Request::CreateSpace(create) => create.name.clone(),
+            Request::CreateReplicatedSpace(create) => create.space.name.clone(),
             Request::AlterSpace(alter) => format!("{} {:?}", alter.name, alter.config),
             Request::RewrapKey(rewrap) => format!("{} with {}", rewrap.name, rewrap.master),
             Request::AlterLog(alter) => format!("{} {:?}", alter.name, alter.changes),

@@ -221,6 +221,7 @@ impl PermissionChecker<'_> {
             | Request::AddPartitions(AddPartitions { name, .. })
             | Request::SetReplicas(SetReplicas { name, .. })
             | Request::DeleteLog(DeleteLog { name }) => on_log(Manage)(name),
+            Request::CreateReplicatedSpace(it) => on_log(Manage)(&it.space.name),
             Request::TruncateLog(TruncateLog { log, .. }) | Request::Scrub(Scrub { log, .. }) => {
                 self.by_id(*log, on_log(Manage))
             }

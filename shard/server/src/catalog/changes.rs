@@ -121,6 +121,7 @@ async fn build_change_response(
         Kind::CreateEncryptedLog => Response::CreateEncryptedLog(description),
         Kind::ConfigureLog => Response::ConfigureLog(description),
         Kind::CreateSpace => Response::CreateSpace(description),
+        Kind::CreateReplicatedSpace => Response::CreateReplicatedSpace(description),
         Kind::AlterSpace => Response::AlterSpace(description),
         Kind::RewrapKey => Response::RewrapKey(description),
         Kind::AddPartitions => Response::AddPartitions(description),

@@ -419,7 +419,14 @@ impl Cluster {
         let created =
             command.creation(pyralog_log::ids::LogId::ZERO).map(|(entry, _)| entry.config);
         let part = match *command.without_properties() {
-            _ if let Some(config) = created.filter(can_have_replicas) => {
+            _ if let (Some(config), Request::CreateReplicatedSpace(it)) = (created, request) => {
+                let place = self.choose_placement(None, config.partitions, (it.replicas, 0))?;
+                ChangePart::Placed { creation: command, place: place.encode() }
+            }
+            // An in-memory log gets replicas only on request.
+            _ if let Some(config) =
+                created.filter(|it| it.storage == LogStorage::Durable && can_have_replicas(it)) =>
+            {
                 let place = self.place_new(config.partitions)?.encode();
                 ChangePart::Placed { creation: command, place }
             }
@@ -533,7 +540,7 @@ impl Cluster {
 
 /// Returns whether a log with this configuration can be replicated.
 pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
-    config.storage == LogStorage::Durable && (!config.is_tiered || objects::can_be_shared(config))
+    !config.is_tiered || objects::can_be_shared(config)
 }
 
 /// Returns an error message if a node's release is too old for it to become a member.

@@ -289,11 +289,10 @@ impl Cluster {
         let SetReplicas { name, replicas, quorum } = set;
         let entry = self.log(&name)?;
         if !can_have_replicas(&entry.config) && replicas > 1 {
-            if entry.config.is_tiered {
-                return Err(super::objects::cannot_be_shared());
-            }
-            let text = "logs in memory cannot have replicas: create a durable log";
-            return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
+            return Err(super::objects::cannot_be_shared());
+        }
+        if replicas > 1 {
+            crate::partitions::check_first_replicas(&self.shard, &entry)?;
         }
         let turn = self.placement_lock.take().await;
         let place = {

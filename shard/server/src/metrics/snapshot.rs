@@ -104,6 +104,8 @@ pub struct PartitionSnapshot {
     pub corrupt_ranges: Vec<(u64, u64)>,
     /// Whether this node leads the partition. A standalone node always does.
     pub is_led: bool,
+    /// Whether this is an in-memory replica that is copying the records that it has lost in a restart.
+    pub is_refilling: bool,
 }
 
 /// The lag of a consumer group on one log.
@@ -210,6 +212,12 @@ impl NodeSnapshot {
                     partition.name, partition.partition
                 ));
             }
+        }
+        let refilling = self.partitions().into_iter().filter(|it| it.is_refilling).count();
+        if refilling > 0 {
+            problems.push(format!(
+                "in-memory replicas are catching up after a restart ({refilling} left): do not restart another node yet"
+            ));
         }
         // Report one sentence per cause, because a full disk affects all partitions.
         let mut starved: BTreeMap<&str, u64> = BTreeMap::new();

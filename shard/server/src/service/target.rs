@@ -80,6 +80,7 @@ impl<'r> RequestTarget<'r> {
             | Request::CreateEncryptedLog(_)
             | Request::RewrapKey(_)
             | Request::CreateSpace(_)
+            | Request::CreateReplicatedSpace(_)
             | Request::AlterSpace(_)
             | Request::AlterLog(_)
             | Request::ConfigureLog(_)

@@ -69,6 +69,12 @@ impl Completions for ShardCompletions {
         }
     }
 
+    fn freed_memory(&self) {
+        if let Some(shard) = self.shard.upgrade() {
+            shard.notify_capacity_released();
+        }
+    }
+
     fn unwritten(&self) -> Budget {
         // If the `Shard` was dropped, the core is shutting down, and the partition is about to close.
         self.shard.upgrade().map_or_else(|| Budget::new(0), |shard| shard.unwritten.clone())

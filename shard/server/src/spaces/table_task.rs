@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{try_join_all, try_join3};
 use pyralog_kv::limits::STEP_KEYS_MAX;
-use pyralog_kv::{Changes, UnrecognizedRecordError};
+use pyralog_kv::{Changes, RewriteAction, UnrecognizedRecordError};
 use pyralog_log::batch::{Decoder, Flags, Items, Outcome, RecordView};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Offset, Timestamp};
@@ -16,6 +16,7 @@ use pyralog_wire::resp::{FLUSH_KEY, record_key};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::{Table, publishing};
+use crate::cluster::LeaderEpoch;
 use crate::connection::run_until_interrupted;
 use crate::service::CoreReply;
 use crate::service::local_requests::{append_here, submit_request};
@@ -71,26 +72,41 @@ pub(super) fn check(shard: &Shard, table: &Table) -> TableTaskResult {
 /// Appends changes one batch at a time, so that the log never has a batch without the batches before it. Changes made
 /// while a batch is being appended form the next batch.
 async fn append(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
+    let mut rewrite_start = Offset::ZERO;
     loop {
         let news = table.changed.listen();
         check(shard, table)?;
+        let action = table.owner.borrow_mut().rewrite_log();
+        match action {
+            Some(RewriteAction::MarkStart) => {
+                rewrite_start = table.owned.partition()?.watermarks().end;
+            }
+            Some(RewriteAction::TruncateToStart) => {
+                let leading = table.owned.led_epoch().as_ref().map(LeaderEpoch::leading);
+                leading.ok_or_else(superseded)?.remove_before(rewrite_start);
+            }
+            None => {}
+        }
         let changes = table.owner.borrow_mut().changes();
         let Some(changes) = changes else {
-            news.await;
+            let is_idle = !table.owner.borrow().has_changes();
+            if is_idle {
+                news.await;
+            }
             // Let other connections add their commands to the same batch.
             yield_now().await;
             continue;
         };
         if let Err(error) = append_batch(shard, table, &changes).await? {
             tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
-            // Keep the table of an in-memory key-value space, because it is the only copy of the data. The table of a
-            // durable one is reloaded from the log.
+            // Keep the table of an unreplicated in-memory key-value space, because it is the only copy of the data. Any
+            // other table is reloaded from the log.
             if table.is_lasting() {
                 return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
             }
         }
         table.mark_appended(changes.version);
-        table.is_flushed.update(|is_flushed| is_flushed || changes.has_flush);
+        table.is_flushed.update(|is_flushed| is_flushed || changes.has_flush && table.has_files());
     }
 }
 
@@ -103,7 +119,7 @@ async fn append_batch(
     let append = Append {
         log: table.owned.log(),
         partition: table.owned.number(),
-        durability: changes.is_marker.then_some(Durability::Synced),
+        durability: (changes.is_marker && table.has_files()).then_some(Durability::Synced),
         acks: Acks::Quorum,
     };
     loop {
@@ -127,7 +143,9 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> TableTaskResult<Offset> {
             // A transaction is blocking readers, so abort it. Sync first, because the log can report whether a
             // transaction is open only once its batches are synced. If the transaction's commit marker is already in
             // the log, the abort marker has no effect.
-            stored.flush(Durability::Synced).await.map_err(load_error)?;
+            if table.has_files() {
+                stored.flush(Durability::Synced).await.map_err(load_error)?;
+            }
             for session in stored.open_transactions(Timestamp::MAX) {
                 let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
                 append_batch(shard, table, &abort).await??;
@@ -205,7 +223,13 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> TableTaskResult {
     let (log, partition, stored) =
         (table.owned.log(), table.owned.number(), table.owned.partition()?);
     let end = recover(shard, table).await?;
-    let flushed = drop_flushed(shard, table).await?;
+    let flushed = if table.has_files() {
+        drop_flushed(shard, table).await?
+    } else {
+        let (bytes, low) = (stored.stats().memory_bytes, stored.watermarks().low);
+        table.owner.borrow_mut().enable_rewrites(bytes, low);
+        None
+    };
     let start = flushed.map_or(stored.watermarks().low, |offset| Offset::new(offset.get() + 1));
     table.start.set(Some(start));
     table.loaded.notify_all();
@@ -250,7 +274,8 @@ pub(super) async fn until_settled(
     table: &Table,
     commands: &[u8],
 ) -> TableTaskResult<bool> {
-    let (mut has_looked, mut has_waited) = (false, false);
+    // An in-memory log has no key index in which to look up keys.
+    let (mut has_looked, mut has_waited) = (!table.has_files(), false);
     loop {
         let loaded = table.loaded.listen();
         check(shard, table)?;

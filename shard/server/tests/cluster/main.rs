@@ -9,6 +9,7 @@ mod divergence;
 mod forwarding;
 mod kafka;
 mod levels;
+mod memory;
 mod proofs;
 mod releases;
 mod repair;

@@ -6,6 +6,7 @@ mod conditional;
 mod fencing;
 mod groups;
 mod leases;
+mod memory;
 mod moves;
 mod read_levels;
 mod ring;

@@ -17,6 +17,7 @@ types! {
 
 waits! { Client(&self) {
     create_space(create: CreateSpace) -> SpaceInfo;
+    create_replicated_space(space: CreateSpace, replicas: u32) -> SpaceInfo;
     alter_space(space: &str, config: SpaceConfig) -> ();
     list_spaces() -> Vec<SpaceInfo>;
     space(space: &str) -> Space as Space;

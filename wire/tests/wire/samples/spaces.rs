@@ -18,7 +18,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
     let ask =
         AskSpace { log: LOG, partition: PARTITION, client: 9, may_write: true, is_resp3: false };
     vec![
-        ("create-space", create.into(), 0),
+        ("create-space", create.clone().into(), 0),
+        ("create-replicated-space", CreateReplicatedSpace { space: create, replicas: 3 }.into(), 0),
         ("alter-space", AlterSpace { name: orders(), config: CONFIG }.into(), 0),
         ("list-spaces", ListSpaces {}.into(), 0),
         ("ask-space", ask.into(), 64),
@@ -35,6 +36,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
     };
     vec![
         ("space-created", Response::CreateSpace(description(Vec::new())), 0),
+        ("replicated-space-created", Response::CreateReplicatedSpace(description(Vec::new())), 0),
         ("space-altered", Response::AlterSpace(description(Vec::new())), 0),
         ("spaces", Response::ListSpaces(SpaceList { spaces: vec![space] }), 0),
         ("space-answered", Response::AskSpace(SpaceAnswered { commands: 2, bytes: 64 }), 64),

@@ -7,7 +7,9 @@
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
 use pyralog_wire::limits::MEMORY_BYTES_DEFAULT;
-use pyralog_wire::message::{AddPartitions, ConfigureLog, CreateSpace, LogProperty};
+use pyralog_wire::message::{
+    AddPartitions, ConfigureLog, CreateReplicatedSpace, CreateSpace, LogProperty,
+};
 use pyralog_wire::name;
 use pyralog_wire::{
     ErrorCode, ErrorReply, LogChanges, LogConfig, LogStorage, Quorums, ReplicationMode, Request,
@@ -52,7 +54,8 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
             let config = create.options.over(shard.config.log_defaults);
             create_command(shard, &create.name, config, Some(&create.master)).await?
         }
-        Request::CreateSpace(create) => {
+        Request::CreateSpace(create)
+        | Request::CreateReplicatedSpace(CreateReplicatedSpace { space: create, .. }) => {
             require_level(
                 shard,
                 SPACES_FEATURE_LEVEL,
@@ -96,7 +99,7 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
 }
 
 /// Returns the configuration of the log that stores a key-value space. A durable key-value space gets a compacted log.
-/// An in-memory one gets a short log that only lists the changed keys.
+/// An in-memory one gets a short log that only lists the changed keys. Its size limit does not apply to replicas.
 fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
     let partitions = if create.partitions == 0 {
         shard.shards.try_into().unwrap_or(1)
