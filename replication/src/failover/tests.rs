@@ -143,6 +143,24 @@ fn a_node_that_was_restarted_does_not_lead_its_old_epochs() {
 }
 
 #[test]
+fn a_node_that_restarts_after_its_seal_does_not_lead_on_the_log_that_it_reported() {
+    let mut group = Group::new(1);
+    group.health.insert(node(1), Health::Gone);
+    assert_eq!(group.plan().len(), 2, "two nodes are asked to seal");
+    let (epoch, low) = (Epoch::new(1), Offset::ZERO);
+    let sealed = SealResponse { rank: (epoch, Offset::new(9)), has_all_acked: true, low };
+    for id in [2, 3] {
+        group.failover.record_seal(group.now, node(id), (key(0), epoch), Some(sealed));
+    }
+    group.health.insert(node(2), Health::Alive { life: 2 });
+    group.ends.insert(node(3), 9);
+    group.settle();
+    group.wait(URGENT_BACKOFF[1]);
+    group.settle();
+    assert_eq!(group.leader(0), node(3));
+}
+
+#[test]
 fn partitions_return_to_a_node_slowly_once_it_is_well() {
     let mut group = Group::new(60);
     group.health.insert(node(1), Health::Gone);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use pyralog_client::{
-    ClientError, ConsumerConfig, CreateSpace, Eviction, LogConfig, Offset, ProducerConfig, Record,
-    SpaceConfig, StartFrom, Stop,
+    ClientError, ConsumerConfig, CreateSpace, Eviction, LogConfig, MemberChange, Offset,
+    ProducerConfig, Record, SpaceConfig, StartFrom, Stop,
 };
 use pyralog_runtime::sim::Crash;
 use pyralog_runtime::time;
@@ -182,6 +182,39 @@ fn after_a_restart_of_all_replicas_a_partition_is_empty_and_rejects_old_offsets(
     write(&cluster, 0).unwrap();
     assert_eq!(counts(&cluster, 0), (1, 1));
     assert_eq!([0, 1, 2].map(|at| cluster.problems(at)), ["", "", ""]);
+}
+
+#[test]
+fn removing_a_lost_leader_ends_the_wait_for_it() {
+    let mut cluster = start(1, 0);
+    cluster.grow_to(4);
+    write(&cluster, 0).unwrap();
+    cluster.wait(1);
+    cluster.crash(LEADER, Crash::Process);
+    restart(&mut cluster, FOLLOWER);
+    cluster.wait(5);
+    assert_eq!(cluster.partitions(0, "a")[0].leader, None);
+    let (lost, remove) = (cluster.ids[LEADER], MemberChange::Remove);
+    cluster.run_client(0, async move |it| it.change_member(lost, remove).await).unwrap();
+    cluster.wait(5);
+    assert_eq!(counts(&cluster, 0), (1, 1));
+    assert_eq!([common_range(&cluster, "a"), common_range(&cluster, "s")].map(|it| it.0), [0; 2]);
+}
+
+#[test]
+fn replicas_in_memory_move_to_another_node() {
+    let mut cluster = start(1, 0);
+    cluster.grow_to(4);
+    write(&cluster, 0).unwrap();
+    let to = [3, 0, FOLLOWER].map(|at| cluster.ids[at]);
+    for log in ["a", "s"] {
+        cluster.run_client(0, async move |it| it.move_partition(log, 0, &to).await).unwrap();
+    }
+    cluster.wait(5);
+    cluster.crash(LEADER, Crash::Process);
+    cluster.crash(FOLLOWER, Crash::Process);
+    cluster.wait(3);
+    assert_eq!(counts(&cluster, 3), (1, 1));
 }
 
 #[test]
