@@ -151,14 +151,14 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         ConfigureLog { name: name(), options, properties: Vec::new(), previous: None }.into(),
         DescribeProperties { name: name() }.into(),
         CreateSpace::new(&name(), NO_MEMORY).into(),
+        AlterSpace { name: name(), config: NO_MEMORY }.into(),
+        ListSpaces {}.into(),
+        AskSpace { log, partition, client: 0, may_write: false, is_resp3: false }.into(),
         pyralog_wire::message::CreateReplicatedSpace {
             space: CreateSpace::new(&name(), NO_MEMORY),
             replicas: 3,
         }
         .into(),
-        AlterSpace { name: name(), config: NO_MEMORY }.into(),
-        ListSpaces {}.into(),
-        AskSpace { log, partition, client: 0, may_write: false, is_resp3: false }.into(),
         CreateCounter { name: name(), config: CounterConfig::default() }.into(),
         TakeNumbers { name: name(), count: 1 }.into(),
         DescribeCounter { name: name() }.into(),

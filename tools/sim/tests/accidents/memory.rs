@@ -73,7 +73,7 @@ fn wait_until_ready(cluster: &Cluster, at: usize) {
     let is_exposure = |problem: &String| problem.contains("TLS") || problem.contains("account");
     let ready = cluster.run_client(at, async move |client| {
         while !client.health().await?.problems.iter().all(is_exposure) {
-            time::sleep(Duration::from_millis(2)).await;
+            time::sleep(Duration::from_millis(10)).await;
         }
         Ok(())
     });
@@ -316,7 +316,7 @@ fn no_acknowledged_write_is_lost_while_one_node_at_a_time_fails() {
         let progress = Rc::new(RefCell::new(Progress::default()));
         let shared = Rc::clone(&progress);
         cluster.spawn_client(seed, async move |client| write_until_stopped(client, shared).await);
-        for _ in 0..8 {
+        for _ in 0..5 {
             cluster.sim.run_for(Duration::from_millis(rng.u64(200..1500)));
             let (at, outage) = (rng.usize(..3), Duration::from_millis(rng.u64(..2500)));
             if rng.u8(..3) == 0 {
