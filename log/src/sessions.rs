@@ -326,13 +326,16 @@ impl Sessions {
         }
     }
 
-    /// Returns the most recently used sessions that have no batch at or above `end`, for a replica whose log starts at
-    /// `end`.
+    /// Returns the most recently used sessions as they were before `end`, for a replica whose log starts at `end`. It omits
+    /// the sessions whose whole window lies at or above `end`, because their earlier state is unknown.
     pub(crate) fn until(&self, end: Offset) -> Self {
-        let is_before = |batch: WindowBatch| batch.base_offset < end;
-        let before = self.by_recency().filter(|(_, state)| state.newest().is_none_or(is_before));
-        let table = before.take(SESSIONS_SHARED_MAX).map(|(id, state)| (id, state.clone()));
-        Self { table: table.collect(), uses: self.uses, ..Self::default() }
+        let is_known =
+            |state: &SessionState| state.window.front().is_none_or(|it| it.base_offset < end);
+        let known = self.by_recency().filter(|(_, state)| is_known(state));
+        let table = known.take(SESSIONS_SHARED_MAX).map(|(id, state)| (id, state.clone()));
+        let mut sessions = Self { table: table.collect(), uses: self.uses, ..Self::default() };
+        sessions.roll_back(end);
+        sessions
     }
 
     /// Encodes the table for another replica.

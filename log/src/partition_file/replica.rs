@@ -129,7 +129,7 @@ impl Partition {
         history
     }
 
-    /// Encodes the producer sessions that have no record at or above `end`, for a replica whose log restarts at `end`.
+    /// Encodes the producer sessions as they were before `end`, for a replica whose log restarts at `end`.
     #[must_use]
     pub fn sessions_until(&self, end: Offset) -> Vec<u8> {
         self.shell.machine.borrow().sessions().until(end).to_shared()

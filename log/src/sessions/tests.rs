@@ -120,6 +120,18 @@ fn the_least_recently_used_sessions_are_evicted_at_the_memory_budget() {
 }
 
 #[test]
+fn a_shared_session_keeps_its_batches_before_the_start_of_the_replica() {
+    let mut sessions = Sessions::default();
+    for (sequence, offset) in [(0, 90), (1, 100)] {
+        append(&mut sessions, &nth(1, sequence), 1, offset).unwrap();
+    }
+    let mut shared = sessions.until(Offset::new(100));
+    let retried = append(&mut shared, &nth(1, 0), 1, 100);
+    assert!(matches!(retried, Ok(SequenceVerdict::Duplicate { .. })), "{retried:?}");
+    assert_eq!(append(&mut shared, &nth(1, 1), 1, 100), Ok(SequenceVerdict::New));
+}
+
+#[test]
 fn idle_sessions_expire() {
     let mut sessions = Sessions::default();
     let day = |day: i64| Timestamp::new(day * 86_400_000_000);
