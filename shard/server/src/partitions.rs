@@ -12,13 +12,13 @@ mod leaving;
 mod memory_replicas;
 mod reopening;
 pub(crate) mod scrubber;
+mod settings;
 pub(crate) mod tier_owner;
 pub(crate) mod tiering;
 mod wire_stats;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,21 +26,18 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use hashbrown::HashMap;
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_log::partition::{PartitionConfig, PartitionConfigChanges, Proofs, Storage, Tiering};
+use pyralog_log::partition::{PartitionConfig, PartitionConfigChanges, Storage, Tiering};
 use pyralog_log::partition_file::{Partition, RecordCount};
-use pyralog_log::proof::NodeKey;
 use pyralog_log::recovery::RecoveryReport;
-use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::channel::{Event, FairLock};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{PartitionInfo, PartitionUsage};
-use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig, LogStorage};
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage};
 
 use crate::catalog::LogEntry;
 use crate::cluster::LeaderEpoch;
 use crate::config::DataConfig;
-use crate::data_dir::RECYCLE_SHARED;
 use crate::limits::{OPENING_AT_ONCE, TAIL_BYTES_MAX, TAIL_BYTES_MIN};
 use crate::metrics::{Counter, PartitionSnapshot};
 use crate::ownership;
@@ -52,6 +49,8 @@ use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
 use crate::stripes::{Striping, has_stripes};
 pub(crate) use memory_replicas::{check_first_replicas, require_memory_replicas};
+use settings::lifecycle_of;
+pub(crate) use settings::{log_directory, partition_config, proofs, recycle_directory};
 use wire_stats::{compaction_info, store_info, tree_info};
 
 type Key = (LogId, PartitionId);
@@ -325,60 +324,6 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
         parts.push(format!("{} bytes at the end were written again", report.rewritten_bytes));
     }
     (!parts.is_empty()).then(|| parts.join("; "))
-}
-
-/// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
-/// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
-pub(crate) fn recycle_directory(data: &Path) -> PathBuf {
-    data.join("recycle").join(RECYCLE_SHARED)
-}
-
-/// Returns the retention and segment age settings of a log.
-fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
-    let bound = |value: u64| (value > 0).then_some(value);
-    let time = |ms: u64| bound(ms).map(Duration::from_millis);
-    let retention = RetentionLimits {
-        age: time(config.retention.age_ms),
-        bytes: bound(config.retention.bytes),
-    };
-    SegmentLifecycle { segment_age: time(config.segment_age_ms), retention }
-}
-
-/// Returns the configuration of a log's partition. The tail cache has the default size, which is meant for a partition
-/// without readers.
-pub(crate) fn partition_config(
-    entry: &LogEntry,
-    partition: PartitionId,
-    storage: Storage,
-) -> PartitionConfig {
-    PartitionConfig {
-        durability: entry.config.durability,
-        segment_bytes: entry.config.segment_bytes,
-        key_index: entry.config.key_index,
-        lifecycle: lifecycle_of(&entry.config),
-        tiering: tiering(&entry.config),
-        ..PartitionConfig::new(entry.id, partition, storage)
-    }
-}
-
-/// Returns the proof settings for a log's partitions, if it has proofs. A memory-only server has none.
-pub(crate) fn proofs(
-    config: &LogConfig,
-    cluster: u64,
-    key: &NodeKey,
-    interval: Duration,
-) -> Option<Proofs> {
-    let key = match config.integrity {
-        Integrity::None => return None,
-        Integrity::Hash => None,
-        Integrity::Signed => Some(key.clone()),
-    };
-    Some(Proofs { cluster, interval, key })
-}
-
-/// Returns the directory that holds a log's partitions.
-pub(crate) fn log_directory(data: &Path, log: LogId) -> PathBuf {
-    data.join("logs").join(log.to_string())
 }
 
 impl Shard {

@@ -11,11 +11,12 @@
 //! stripe 1                     | batch | batch | batch |        on nodes 2, 3 and 4
 //! ```
 //!
-//! The references are the copyset map. A reference never outlives its batch, and elections, repair and moves treat a
+//! The references are the copyset map. A batch is committed before its reference, and elections, repair and moves treat a
 //! stripe like any partition. A batch that cannot go to a stripe is stored in the partition itself.
 //! `docs/internals/decisions/0045-stripes.md` explains the design.
 
 pub(crate) mod append;
+mod envelopes;
 pub(crate) mod read;
 pub(crate) mod reclaim;
 mod reference;

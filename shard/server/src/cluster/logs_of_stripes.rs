@@ -1,8 +1,9 @@
 //! Creates and deletes the internal logs that hold [stripes](crate::stripes), and gives them the quorums of their owners.
 
+use pyralog_log::ids::LogId;
 use pyralog_replication::members::Command;
 use pyralog_wire::message::LogProperty;
-use pyralog_wire::{LogConfig, Retention, name};
+use pyralog_wire::{ErrorReply, LogConfig, Retention, name};
 
 use super::Cluster;
 use crate::catalog::changes::part::ChangePart;
@@ -47,13 +48,24 @@ impl Cluster {
         Some(ChangePart::Placed { creation, place })
     }
 
-    /// Returns a new placement for `stripes` if their owner has another replica count or write quorum.
+    /// Returns a new placement for `stripes` if their owner has another replica count or write quorum, as it may have after
+    /// a restore or a recovery.
     fn new_quorums(&self, owner: &LogEntry, stripes: &LogEntry) -> Option<ChangePart> {
         let members = self.shard.directory().members();
         let quorums = |log| members.placement_of(log).map(|it| (it.replicas(), it.writes));
         let wanted = quorums(owner.id).filter(|it| Some(*it) != quorums(stripes.id))?;
-        let place =
-            self.choose_placement(Some(stripes.id), stripes.config.partitions, wanted).ok()?;
-        Some(ChangePart::Members(Command::SetPlacement { log: stripes.id, place }.encode()))
+        Some(ChangePart::Members(self.set_stripes(owner.id, wanted).ok()??.encode()))
+    }
+
+    /// Returns the command that gives the stripes of `owner` this replica count and write quorum, if it has stripes.
+    pub(super) fn set_stripes(
+        &self,
+        owner: LogId,
+        quorums: (u32, u32),
+    ) -> Result<Option<Command>, ErrorReply> {
+        let catalog = self.shard.catalog.borrow();
+        let Some(stripes) = log_of_stripes(&catalog, owner) else { return Ok(None) };
+        let place = self.choose_placement(Some(stripes.id), stripes.config.partitions, quorums)?;
+        Ok(Some(Command::SetPlacement { log: stripes.id, place }))
     }
 }

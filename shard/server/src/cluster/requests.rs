@@ -288,6 +288,9 @@ impl Cluster {
     async fn set_replicas(&self, set: SetReplicas) -> Result<LogReplicas, ErrorReply> {
         let SetReplicas { name, replicas, quorum } = set;
         let entry = self.log(&name)?;
+        if pyralog_wire::name::is_of_stripes(&name) {
+            return Err(pyralog_wire::name::NameError::Internal.into());
+        }
         if !can_have_replicas(&entry.config) && replicas > 1 {
             return Err(super::objects::cannot_be_shared());
         }
@@ -306,7 +309,10 @@ impl Cluster {
         };
         if let Some(place) = place {
             let change = Command::SetPlacement { log: entry.id, place };
-            self.commit_admin_change(&[ChangePart::Members(change.encode())]).await?;
+            let changes =
+                [change].into_iter().chain(self.set_stripes(entry.id, (replicas, quorum))?);
+            let parts: Vec<_> = changes.map(|it| ChangePart::Members(it.encode())).collect();
+            self.commit_admin_change(&parts).await?;
         }
         drop(turn);
         self.replicas(&name, false).await

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use futures_util::future::join;
-use pyralog_log::batch::{Flags, Items};
+use pyralog_log::batch::{BatchHeader, BodyKind, Flags, Items};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset, PartitionId};
 use pyralog_replication::ids::PartitionKey;
@@ -102,13 +102,15 @@ async fn store(
     }
 }
 
-/// Returns the envelopes of the batches, unless one of them is invalid, too large for an envelope, or has flags that the
-/// partition must see.
+/// Returns the envelopes of the batches, unless one of them is invalid, too large for an envelope, or needs a check by the
+/// partition.
 fn envelopes(payload: &[u8]) -> Option<Vec<u8>> {
     let mut envelopes = Vec::new();
     for batch in Items::new(payload).batches().filter(|_| payload.len() >= STRIPED_APPEND_BYTES_MIN)
     {
-        let batch = batch.ok().filter(|it| it.header().flags == Flags::NONE)?;
+        let is_plain =
+            |it: &BatchHeader| it.flags == Flags::NONE && it.body_kind != BodyKind::Encrypted;
+        let batch = batch.ok().filter(|it| is_plain(it.header()))?;
         let next = envelope(&batch.verify_unsealed().ok()?).ok()?;
         if envelopes.is_empty() {
             envelopes = next;
@@ -126,8 +128,9 @@ async fn submit_when_possible(
     batches: &[u8],
 ) {
     let (shard, deadline) = (Rc::clone(pending.shard()), time::now() + APPEND_WAIT);
+    let epoch = serving_epoch(owned);
     loop {
-        if !shard.serves(owned) {
+        if !shard.serves(owned) || serving_epoch(owned) != epoch {
             return pending.refuse(busy("the partition is changing its leader"));
         }
         let relief = shard.capacity_released();
@@ -195,7 +198,10 @@ impl Striping {
         *end = appended.next_offset;
         let mut references = Vec::new();
         for (offset, batch) in (appended.base_offset.get()..).zip(Items::new(payload).batches()) {
-            references.extend(Reference::encode(&batch.ok()?, stripe, Offset::new(offset)).ok()?);
+            references.extend(
+                Reference::encode(&batch.ok()?, stripe, Offset::new(offset), appended.append_time)
+                    .ok()?,
+            );
         }
         Some(references)
     }

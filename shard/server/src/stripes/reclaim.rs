@@ -14,6 +14,7 @@ use pyralog_wire::Response;
 use pyralog_wire::message::{FetchFrom, FindOffset, ReadLevel, TruncateLog};
 
 use super::append::serving_epoch;
+use super::envelopes::EnvelopeReader;
 use super::reference::Reference;
 use super::{Stripes, Striping, call};
 use crate::cluster::LeaderEpoch;
@@ -65,7 +66,7 @@ async fn reclaim(shard: &Rc<Shard>, owned: &OwnedPartition, striping: &Striping)
     let leading =
         owned.led_epoch().as_ref().filter(|it| it.epoch() == epoch).map(LeaderEpoch::leading)?;
     leading.confirm().await.then_some(())?;
-    let oldest = oldest_references(&partition, low, &ends).await?;
+    let oldest = oldest_references(&partition, EnvelopeReader::new(shard, log), low, &ends).await?;
     // A deposed leader may have truncated uncommitted references that its successor has.
     partition.leads(epoch).then_some(())?;
     for (stripe, end) in ends {
@@ -79,10 +80,11 @@ async fn reclaim(shard: &Rc<Shard>, owned: &OwnedPartition, striping: &Striping)
     Some(())
 }
 
-/// Returns the first reference from `low` on to each of these stripes, with its offset. Returns `None` if the log cannot
-/// be read.
+/// Returns the first reference from `low` on to each of these stripes, with its offset. Returns `None` if the log or a stripe
+/// cannot be read. References to lost batches do not count, because later batches may have lower offsets.
 async fn oldest_references(
     partition: &Partition,
+    mut envelopes: EnvelopeReader<'_>,
     low: Offset,
     stripes: &BTreeMap<PartitionId, Offset>,
 ) -> Option<BTreeMap<PartitionId, (Offset, Reference)>> {
@@ -91,11 +93,13 @@ async fn oldest_references(
         let read = partition.read_appended(next, SCAN_BYTES).await.ok()?;
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
             let batch = batch.ok()?.verify().ok()?;
-            if let Some(reference) =
-                Reference::decode(&batch).filter(|it| stripes.contains_key(&it.stripe))
+            if let Some(reference) = Reference::decode(&batch)
+                && stripes.contains_key(&reference.stripe)
+                && !oldest.contains_key(&reference.stripe)
+                && envelopes.read(reference, || 1).await.ok()?.is_some()
             {
                 let last = Offset::new(batch.header().next_offset().get() - 1);
-                oldest.entry(reference.stripe).or_insert((last, reference));
+                oldest.insert(reference.stripe, (last, reference));
             }
         }
         next = Some(read.next_offset).filter(|it| *it > next)?;

@@ -5,12 +5,12 @@
 //! partition numbers and deduplicates it like that batch.
 //!
 //! ```text
-//! body of a reference:  0          8        12    16       24         28
-//!                       | PYREF001 | stripe | len | offset | body_crc |
+//! body of a reference:  0          8        12    16       24            32
+//!                       | PYREF001 | stripe | len | offset | append_time |
 //! ```
 
 use pyralog_log::batch::{ArrowBody, Batch, BatchError, BatchHeader, BodyKind, Codec, Flags};
-use pyralog_log::ids::{Offset, PartitionId};
+use pyralog_log::ids::{Offset, PartitionId, Timestamp};
 
 const MAGIC: [u8; 8] = *b"PYREF001";
 
@@ -22,7 +22,9 @@ pub(super) struct Reference {
     pub(super) offset: Offset,
     /// The length of the batch.
     pub(super) len: u32,
-    body_crc: u32,
+    /// The append time of the envelope. It identifies the envelope, because a stripe that has lost all copies of its last
+    /// records reuses their offsets.
+    append_time: Timestamp,
 }
 
 impl Reference {
@@ -31,6 +33,7 @@ impl Reference {
         batch: &Batch<'_>,
         stripe: PartitionId,
         offset: Offset,
+        append_time: Timestamp,
     ) -> Result<Vec<u8>, BatchError> {
         let header = batch.header();
         let len = u32::try_from(header.total_len()).expect("a batch is at most 16 MiB");
@@ -39,7 +42,7 @@ impl Reference {
             &stripe.get().to_le_bytes(),
             &len.to_le_bytes(),
             &offset.get().to_le_bytes(),
-            &header.body_crc.to_le_bytes(),
+            &append_time.get().to_le_bytes(),
         ];
         let body = fields.concat();
         ArrowBody { record_count: header.record_count, ..opaque(&body, header) }
@@ -51,22 +54,20 @@ impl Reference {
         let body = (batch.header().body_kind == BodyKind::Arrow).then(|| batch.stored_body())?;
         let (stripe, rest) = body.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;
-        let (offset, body_crc) = rest.split_first_chunk()?;
+        let (offset, append_time) = rest.split_first_chunk()?;
         Some(Self {
             stripe: PartitionId::new(u32::from_le_bytes(*stripe)),
             offset: Offset::new(u64::from_le_bytes(*offset)),
             len: u32::from_le_bytes(*len),
-            body_crc: u32::from_le_bytes(body_crc.try_into().ok()?),
+            append_time: Timestamp::new(i64::from_le_bytes(append_time.try_into().ok()?)),
         })
     }
 
-    /// Returns the unsealed batch in an envelope, or `None` if it is another batch. A stripe that has lost all copies of
-    /// a record reuses its offset.
+    /// Returns the unsealed batch in `envelope`, if this reference refers to it.
     pub(super) fn open<'a>(&self, envelope: &Batch<'a>) -> Option<&'a [u8]> {
-        let batch = Batch::parse(envelope.stored_body()).ok()?;
-        let is_same =
-            batch.bytes().len() == self.len as usize && batch.header().body_crc == self.body_crc;
-        is_same.then(|| batch.bytes())
+        let (owner, batch) = (envelope.header().owner, envelope.stored_body());
+        let found = (owner.base_offset, owner.append_time, batch.len());
+        (found == (self.offset, self.append_time, self.len as usize)).then_some(batch)
     }
 }
 

@@ -1,23 +1,29 @@
 //! Tests logs that spread their records over copysets.
 
+use std::time::Duration;
+
 use pyralog_client::{
     ConsumerConfig, Durability, ErrorCode, LogChanges, LogOptions, ReplicationMode, Stop,
 };
 use pyralog_log::batch::{ArrowBody, Codec, Flags};
 use pyralog_log::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_shard::Server;
-use pyralog_wire::message::{Acks, Append};
+use pyralog_shard::{Server, ServerConfig};
+use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, ReadLevel};
 use pyralog_wire::name::of_stripes;
 
-use crate::forwarding::call_node_once;
-use crate::repair::append;
-use crate::{client, three, three_with, until};
+use crate::forwarding::{call_node_once, call_until_ok};
+use crate::repair::{append, data_of};
+use crate::{client, start_with, three, three_with, until};
 
 const PARTITION: PartitionId = PartitionId::ZERO;
 
 fn create(server: &Server) -> LogId {
     let options = LogOptions { partitions: Some(1), ..LogOptions::default() };
     client(server).create_log_in_mode("a", options, ReplicationMode::Coordinator).unwrap().id
+}
+
+fn reclaim_often(config: &mut ServerConfig) {
+    config.housekeeping.interval = Duration::from_millis(10);
 }
 
 /// Returns the number of batches in each stripe.
@@ -42,9 +48,7 @@ fn consume(server: &Server) -> Vec<u64> {
 #[test]
 fn records_spread_over_stripes_survive_a_node_and_leave_with_their_references() {
     let folder = tempfile::tempdir().unwrap();
-    let mut servers = three_with(folder.path(), |_, config| {
-        config.housekeeping.interval = std::time::Duration::from_millis(10);
-    });
+    let mut servers = three_with(folder.path(), |_, config| reclaim_often(config));
     let log = create(&servers[0]);
     // A node that does not know the stripes yet stores the batches in the partition.
     let mut sequences = 0..;
@@ -72,6 +76,42 @@ fn records_spread_over_stripes_survive_a_node_and_leave_with_their_references() 
 }
 
 #[test]
+fn a_stripe_that_has_lost_its_records_reports_them_and_keeps_new_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = three(folder.path());
+    let (log, mut sequences) = (create(&servers[0]), 0..);
+    let mut append_until = |server: &Server, batches: u64| {
+        until(|| {
+            let offset = append(server, log, sequences.next().unwrap()).base_offset;
+            (stripes(server, log).iter().sum::<u64>() >= batches).then_some(offset)
+        })
+    };
+    let lost = append_until(&servers[0], 8);
+    let id = client(&servers[0]).describe_log(&of_stripes(log)).unwrap().id;
+    servers.into_iter().for_each(|server| server.shutdown().unwrap());
+    let restart = |node| {
+        let data = data_of(folder.path(), node);
+        std::fs::remove_dir_all(data.join(format!("logs/{id}"))).unwrap();
+        start_with(&data, reclaim_often)
+    };
+    let servers = [0, 1, 2].map(restart);
+    let (first, last) = (append_until(&servers[0], 1), append_until(&servers[0], 3));
+    let fetch = |offset| {
+        let (from, level) = (FetchFrom::Offset(offset), ReadLevel::Committed);
+        Fetch { log, partition: PARTITION, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level }
+    };
+    client(&servers[0]).truncate_before("a", PARTITION, lost).unwrap();
+    until(|| {
+        let fetched = call_node_once(&servers[0], fetch(lost), &[]);
+        fetched.unwrap_err().is(ErrorCode::DataDamaged).then_some(())
+    });
+    assert!(call_until_ok(&servers[0], fetch(first), &[]).payload.concat().len() > 100_000);
+    client(&servers[0]).truncate_before("a", PARTITION, last).unwrap();
+    until(|| (stripes(&servers[0], log).iter().sum::<u64>() == 1).then_some(()));
+    assert_eq!(consume(&servers[1]), [last.get()]);
+}
+
+#[test]
 fn features_that_cannot_work_with_stripes_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let servers = three(folder.path());
@@ -89,12 +129,17 @@ fn features_that_cannot_work_with_stripes_are_rejected() {
         }
     }
     assert!(admin.add_partitions("a", 2).unwrap_err().to_string().contains("more partitions"));
+    admin.set_replicas("a", 3, 3).unwrap();
+    assert!(
+        admin.set_replicas(&of_stripes(log), 3, 2).unwrap_err().to_string().contains("internal")
+    );
+    until(|| (admin.quorums(&of_stripes(log)).ok()?.writes == 3).then_some(()));
     let refused = admin.set_replication_mode("a", ReplicationMode::Direct).unwrap_err();
     assert!(refused.to_string().contains("cannot switch"), "{refused}");
     admin.set_replication_mode("a", ReplicationMode::Copysets).unwrap();
 
     let forged = ArrowBody {
-        ipc: &[&b"PYREF001"[..], &[0; 20]].concat(),
+        ipc: &[&b"PYREF001"[..], &[0; 24]].concat(),
         codec: Codec::None,
         flags: Flags::NONE,
         record_count: 1,

@@ -1,0 +1,68 @@
+//! Derives the settings and the directories of a partition from its log's entry in the catalog.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pyralog_log::ids::{LogId, PartitionId};
+use pyralog_log::partition::{PartitionConfig, Proofs, Storage};
+use pyralog_log::proof::NodeKey;
+use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
+use pyralog_wire::{Integrity, LogConfig};
+
+use super::tiering;
+use crate::catalog::LogEntry;
+use crate::data_dir::RECYCLE_SHARED;
+
+/// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
+/// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
+pub(crate) fn recycle_directory(data: &Path) -> PathBuf {
+    data.join("recycle").join(RECYCLE_SHARED)
+}
+
+/// Returns the retention and segment age settings of a log.
+pub(super) fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
+    let bound = |value: u64| (value > 0).then_some(value);
+    let time = |ms: u64| bound(ms).map(Duration::from_millis);
+    let retention = RetentionLimits {
+        age: time(config.retention.age_ms),
+        bytes: bound(config.retention.bytes),
+    };
+    SegmentLifecycle { segment_age: time(config.segment_age_ms), retention }
+}
+
+/// Returns the configuration of a log's partition. The tail cache has the default size, which is meant for a partition
+/// without readers.
+pub(crate) fn partition_config(
+    entry: &LogEntry,
+    partition: PartitionId,
+    storage: Storage,
+) -> PartitionConfig {
+    PartitionConfig {
+        durability: entry.config.durability,
+        segment_bytes: entry.config.segment_bytes,
+        key_index: entry.config.key_index,
+        lifecycle: lifecycle_of(&entry.config),
+        tiering: tiering(&entry.config),
+        ..PartitionConfig::new(entry.id, partition, storage)
+    }
+}
+
+/// Returns the proof settings for a log's partitions, if it has proofs. A memory-only server has none.
+pub(crate) fn proofs(
+    config: &LogConfig,
+    cluster: u64,
+    key: &NodeKey,
+    interval: Duration,
+) -> Option<Proofs> {
+    let key = match config.integrity {
+        Integrity::None => return None,
+        Integrity::Hash => None,
+        Integrity::Signed => Some(key.clone()),
+    };
+    Some(Proofs { cluster, interval, key })
+}
+
+/// Returns the directory that holds a log's partitions.
+pub(crate) fn log_directory(data: &Path, log: LogId) -> PathBuf {
+    data.join("logs").join(log.to_string())
+}
