@@ -15,19 +15,19 @@
 //! A client that exceeds its credit gets no error. The server only stops reading from it.
 
 mod config;
+mod reply_size;
 
 use core::fmt;
 
 pub use config::ServerConfig;
 use config::negotiate_version;
+use reply_size::reply_bytes_max;
 
 use crate::error::{ErrorCode, ErrorDetail, ErrorReply};
 use crate::frame::{Correlation, Decoded, Frame, FrameDecoder, FrameLimits, Head};
 use crate::in_flight::{Credit, RequestKey, RequestsInFlight};
 use crate::kind::Kind;
-use crate::limits::{
-    BODY_BYTES_MAX, HEADER_BYTES, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, SMALL_REPLY_BYTES_MAX,
-};
+use crate::limits::{PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, SMALL_REPLY_BYTES_MAX};
 use crate::message::{Hello, ReadError, Request, Response, Welcome, encode_error, encode_response};
 
 /// Identifies an admitted request within its connection, until the caller replies to it.
@@ -566,36 +566,4 @@ impl ServerConnection {
     fn queued(&mut self, bytes: usize) {
         self.outbox_bytes += bytes as u64;
     }
-}
-
-/// Returns the outbox bytes to reserve for the reply to a request, excluding the payload.
-const fn reply_bytes_max(kind: u16) -> u64 {
-    let Some(kind) = Kind::from_number(kind) else { return SMALL_REPLY_BYTES_MAX as u64 };
-    let small = matches!(
-        kind,
-        Kind::Ping
-            | Kind::Append
-            | Kind::AppendIf
-            | Kind::AppendFenced
-            | Kind::AskLease
-            | Kind::AppendInTransaction
-            | Kind::Fetch
-            | Kind::FetchEncrypted
-            | Kind::FetchBatch
-            | Kind::FindOffset
-            | Kind::DeleteLog
-            | Kind::TruncateLog
-            | Kind::Consensus
-            | Kind::RaftBatch
-            | Kind::Beat
-            | Kind::FollowLeader
-            | Kind::Replicate
-            | Kind::ForwardRecords
-            | Kind::CommitRecords
-            | Kind::ReportEpochs
-            | Kind::HandOverKey
-            | Kind::KeepCheckpoint
-            | Kind::CopyTree
-    );
-    if small { SMALL_REPLY_BYTES_MAX as u64 } else { HEADER_BYTES as u64 + BODY_BYTES_MAX as u64 }
 }
