@@ -66,8 +66,8 @@ impl Shard {
         Some(log_directory(data, entry.id).join(number.to_string()))
     }
 
-    /// Returns whether an in-memory replica is still copying the records that it has lost in a restart. The result is
-    /// `false` while another replica is unreachable, because the copying may then never end.
+    /// Returns whether an in-memory replica is still copying the records that it has lost in a restart. This includes
+    /// the wait for a leader, because the restart of another node could then lose the last copy.
     pub(crate) fn is_refilling(&self, owned: &OwnedPartition) -> bool {
         let is_incomplete = owned
             .partition()
@@ -76,9 +76,9 @@ impl Shard {
             return false;
         };
         let key = PartitionKey { log: owned.log, partition: owned.partition };
-        directory.members().partition(key).is_some_and(|place| {
-            place.order.contains(&directory.local_node)
-                && !place.order.iter().any(|node| directory.is_unreachable(*node))
-        })
+        directory
+            .members()
+            .partition(key)
+            .is_some_and(|it| it.order.contains(&directory.local_node))
     }
 }

@@ -164,6 +164,7 @@ fn a_restarted_replica_is_no_evidence_that_a_record_was_not_committed() {
     cluster.boot(FOLLOWER);
     cluster.wait(10);
     assert_eq!(["a", "s"].map(|log| cluster.partitions(0, log)[0].leader), [None; 2]);
+    assert_ne!(cluster.problems(FOLLOWER), "", "a rolling restart must not continue");
     heal(&cluster);
     cluster.wait(10);
     assert_eq!(counts(&cluster, 0), (2, 2));
