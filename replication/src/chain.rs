@@ -13,9 +13,8 @@
 //! and the leader repairs a broken chain on its own by sending directly.
 
 use std::ops::Range;
-use std::pin::pin;
 
-use futures_util::future::{FutureExt, maybe_done};
+use futures_util::FutureExt;
 use pyralog_log::batch::{Item, Items};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
@@ -80,11 +79,11 @@ pub async fn forward(
     let batches = read_unchanged(partition, hop.offsets).await.ok_or_else(lacks_records)?;
     partition.commit(hop.epoch, hop.committed)?;
     let bytes = batches.iter().map(|batches| batches.len()).sum();
-    let mut call = pin!(maybe_done(next.take(hop.epoch, hop.committed, hop.level, batches)));
-    call.as_mut().now_or_never(); // The first poll queues the call.
+    let mut call = next.take(hop.epoch, hop.committed, hop.level, batches);
+    let early = (&mut call).now_or_never(); // The first poll queues the call.
     drop(turn);
-    call.as_mut().await;
-    Ok((call.take_output().expect("the call has completed")?, bytes))
+    let position = if let Some(position) = early { position } else { call.await };
+    Ok((position?, bytes))
 }
 
 /// Reads exactly these records. Returns `None` if one of them is missing, because replicas compact their logs at

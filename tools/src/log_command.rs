@@ -11,15 +11,15 @@ mod usage;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{
-    ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty, LogStorage,
-    PartitionInfo, Quorums, ReplicationMode,
+    ClientError, ClusterDescription, ErrorCode, Integrity, LogConfig, LogDescription, LogProperty,
+    LogStorage, PartitionInfo, Quorums, ReplicationMode,
 };
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_formats::time_spec::rfc3339;
 use pyralog_text::exit::Failure;
 use pyralog_wire::Request;
 use pyralog_wire::message::SetReplicas;
-use pyralog_wire::name::{is_internal, of_stripes};
+use pyralog_wire::name::{is_internal, is_of_stripes, of_stripes};
 use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
@@ -190,6 +190,13 @@ pub(crate) fn describe_available(
 
 /// Rejects a replica configuration that the server would reject, before the command changes anything.
 fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Result<(), Failure> {
+    let is_in_memory = config.storage == LogStorage::Memory && args.replicas > Some(1);
+    let is_old =
+        |it: ClusterDescription| it.members.iter().any(|it| it.node.level < Quorums::FEATURE_LEVEL);
+    if (is_in_memory || args.mode().is_some()) && client.describe_cluster().is_ok_and(is_old) {
+        let text = "an older node of the cluster supports neither replication modes nor replicas in memory";
+        return Err(Failure::failed(text).hint("upgrade all nodes first"));
+    }
     let Some(Quorums { replicas, writes, reads }) = args.quorums() else { return Ok(()) };
     let set = SetReplicas { name: "log".into(), replicas, quorum: writes };
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
@@ -230,7 +237,9 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
 
 /// Sets the replication mode, the replica count and the quorums of the log, if the flags specify them.
 fn set_replicas(client: &Client, name: &str, args: &ReplicaArgs) -> Result<(), Failure> {
-    if let Some(mode) = args.mode() {
+    if let Some(mode) = args.mode()
+        && ReplicationMode::of_log(&client.log_properties(name).map_err(|it| explain(&it))?) != mode
+    {
         client.set_replication_mode(name, mode).map_err(|it| explain(&it))?;
     }
     let Some(quorums) = args.quorums() else { return Ok(()) };
@@ -245,7 +254,11 @@ fn refuse_internal(name: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!(
         "{name} is an internal log: only the server creates and changes it"
     ))
-    .hint("use `pyralog group` to change the committed offsets of consumers"))
+    .hint(if is_of_stripes(name) {
+        "change the log that owns these stripes: the name ends with its id"
+    } else {
+        "use `pyralog group` to change the committed offsets of consumers"
+    }))
 }
 
 /// Returns whether the error means that the server is too old to support the request.

@@ -441,16 +441,14 @@ impl Shard {
     }
 
     fn storage(&self, entry: &LogEntry, partition: PartitionId) -> Storage {
-        match (&self.config.data, entry.config.storage) {
-            (DataConfig::Dir(data), LogStorage::Durable) => Storage::Durable {
-                dir: log_directory(data, entry.id).join(partition.to_string()),
-                recycle: recycle_directory(data),
-            },
-            _ => {
-                let (bytes_max, ttl) = self.memory_limits(entry);
-                Storage::Memory { bytes_max, ttl }
-            }
+        if let (DataConfig::Dir(data), LogStorage::Durable) =
+            (&self.config.data, entry.config.storage)
+        {
+            let dir = log_directory(data, entry.id).join(partition.to_string());
+            return Storage::Durable { dir, recycle: recycle_directory(data) };
         }
+        let (bytes_max, ttl) = self.memory_limits(entry);
+        Storage::Memory { bytes_max, ttl }
     }
 
     /// Adds the results of a recovery to the metrics.

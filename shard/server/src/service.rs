@@ -283,11 +283,7 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
                 }
                 _ => {}
             }
-            let class = match request {
-                Request::Scrub(_) => Class::Background,
-                Request::ForwardRecords(_) => Class::Replication,
-                _ => Class::Foreground,
-            };
+            let class = class_of(&request);
             let task = async move {
                 let outcome = request::execute_partition_request(&pending, &owned, request).await;
                 pending.answer(outcome);
@@ -313,6 +309,15 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             };
             spawn(task).detach(); // The task owns the request.
         }
+    }
+}
+
+/// Returns the latency class of the task that executes a request for a partition.
+const fn class_of(request: &Request) -> Class {
+    match request {
+        Request::Scrub(_) => Class::Background,
+        Request::ForwardRecords(_) => Class::Replication,
+        _ => Class::Foreground,
     }
 }
 

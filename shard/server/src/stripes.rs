@@ -94,6 +94,12 @@ pub(crate) fn owner_of(catalog: &Catalog, stripes: LogId) -> Option<LogId> {
     catalog.property(stripes, OWNER_PROPERTY)?.parse().ok().map(LogId::new)
 }
 
+/// Returns the name by which an operator knows a log. For a log of stripes, that is the name of its owner.
+pub(crate) fn owner_name(catalog: &Catalog, name: String) -> String {
+    let owner = catalog.by_name(&name).and_then(|entry| catalog.get(owner_of(catalog, entry.id)?));
+    owner.map_or(name, |owner| owner.name.clone())
+}
+
 /// Sends a request without a payload to a stripe.
 async fn call(shard: &Rc<Shard>, request: Request) -> Outcome {
     for _ in 1..ROUTING_ATTEMPTS {

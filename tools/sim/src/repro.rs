@@ -44,19 +44,25 @@ pub fn line(scenario: &Scenario) -> String {
         drawn.use_mode(log.mode);
         put(&mut line, format_args!(" --replication {}", log.mode.name()));
     }
+    put_narrowing(&mut line, scenario, &drawn);
+    line
+}
+
+/// Appends the flags for the parts of `scenario` that differ from what its seed has drawn.
+fn put_narrowing(line: &mut String, scenario: &Scenario, drawn: &Scenario) {
     if scenario.faults != drawn.faults {
         let names: Vec<_> = scenario.faults.iter().map(ToString::to_string).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(",") };
         // If the scenario has faults that the seed does not generate, they were added by hand and need
         // `--force-faults`.
         let flag = if scenario.faults.is_subset(&drawn.faults) { "faults" } else { "force-faults" };
-        put(&mut line, format_args!(" --{flag} {names}"));
+        put(line, format_args!(" --{flag} {names}"));
     }
     if scenario.clients != drawn.clients {
-        put(&mut line, format_args!(" --clients {}", scenario.clients));
+        put(line, format_args!(" --clients {}", scenario.clients));
     }
     if scenario.shards != drawn.shards {
-        put(&mut line, format_args!(" --shards {}", scenario.shards));
+        put(line, format_args!(" --shards {}", scenario.shards));
     }
     if scenario.logs != drawn.logs {
         let logs: Vec<_> = scenario
@@ -64,7 +70,7 @@ pub fn line(scenario: &Scenario) -> String {
             .iter()
             .map(|log| format!("{}:{}", log.name, log.config.partitions))
             .collect();
-        put(&mut line, format_args!(" --logs {}", logs.join(",")));
+        put(line, format_args!(" --logs {}", logs.join(",")));
     }
     if scenario.churn != drawn.churn {
         line.push_str(" --no-churn");
@@ -75,12 +81,11 @@ pub fn line(scenario: &Scenario) -> String {
     if scenario.counters != drawn.counters {
         let names: Vec<_> = scenario.counters.iter().map(|counter| &*counter.name).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(",") };
-        put(&mut line, format_args!(" --counters {names}"));
+        put(line, format_args!(" --counters {names}"));
     }
     if scenario.safety != drawn.safety {
-        put(&mut line, format_args!(" --safety-ms {}", scenario.safety.as_millis()));
+        put(line, format_args!(" --safety-ms {}", scenario.safety.as_millis()));
     }
-    line
 }
 
 fn put(line: &mut String, text: std::fmt::Arguments<'_>) {

@@ -22,22 +22,20 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     let (client, output) = (&connected.client, session.output);
     let options = options(session, args)?;
     check_replicas(client, &args.replicas, &options.over(connected.settings.log_defaults))?;
-    let striped = args.replicas.mode().filter(|mode| mode.has_stripes());
-    let asked = match (&args.encrypt, striped) {
-        (Some(_), Some(mode)) => {
+    let mode = args.replicas.mode();
+    let asked = match (&args.encrypt, mode) {
+        (Some(_), Some(mode)) if mode.has_stripes() => {
             return Err(Failure::usage(format!(
                 "--replication {} cannot be combined with --encrypt",
                 mode.name()
             )));
         }
-        (Some(master), None) => client.create_encrypted_log(&args.name, options, master),
+        (Some(master), _) => client.create_encrypted_log(&args.name, options, master),
         (None, Some(mode)) => client.create_log_in_mode(&args.name, options, mode),
         (None, None) => client.create_log_with(&args.name, options),
     };
     let created = match asked {
-        Err(error)
-            if is_unknown_to_server(&error) && args.encrypt.is_none() && striped.is_none() =>
-        {
+        Err(error) if is_unknown_to_server(&error) && args.encrypt.is_none() && mode.is_none() => {
             client.create_log(&args.name, options.over(connected.settings.log_defaults))
         }
         outcome => outcome,

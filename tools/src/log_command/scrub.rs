@@ -1,9 +1,10 @@
 //! `pyralog log scrub`: makes the server reread and verify the closed segments of a log.
 
-use pyralog_client::PartitionId;
-use pyralog_client::Scrubbed;
+use pyralog_client::blocking::Client;
+use pyralog_client::{ClientError, LogDescription, PartitionId, ReplicationMode, Scrubbed};
 use pyralog_formats::quantity::{bytes_human, counted};
 use pyralog_text::exit::{Failure, Status};
+use pyralog_wire::name::of_stripes;
 use serde_json::{Value, json};
 
 use crate::args::ScrubArgs;
@@ -25,20 +26,22 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
         "the server will finish scrubbing the current partition and store the result: see \
          `pyralog log describe`",
     )?;
-    let partitions = match args.partition {
-        Some(partition) => partition..=partition,
-        None => 0..=log.config.partitions - 1,
-    };
+    let partitions =
+        partitions_of(&connected.client, &log, args.partition).map_err(|it| explain(&it))?;
     let (mut segments, mut bytes, mut ranges) = (0, 0, 0);
     let mut documents = Vec::new();
-    for partition in partitions {
-        let scrubbed = connected.client.scrub(name, PartitionId::new(partition));
+    for (name, partition) in partitions {
+        let scrubbed = connected.client.scrub(&name, PartitionId::new(partition));
         let scrubbed = scrubbed.map_err(|error| explain(&error))?;
         segments += scrubbed.segments;
         bytes += scrubbed.bytes;
         ranges += scrubbed.damaged_ranges;
         if output.json() {
-            documents.push(partition_json(partition, &scrubbed));
+            let mut document = partition_json(partition, &scrubbed);
+            if name != args.name {
+                document["log"] = name.into();
+            }
+            documents.push(document);
             continue;
         }
         for range in &scrubbed.damaged {
@@ -67,6 +70,30 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
         "readers are notified of each damaged range and continue after it; a backup may have \
              the records",
     ))
+}
+
+/// Returns the chosen partition of a log, or all of them, followed by their stripes.
+fn partitions_of(
+    client: &Client,
+    log: &LogDescription,
+    partition: Option<u32>,
+) -> Result<Vec<(String, u32)>, ClientError> {
+    let chosen = partition.map_or(0..log.config.partitions, |it| it..it.saturating_add(1));
+    let mut partitions: Vec<_> =
+        chosen.clone().map(|partition| (log.name.clone(), partition)).collect();
+    let properties = client.log_properties(&log.name)?;
+    if ReplicationMode::of_log(&properties).has_stripes() {
+        match client.describe_log(&of_stripes(log.id)) {
+            Ok(stripes) => {
+                let each = stripes.config.partitions / log.config.partitions;
+                let own = (0..stripes.config.partitions).filter(|it| chosen.contains(&(it / each)));
+                partitions.extend(own.map(|stripe| (stripes.name.clone(), stripe)));
+            }
+            Err(ClientError::UnknownLog { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(partitions)
 }
 
 fn partition_json(partition: u32, scrubbed: &Scrubbed) -> Value {

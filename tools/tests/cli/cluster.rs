@@ -1,5 +1,6 @@
 //! Tests of cluster administration: join tokens, removing members, and describing partitions.
 
+mod modes;
 mod ring;
 
 use std::path::PathBuf;

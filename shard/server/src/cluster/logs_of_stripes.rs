@@ -1,7 +1,8 @@
-//! Creates and deletes the internal logs that hold [stripes](crate::stripes), and gives them the quorums of their owners.
+//! Creates and deletes the internal logs that hold [stripes](crate::stripes), and gives them the settings of their owners.
 
 use pyralog_log::ids::LogId;
 use pyralog_replication::members::Command;
+use pyralog_wire::limits::SEGMENT_AGE_MS_MIN;
 use pyralog_wire::message::LogProperty;
 use pyralog_wire::{ErrorReply, LogConfig, Retention, name};
 
@@ -21,8 +22,10 @@ impl Cluster {
             ]),
             None if has_stripes(&catalog, entry.id) => {
                 let stripes = log_of_stripes(&catalog, entry.id);
-                let part =
-                    stripes.map_or_else(|| self.creation(entry), |it| self.new_quorums(entry, it));
+                let part = stripes.map_or_else(
+                    || self.creation(entry),
+                    |it| self.new_quorums(entry, it).or_else(|| new_config(entry, it)),
+                );
                 part.map(|part| vec![part])
             }
             _ => None,
@@ -35,7 +38,7 @@ impl Cluster {
         let nodes = u32::try_from(members.by_slot().len()).ok()?;
         let per_partition = nodes.min(members.limits().partitions / owner.config.partitions);
         let partitions = per_partition * owner.config.partitions;
-        let config = LogConfig { partitions, retention: Retention::default(), ..owner.config };
+        let config = config_of(owner, partitions);
         let property =
             LogProperty { name: OWNER_PROPERTY.into(), value: owner.id.get().to_string() };
         let creation =
@@ -68,4 +71,20 @@ impl Cluster {
         let place = self.choose_placement(Some(stripes.id), stripes.config.partitions, quorums)?;
         Ok(Some(Command::SetPlacement { log: stripes.id, place }))
     }
+}
+
+/// Returns the change of `stripes` that follows a change of their owner's settings, if one is due.
+fn new_config(owner: &LogEntry, stripes: &LogEntry) -> Option<ChangePart> {
+    let config = config_of(owner, stripes.config.partitions);
+    (config != stripes.config)
+        .then_some(ChangePart::Log(catalog::Command::Alter { id: stripes.id, config }))
+}
+
+/// Returns the settings of stripes. They have no retention of their own, but close their segments as early as the owner,
+/// because only closed segments are deleted.
+fn config_of(owner: &LogEntry, partitions: u32) -> LogConfig {
+    let ages = [owner.config.segment_age_ms, owner.config.retention.age_ms];
+    let age = ages.into_iter().filter(|ms| *ms > 0).min();
+    let segment_age_ms = age.map_or(0, |ms| ms.max(SEGMENT_AGE_MS_MIN));
+    LogConfig { partitions, segment_age_ms, retention: Retention::default(), ..owner.config }
 }

@@ -486,6 +486,7 @@ impl Cluster {
                 }
                 let only = self.only_log_of(node).or_else(|| self.uncopied_internal_log(node));
                 if let Some(log) = only.or(moving.map(|it| it.name)) {
+                    let log = crate::stripes::owner_name(&self.shard.catalog.borrow(), log);
                     let text = format!(
                         "only node {node} has the records of log {log}: start it again, or delete the log"
                     );

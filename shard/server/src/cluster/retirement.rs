@@ -59,7 +59,9 @@ impl Cluster {
 
     /// Returns the error for an operator, who knows logs by name.
     pub(super) fn explain_removal(&self, error: RemoveNodeError) -> ErrorReply {
-        let name = |log| self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone());
+        let catalog = self.shard.catalog.borrow();
+        let name =
+            |log| catalog.get(log).map(|it| crate::stripes::owner_name(&catalog, it.name.clone()));
         refused(match error {
             RemoveNodeError::TooFewNodes { log } if let Some(log) = name(log) => format!(
                 "no other node can take over the replicas of log {log}: add or undrain a node, or lower the log's number of replicas"

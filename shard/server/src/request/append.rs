@@ -57,9 +57,7 @@ pub(crate) fn submit_to_partition(
     expected_end: Option<Offset>,
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
-    if owned.striping.is_some()
-        && let Err(error) = stripes::append::reject_references(payload)
-    {
+    if let Err(error) = stripes::append::check_batches(owned, payload) {
         pending.refuse(error);
         return Ok(());
     }

@@ -11,9 +11,9 @@ use pyralog_log::ids::{Epoch, Offset, PartitionId};
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{spawn, time};
 use pyralog_wire::message::{Acks, Append, Appended};
-use pyralog_wire::{ErrorCode, ErrorReply, ReplicationMode, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, ReplicationMode, Response, name};
 
-use super::reference::{Reference, envelope};
+use super::reference::{Reference, envelope, is_envelope};
 use super::{Stripes, Striping};
 use crate::cluster::LeaderEpoch;
 use crate::limits::{APPEND_WAIT, STRIPE_BLOCK_BYTES, STRIPED_APPEND_BYTES_MIN};
@@ -31,10 +31,15 @@ struct Stored {
     appended: Appended,
 }
 
-/// Fails if a client's batches contain a reference. Readers would get the batch of another append in its place.
-pub(crate) fn reject_references(payload: &[u8]) -> Result<(), ErrorReply> {
-    if Items::new(payload).batches().flatten().any(|batch| Reference::decode(&batch).is_some()) {
+/// Checks the batches that a client appends. A reference would give readers the batch of another append. A stripe accepts
+/// only envelopes, because an open transaction, for example, would block its readers.
+pub(crate) fn check_batches(owned: &OwnedPartition, payload: &[u8]) -> Result<(), ErrorReply> {
+    let mut batches = Items::new(payload).batches().flatten();
+    if owned.striping.is_some() && batches.any(|batch| Reference::decode(&batch).is_some()) {
         return Err(ErrorReply::new(ErrorCode::InvalidBatch, "the body is not an Arrow stream"));
+    }
+    if name::is_of_stripes(owned.name()) && !batches.all(|batch| is_envelope(batch.header())) {
+        return Err(name::NameError::Internal.into());
     }
     Ok(())
 }
@@ -55,7 +60,7 @@ pub(crate) fn submit(
     if striping.staged.get() > 0 && budget.free() < budget.capacity_bytes() / 2 {
         return Err(DeferredAppend { pending, reason: "the partition waits for its copysets" });
     }
-    if let Err(error) = reject_references(payload) {
+    if let Err(error) = check_batches(owned, payload) {
         pending.refuse(error);
         return Ok(());
     }
@@ -190,8 +195,8 @@ impl Striping {
     /// method checks the order. A leader of a later epoch stores its batches after those of all earlier references.
     fn refer_to(&self, owned: &OwnedPartition, stored: &Stored, payload: &[u8]) -> Option<Vec<u8>> {
         let Stored { epoch, stripe, appended } = *stored;
-        let mut referenced = self.referenced.borrow_mut();
-        let end = referenced.entry(stripe).or_default();
+        let mut ends = self.referenced.borrow_mut();
+        let end = ends.entry(stripe).or_default();
         if serving_epoch(owned) != Some(epoch) || appended.base_offset < *end {
             return None;
         }

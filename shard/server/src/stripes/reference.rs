@@ -76,6 +76,12 @@ pub(super) fn envelope(batch: &Batch<'_>) -> Result<Vec<u8>, BatchError> {
     opaque(batch.bytes(), batch.header()).finish(None)
 }
 
+/// Returns whether a batch has the form of an envelope.
+pub(super) fn is_envelope(header: &BatchHeader) -> bool {
+    let form = (header.body_kind, header.flags, header.session, header.record_count);
+    form == (BodyKind::Arrow, Flags::NONE, None, 1)
+}
+
 const fn opaque<'a>(body: &'a [u8], header: &BatchHeader) -> ArrowBody<'a> {
     ArrowBody {
         ipc: body,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use pyralog_client::{
-    ConsumerConfig, Durability, ErrorCode, LogChanges, LogOptions, ReplicationMode, Stop,
+    ConsumerConfig, Durability, ErrorCode, LogChanges, LogOptions, ProducerConfig, Record,
+    ReplicationMode, Stop,
 };
 use pyralog_log::batch::{ArrowBody, Codec, Flags};
 use pyralog_log::ids::{LogId, Offset, PartitionId, Timestamp};
@@ -134,6 +135,14 @@ fn features_that_cannot_work_with_stripes_are_rejected() {
         admin.set_replicas(&of_stripes(log), 3, 2).unwrap_err().to_string().contains("internal")
     );
     until(|| (admin.quorums(&of_stripes(log)).ok()?.writes == 3).then_some(()));
+    admin.alter_log("a", LogChanges { retention_ms: Some(5_000), ..none }).unwrap();
+    let stripes = until(|| {
+        admin.describe_log(&of_stripes(log)).ok().filter(|it| it.config.segment_age_ms == 5_000)
+    });
+    assert_eq!(stripes.config.retention.age_ms, 0);
+    let mut producer = admin.producer(&stripes.name, ProducerConfig::default()).unwrap();
+    producer.send_detached(Record::new(b"not an envelope")).unwrap();
+    assert!(producer.flush().unwrap_err().to_string().contains("internal log"));
     let refused = admin.set_replication_mode("a", ReplicationMode::Direct).unwrap_err();
     assert!(refused.to_string().contains("cannot switch"), "{refused}");
     admin.set_replication_mode("a", ReplicationMode::Copysets).unwrap();
