@@ -6,7 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray as _, StringViewArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::arrow::json::writer::{EncoderOptions, make_encoder};
+use datafusion::arrow::json::writer::make_encoder;
 use datafusion::common::{Column, DFSchema, Result, TableReference, exec_datafusion_err, plan_err};
 use datafusion::functions::core::expr_fn::get_field;
 use datafusion::logical_expr::planner::{
@@ -19,9 +19,10 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use serde::de::IgnoredAny;
 
+use super::JsonEncoders;
 use super::cursor::{Cursor, Text, text_of};
 use super::kind::Kind;
-use crate::mixed::TextClass;
+use crate::mixed::{TextClass, is_mixed};
 
 /// The result that a function derives from the value at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -208,12 +209,18 @@ impl JsonFunction {
     }
 }
 
+/// Returns whether text is one complete JSON value. Python's `NaN` and `Infinity` count as numbers.
+fn is_json(text: &str) -> bool {
+    let is_valid = |it: &str| serde_json::from_str::<IgnoredAny>(it).is_ok();
+    is_valid(text) || is_valid(&text.replace("NaN", "0").replace("Infinity", "0"))
+}
+
 /// Returns the values of a column as text, with structs and lists as JSON.
 fn as_text(field: &FieldRef, column: &ArrayRef) -> Result<StringViewArray> {
     if !column.data_type().is_nested() {
         return Ok(cast(column, &DataType::Utf8View)?.as_string_view().clone());
     }
-    let options = EncoderOptions::default();
+    let options = JsonEncoders::options();
     let mut encoder = make_encoder(field, column, &options)?;
     let encode = |row| {
         let mut json = Vec::new();
@@ -252,7 +259,8 @@ impl ScalarUDFImpl for JsonFunction {
             if columns.iter().any(|column| column.is_null(row)) {
                 return Ok(None);
             }
-            let mut value = Some(columns[0].value(row).as_bytes());
+            let document = columns[0].value(row);
+            let mut value = Some(document.as_bytes());
             for (parts, field) in columns.iter().zip(&call.arg_fields).skip(1) {
                 let Some(parent) = value else { break };
                 value = self.follow(parent, parts.value(row), field.data_type().is_integer())?;
@@ -260,7 +268,9 @@ impl ScalarUDFImpl for JsonFunction {
                     value = select_pointer(parent, parts.value(row));
                 }
             }
-            Ok(self.output.of(value))
+            // A mixed value may be the content of a JSON string.
+            let is_string = is_mixed(&call.arg_fields[0]) && !document.starts_with(['{', '[']);
+            Ok(self.output.of(value.filter(|_| is_string || is_json(document))))
         });
         let results: StringViewArray = results.collect::<Result<_>>()?;
         Ok(ColumnarValue::Array(cast(&results, &self.output.data_type())?))
