@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
+use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::Result;
 use datafusion::datasource::listing::{
     ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl,
@@ -39,6 +39,7 @@ use crate::bridge::blocking;
 use crate::inference::{Progress, infer};
 use crate::mixed::Classes;
 use crate::records::{Batch, ScanTask};
+use crate::rules::in_zone;
 use crate::schema::{RecordSchema, Source, TableColumn};
 use crate::stores::is_url;
 use crate::table::RecordSource;
@@ -207,18 +208,6 @@ impl Files {
 fn only_classes(schema: &Schema) -> Schema {
     let fields = schema.fields().iter().map(|it| Classes::of(it).own().mark((**it).clone()));
     Schema::new(fields.collect::<Vec<_>>())
-}
-
-/// Gives instants the session's zone, which determines their days and hours.
-fn in_zone(data_type: &DataType, zone: &str) -> DataType {
-    let part =
-        |it: &FieldRef| Arc::new((**it).clone().with_data_type(in_zone(it.data_type(), zone)));
-    match data_type {
-        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.into())),
-        DataType::List(item) => DataType::List(part(item)),
-        DataType::Struct(fields) => DataType::Struct(fields.iter().map(part).collect()),
-        other => other.clone(),
-    }
 }
 
 /// Applies [`in_zone`] if a zone is set, and replaces `LargeUtf8`, which stands for `jsonb`, with the usual type of text.

@@ -79,4 +79,4 @@ pub use rules::{ExpandRowComparisons, free_names, is_volatile};
 pub use rules::{ExpandRowTests, column_subqueries, distinct_names, row_elements};
 pub use rules::{MATCHED, add_matched_columns, scale_interval, table_name};
 pub use rules::{mark_unions, regex_replacement, unify_results, unify_unions};
-pub use time_text::shorten_time;
+pub use time_text::{format_late_times, shorten_time, with_offset};

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, FixedOffset, Utc};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, ListArray, StringViewBuilder, StructArray};
 use datafusion::arrow::compute::cast;
@@ -30,7 +30,7 @@ use datafusion::logical_expr::{
 };
 
 use crate::limits::{SUMMAND_FRACTION_DIGITS, SUMMAND_PRECISION};
-use crate::time_text::{instant, starts_with_date, to_rfc_3339};
+use crate::time_text::{instant, is_late, starts_with_date, to_rfc_3339};
 
 /// The bias that makes the exponent in a key positive, with nine hexadecimal digits.
 const EXPONENT_BIAS: i64 = 1 << 34;
@@ -326,9 +326,15 @@ fn parse_rfc_3339(text: &str, zone: Tz) -> Option<DateTime<Utc>> {
     if !starts_with_date(text.as_bytes()) {
         return None;
     }
-    string_to_datetime(&zone, text).map(|time| time.to_utc()).ok().or_else(|| {
-        // Arrow rejects a local time that a change of the offset skips or repeats.
-        instant(string_to_datetime(&Utc, text).ok()?.naive_utc(), zone)
+    let listed = string_to_datetime(&zone, text).ok().map(|time| time.to_utc());
+    listed.filter(|it| !is_late(*it)).or_else(|| {
+        // Arrow rejects a local time that a change of the offset skips or repeats, and misreads one after 2099.
+        let end = text.rfind(|it: char| it.is_ascii_digit())? + 1;
+        let (text, zone) = text[end..].trim().parse().map_or((text, zone), |it| (&text[..end], it));
+        let time = string_to_datetime(&Utc, text).ok()?;
+        // Only a time with an offset is the same instant in all zones.
+        let has_offset = string_to_datetime(&FixedOffset::east_opt(3600)?, text).ok()? == time;
+        if has_offset { Some(time) } else { instant(time.naive_utc(), zone) }
     })
 }
 

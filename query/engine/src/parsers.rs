@@ -16,12 +16,14 @@ use datafusion::arrow::array::{
 use datafusion::arrow::buffer::NullBuffer;
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Field, Fields, TimeUnit, TimestampMicrosecondType};
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::sql::sqlparser::ast::{AccessExpr, Expr, Subscript, Value, VisitorMut};
 
+use crate::rules::in_zone;
 use crate::schema::headers_type;
 
 /// The fields of a parsed line as text, in the order of the format's field list. Times are microseconds since 1970.
@@ -49,6 +51,8 @@ enum FieldType {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ParseFunction {
     format: LineFormat,
+    /// The time zone of the session.
+    zone: Arc<str>,
     signature: Signature,
 }
 
@@ -76,7 +80,8 @@ impl VisitorMut for QuoteFieldsOfCalls {
 /// Returns the functions, for registration in a session.
 pub(crate) fn functions() -> [ScalarUDF; 3] {
     [LineFormat::Logfmt, LineFormat::Syslog, LineFormat::AccessLog].map(|format| {
-        ParseFunction { format, signature: Signature::variadic_any(Volatility::Immutable) }.into()
+        let signature = Signature::variadic_any(Volatility::Immutable);
+        ParseFunction { format, zone: "UTC".into(), signature }.into()
     })
 }
 
@@ -111,7 +116,13 @@ impl ScalarUDFImpl for ParseFunction {
             ([line, time], LineFormat::Syslog) if is_line(line) && !time.is_numeric() => {}
             _ => return plan_err!("{} takes a line of text", self.name()),
         }
-        Ok(self.fields().map_or_else(map_type, |fields| DataType::Struct(arrow_fields(fields))))
+        let Some(fields) = self.fields() else { return Ok(map_type()) };
+        Ok(in_zone(&DataType::Struct(arrow_fields(fields)), &self.zone))
+    }
+
+    fn with_updated_config(&self, options: &ConfigOptions) -> Option<ScalarUDF> {
+        let zone = options.execution.time_zone.as_deref()?.into();
+        Some(Self { format: self.format, zone, signature: self.signature.clone() }.into())
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -130,7 +141,8 @@ impl ScalarUDFImpl for ParseFunction {
             (LineFormat::Syslog, received) => syslog::parse(line?, received),
             _ => access::parse(line?),
         });
-        struct_array(fields, &rows.collect::<Vec<_>>()).map(ColumnarValue::Array)
+        let parsed = struct_array(fields, &rows.collect::<Vec<_>>())?;
+        Ok(ColumnarValue::Array(cast(&parsed, call.return_type())?))
     }
 }
 

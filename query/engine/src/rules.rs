@@ -18,6 +18,7 @@ mod final_types;
 mod floats;
 mod guarded;
 mod instants;
+mod late_times;
 mod lists;
 mod literals;
 mod local_times;
@@ -52,6 +53,7 @@ mod using;
 mod values;
 mod whole_row;
 mod with;
+mod zoned_tables;
 mod zones;
 
 use std::sync::Arc;
@@ -85,6 +87,7 @@ pub(crate) use clauses::order_by_aggregates;
 pub(crate) use differences::output_durations;
 pub(crate) use final_types::{FinalTypes, UnifyUnions};
 pub use final_types::{mark_unions, unify_results, unify_unions};
+pub(crate) use late_times::reject_late_times;
 pub(crate) use literals::compute_exactly;
 pub(crate) use local_times::ZonedStrings;
 pub(crate) use long_literals::LongLiterals;
@@ -105,6 +108,7 @@ pub(crate) use table_functions::NameTableFunctions;
 pub(crate) use using::merge_using_columns;
 pub use whole_row::{MATCHED, add_matched_columns, table_name};
 pub use with::{free_names, is_volatile};
+pub(crate) use zoned_tables::{ZonedTables, in_zone};
 
 /// Rewrites the syntax that the planner would misread.
 ///
@@ -128,6 +132,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     vec![
         // The collection of a call is planned separately, so it must not have passed the other rules.
         Arc::new(Rule("bind_collections", crate::search::text::bind_collections)),
+        Arc::new(zones::CheckTruncatedStrings),
         Arc::new(Rule("values_as_union", values::rewrite)),
         Arc::new(Rule("lateral_unnest", unnest::rewrite)),
         Arc::new(ResolveGroupingFunction::new()),
@@ -149,6 +154,7 @@ pub(crate) fn all() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         Arc::new(Rule("compare_equal_values", equal_values::rewrite)),
         Arc::new(casts::CorrectCasts),
         Arc::new(Rule("resolve_local_times", local_times::rewrite)),
+        Arc::new(Rule("correct_late_times", late_times::rewrite)),
         Arc::new(Rule("asof_join", asof::rewrite)),
         Arc::new(Rule("check_overflow", overflow::rewrite)),
         Arc::new(Rule("keep_digits", precision::rewrite)),

@@ -1,10 +1,34 @@
 //! Reads the forms of dates and timestamps that Arrow's parser rejects, such as `2026-03-01 9:30` and `2026/3/1`, and the local
-//! times that it rejects.
+//! times that it rejects. Also computes the offsets of time zones after 2099, where Arrow ignores daylight saving time.
+
+use std::ops::RangeInclusive;
 
 use chrono::{
-    DateTime, NaiveDate, NaiveDateTime, NaiveTime, Offset as _, TimeDelta, TimeZone as _, Utc,
+    DateTime, Datelike as _, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime, Offset as _,
+    TimeDelta, TimeZone as _, Utc,
 };
 use datafusion::arrow::array::timezone::Tz;
+use datafusion::arrow::array::{Array, AsArray as _, StringArray};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Int64Type, TimeUnit};
+use datafusion::arrow::error::ArrowError;
+use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
+
+/// The last years for which Arrow lists transitions. Within them, each date falls on each weekday, and all zones follow their
+/// final rules. The irregular transitions of Morocco end in 2087.
+const LAST_LISTED_YEARS: RangeInclusive<i32> = 2088..=2099;
+
+/// The start of the year 2100, in seconds since the Unix epoch.
+const LISTED_END_S: i64 = 4_102_444_800;
+
+pub(crate) fn ticks_per_second(unit: TimeUnit) -> i64 {
+    match unit {
+        TimeUnit::Second => 1,
+        TimeUnit::Millisecond => 1000,
+        TimeUnit::Microsecond => 1_000_000,
+        TimeUnit::Nanosecond => 1_000_000_000,
+    }
+}
 
 /// Returns whether the offset of the zone with this name may change.
 pub(crate) fn has_transitions(zone: &str) -> bool {
@@ -14,11 +38,86 @@ pub(crate) fn has_transitions(zone: &str) -> bool {
 /// Returns the instant of a local time. As in `PostgreSQL`, a skipped time has the offset before the transition, and a repeated one
 /// that after it.
 pub(crate) fn instant(local: NaiveDateTime, zone: Tz) -> Option<DateTime<Utc>> {
-    if let Some(time) = zone.from_local_datetime(&local).latest() {
-        return Some(time.to_utc());
+    let listed = in_listed_year(local);
+    let offset = match zone.offset_from_local_datetime(&listed).latest() {
+        Some(offset) => offset,
+        None => zone.offset_from_utc_datetime(&listed.checked_sub_signed(TimeDelta::days(1))?),
+    };
+    Some(local.checked_sub_offset(offset.fix())?.and_utc())
+}
+
+/// Returns an instant with the offset that a zone has at that instant.
+#[must_use]
+pub fn with_offset(time: DateTime<Utc>, zone: Tz) -> DateTime<FixedOffset> {
+    time.with_timezone(&zone.offset_from_utc_datetime(&in_listed_year(time.naive_utc())).fix())
+}
+
+/// Returns whether a time is later than the transitions that Arrow lists.
+pub(crate) fn is_late(time: DateTime<Utc>) -> bool {
+    time.timestamp() >= LISTED_END_S
+}
+
+/// Moves a late time to a listed year in which its date has the same weekday. Daylight saving rules depend only on these two.
+fn in_listed_year(time: NaiveDateTime) -> NaiveDateTime {
+    if !is_late(time.and_utc()) {
+        return time;
     }
-    let before = zone.offset_from_utc_datetime(&local.checked_sub_signed(TimeDelta::days(1))?);
-    Some(local.checked_sub_offset(before.fix())?.and_utc())
+    let time = if (time.month(), time.day()) == (2, 29) { time - TimeDelta::days(1) } else { time };
+    let mut listed = LAST_LISTED_YEARS.filter_map(|year| time.with_year(year));
+    listed.find(|it| it.weekday() == time.weekday()).expect("the date falls on each weekday")
+}
+
+/// An instant after 2099 for which Arrow has the wrong offset.
+pub(crate) struct LateTime {
+    pub(crate) row: usize,
+    /// The instant in whole seconds, with the right offset.
+    pub(crate) time: DateTime<FixedOffset>,
+    /// The right offset minus that of Arrow, in the unit of the array.
+    pub(crate) correction: i64,
+}
+
+/// Returns the values for which Arrow has the wrong offset, in the order of their rows. Only timestamps with a zone have any.
+pub(crate) fn late_times(values: &dyn Array) -> Result<Vec<LateTime>, ArrowError> {
+    let (per_second, zone): (_, Tz) = match values.data_type() {
+        DataType::Timestamp(unit, Some(zone)) if has_transitions(zone) => {
+            (ticks_per_second(*unit), zone.parse()?)
+        }
+        _ => return Ok(Vec::new()),
+    };
+    let late = |(row, ticks): (usize, Option<i64>)| {
+        let ticks = ticks.filter(|it| *it >= LISTED_END_S * per_second)?;
+        let time = with_offset(DateTime::from_timestamp(ticks / per_second, 0)?, zone);
+        let listed = zone.offset_from_utc_datetime(&time.naive_utc()).fix();
+        let seconds = i64::from(time.offset().local_minus_utc() - listed.local_minus_utc());
+        (seconds != 0).then_some(LateTime { row, time, correction: seconds * per_second })
+    };
+    let ticks = cast(values, &DataType::Int64)?;
+    Ok(ticks.as_primitive::<Int64Type>().iter().enumerate().filter_map(late).collect())
+}
+
+/// Formats timestamps, if Arrow would print one of them with the wrong offset. Returns `None` for all other arrays.
+///
+/// # Errors
+/// Fails if the time zone is unknown, or if a timestamp is out of range.
+pub fn format_late_times(
+    values: &dyn Array,
+    options: &FormatOptions<'_>,
+) -> Result<Option<StringArray>, ArrowError> {
+    let mut late = late_times(values)?.into_iter().peekable();
+    let (DataType::Timestamp(unit, _), Some(_)) = (values.data_type(), late.peek()) else {
+        return Ok(None);
+    };
+    let formatter = ArrayFormatter::try_new(values, options)?;
+    let mut text = |row| {
+        let Some(late) = late.next_if(|it| it.row == row) else {
+            return formatter.value(row).try_to_string();
+        };
+        let fixed = DataType::Timestamp(*unit, Some(late.time.offset().to_string().into()));
+        let value = cast(&values.slice(row, 1), &fixed)?;
+        ArrayFormatter::try_new(&value, options)?.value(0).try_to_string()
+    };
+    let texts = (0..values.len()).map(|row| values.is_valid(row).then(|| text(row)).transpose());
+    texts.collect::<Result<_, _>>().map(Some)
 }
 
 /// Returns whether a string begins with `YYYY-MM-DD`.
@@ -76,6 +175,14 @@ fn field(rest: &mut &str, separators: &[char]) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_late_date_has_a_listed_year() {
+        let first = NaiveDate::from_ymd_opt(2100, 1, 1).unwrap();
+        for date in first.iter_days().take(366 * 28) {
+            assert!(LAST_LISTED_YEARS.contains(&in_listed_year(date.into()).year()), "{date}");
+        }
+    }
 
     #[test]
     fn short_forms_are_completed() {

@@ -14,6 +14,9 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::rules::reject_late_times;
+use crate::time_text::with_offset;
+
 /// The numeric fields of a template, each with its `strftime` specifier. A name precedes its own prefixes.
 const NUMBERS: [(&str, &str); 17] = [
     ("HH24", "%H"),
@@ -97,6 +100,7 @@ impl ScalarUDFImpl for ToChar {
             }
             return self.0.invoke_with_args(call);
         } else if !formats().any(is_template) {
+            reject_late_times(&arrays[0])?;
             return self.0.invoke_with_args(call);
         }
         let texts = times(&arrays[0])?.into_iter().zip(templates).map(|row| match row {
@@ -119,7 +123,7 @@ fn times(values: &ArrayRef) -> Result<Vec<Option<DateTime<FixedOffset>>>> {
     };
     let zone: Tz = zone.as_deref().unwrap_or("+00:00").parse()?;
     let times_us = cast(&cast(values, &target)?, &DataType::Int64)?;
-    let time = |us| Some(DateTime::from_timestamp_micros(us?)?.with_timezone(&zone).fixed_offset());
+    let time = |us| Some(with_offset(DateTime::from_timestamp_micros(us?)?, zone));
     Ok(times_us.as_primitive::<Int64Type>().iter().map(time).collect())
 }
 

@@ -13,10 +13,11 @@ use datafusion::logical_expr::{Expr, LogicalPlanBuilder, Signature, Volatility, 
 
 use crate::function::{conversion, scalar_function};
 use crate::interval::intervals_as_durations;
-use crate::json;
 use crate::mixed::Classes;
 use crate::padded::{self, Form};
 use crate::rules::result_classes;
+use crate::time_text::has_transitions;
+use crate::{json, to_char};
 
 /// The option that also writes the partition columns into the files.
 const KEEP: &str = "execution.keep_partition_by_columns";
@@ -64,10 +65,18 @@ pub(super) fn nested_as_json(copy: &mut CopyTo) -> Result<()> {
     let columns = copy.input.schema().iter().zip(result_classes(&copy.input));
     let columns = columns.map(|((table, field), classes)| {
         let column = Expr::from((table, field));
-        if !padded::value_type(field.data_type()).is_nested() {
-            return column;
-        }
-        to_json(column, classes).alias_qualified(table.cloned(), field.name())
+        let text = match padded::value_type(field.data_type()) {
+            // The writer would ignore daylight saving time after 2099.
+            DataType::Timestamp(_, Some(zone)) if has_transitions(zone) => {
+                match copy.options.get("format.timestamp_tz_format") {
+                    Some(format) => to_char::function().call(vec![column, lit(format)]),
+                    None => cast(column, DataType::Utf8),
+                }
+            }
+            own if own.is_nested() => to_json(column, classes),
+            _ => return column,
+        };
+        text.alias_qualified(table.cloned(), field.name())
     });
     project(copy, columns.collect())?;
     Form::Text.plan(&mut copy.input)

@@ -10,9 +10,11 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, make_encoder,
 };
+use datafusion::arrow::util::display::FormatOptions;
 
 use crate::file::is_json_number;
 use crate::mixed::{Classes, TextClass};
+use crate::time_text::format_late_times;
 use crate::{padded, tensors};
 
 /// Returns the JSON text of each value that is not null. Null fields of a struct are omitted.
@@ -52,7 +54,8 @@ impl EncoderFactory for MixedEncoders {
     }
 }
 
-/// Encodes [padded values](crate::padded) with their padding, tensors as arrays, and the floats that JSON lacks as strings.
+/// Encodes [padded values](crate::padded) with their padding, tensors as arrays, the floats that JSON lacks as strings, and
+/// instants after 2099 with daylight saving time.
 #[derive(Debug)]
 pub struct JsonEncoders;
 
@@ -74,6 +77,7 @@ impl EncoderFactory for JsonEncoders {
         let value_type = padded::value_type(array.data_type());
         let texts = match padded::texts(field, array) {
             None if value_type.is_floating() => special_floats(array)?,
+            None => format_late_times(array, &FormatOptions::new())?,
             texts => texts,
         };
         Ok(texts.map(|texts| {

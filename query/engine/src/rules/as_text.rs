@@ -15,7 +15,7 @@ use super::{call_parts, rewrite_expressions};
 use crate::failure::Failure;
 use crate::function::Function;
 use crate::interval::format_interval;
-use crate::time_text::shorten_time;
+use crate::time_text::{format_late_times, shorten_time};
 
 const OPTIONS: FormatOptions<'static> = FormatOptions::new()
     .with_null("NULL")
@@ -96,7 +96,8 @@ fn texts(values: &ArrayRef) -> Result<ArrayRef> {
         DataType::List(item) if is_time(item.data_type()) => &with_texts(values)?,
         _ => values,
     };
-    let formatter = ArrayFormatter::try_new(values, &OPTIONS)?;
+    let late = format_late_times(values, &OPTIONS)?;
+    let formatter = ArrayFormatter::try_new(late.as_ref().map_or(&**values, |it| it), &OPTIONS)?;
     let text = |row| {
         let mut text = formatter.value(row).try_to_string()?;
         if is_time(own) {

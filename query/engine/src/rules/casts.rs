@@ -30,7 +30,7 @@ use super::rewrite_expressions;
 use crate::function::conversion;
 use crate::json::shortest_text;
 use crate::mixed::{fraction_digits, parse_timestamp, without_exponent};
-use crate::time_text::{has_transitions, starts_with_date, to_rfc_3339};
+use crate::time_text::{has_transitions, is_late, starts_with_date, to_rfc_3339, with_offset};
 
 /// The name of the field of a cast that coercion has not added, and which may therefore round.
 const EXPLICIT: &str = "$explicit";
@@ -88,7 +88,7 @@ fn has_free_places(data_type: &DataType) -> bool {
     data_type.is_floating() || data_type.is_string()
 }
 
-fn parts(data_type: &DataType) -> &[FieldRef] {
+pub(super) fn parts(data_type: &DataType) -> &[FieldRef] {
     use DataType::{FixedSizeList, LargeList, List, Map, Struct};
     match data_type {
         List(it) | LargeList(it) | FixedSizeList(it, _) | Map(it, _) => std::slice::from_ref(it),
@@ -97,7 +97,7 @@ fn parts(data_type: &DataType) -> &[FieldRef] {
     }
 }
 
-fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> bool {
+pub(super) fn contains(data_type: &DataType, test: fn(&DataType) -> bool) -> bool {
     test(data_type) || parts(data_type).iter().any(|it| contains(it.data_type(), test))
 }
 
@@ -267,6 +267,13 @@ fn normalized(name: &str, normalize: Normalizer, text: Expr) -> Expr {
 }
 
 fn time(text: &str) -> Option<String> {
+    // The text may end with the name of a zone, whose offset Arrow does not know after 2099.
+    if text >= "21"
+        && text.ends_with(|it: char| it.is_ascii_alphabetic() && it != 'Z')
+        && let Some(time) = parse_timestamp(text, "+00:00".parse().ok()?)
+    {
+        return Some(time.to_rfc3339());
+    }
     let has_seconds = |time: &[u8]| {
         matches!(time, [_, b'0'..=b'2', _, b':', _, _, b':', _, _, ..]) && time[1..3] != *b"24"
     };
@@ -275,9 +282,9 @@ fn time(text: &str) -> Option<String> {
     if is_complete { None } else { to_rfc_3339(text) }
 }
 
-/// Also adds an offset to a local time that the zone skips or repeats.
+/// Also adds an offset to a local time that the zone skips or repeats, or that is after 2099.
 fn local_time(text: &str, zone: Tz) -> Option<String> {
-    if string_to_datetime(&zone, text).is_ok() {
+    if string_to_datetime(&zone, text).is_ok_and(|it| !is_late(it.to_utc())) {
         return time(text);
     }
     parse_timestamp(text, zone).map(|it| it.to_rfc3339())
@@ -292,7 +299,7 @@ fn wall_clock(text: &str, zone: Tz) -> Option<String> {
     };
     // Only a time with an offset is the same instant in all zones.
     let instant = read(0).filter(|it| Some(*it) == read(3600));
-    instant.map(|it| it.with_timezone(&zone).naive_local().to_string()).or(normalized)
+    instant.map(|it| with_offset(it.to_utc(), zone).naive_local().to_string()).or(normalized)
 }
 
 /// Gives units to the time at the end of an interval, as in `1 day -02:30:00`.

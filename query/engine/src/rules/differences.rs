@@ -22,10 +22,10 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, Minus, NotEq, Plus};
 
 use super::numbers::INTERVAL;
-use super::precision::ticks_per_second;
 use super::{call_parts, text_operands};
 use crate::function::{Function, conversion};
 use crate::interval::{DAY_NS, interval_length};
+use crate::time_text::ticks_per_second;
 
 /// The name of the function that computes a sum or an average of differences.
 const TOTAL: &str = "interval_total";

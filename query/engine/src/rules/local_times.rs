@@ -10,7 +10,8 @@ use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::array::{ArrayRef, AsArray as _, Int64Array};
 use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{
-    DataType, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
+    DataType, Field, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+    TimeUnit,
 };
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
@@ -18,7 +19,8 @@ use datafusion::common::{DFSchema, Result, exec_datafusion_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, Volatility, cast,
+    BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, Signature, TryCast,
+    Volatility, cast, try_cast,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::sql::sqlparser::ast::{
@@ -29,22 +31,21 @@ use super::arithmetic::mark;
 use super::final_types::IMPLICIT;
 use super::rewrite_expressions;
 use crate::function::{conversion, scalar_function};
-use crate::time_text::{has_transitions, instant};
+use crate::time_text::{has_transitions, instant, ticks_per_second, with_offset};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// The operator that marks the time in a call of `date_trunc` or `date_bin`. Its right operand is unused.
-const ZONED: &str = "$zoned";
+/// The operator that marks the time in a call of `date_trunc` or `date_bin`. Its right operand is unused. It is also the name of
+/// the field of the cast that the operator becomes.
+pub(super) const ZONED: &str = "$zoned";
 
 /// Makes `date_trunc` and `date_bin` of a string return an instant of this type. An analyzer rule could not change their type.
 #[derive(Debug)]
 pub(crate) struct ZonedStrings(DataType);
 
 impl ZonedStrings {
-    /// Returns `None` for a session in UTC, where a local time identifies an instant.
-    pub(crate) fn new(options: &ConfigOptions) -> Option<Self> {
-        session_zone(options)
-            .map(|zone| Self(DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into()))))
+    pub(crate) fn new(zone: &str) -> Self {
+        Self(DataType::Timestamp(TimeUnit::Microsecond, Some(zone.into())))
     }
 }
 
@@ -59,6 +60,16 @@ impl VisitorMut for ZonedStrings {
             && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(time))) = list.args.get_mut(1)
         {
             mark(time, ZONED);
+        }
+        // Without a zone as its second argument, this function returns the local time of UTC.
+        if let ast::Expr::Function(call) = expr
+            && call.name.to_string().eq_ignore_ascii_case("from_unixtime")
+            && let FunctionArguments::List(list) = &mut call.args
+            && let (1, DataType::Timestamp(_, Some(zone))) = (list.args.len(), &self.0)
+            && !is_utc(zone)
+        {
+            let zone = ast::Expr::value(ast::Value::SingleQuotedString(zone.to_string()));
+            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(zone)));
         }
         ControlFlow::Continue(())
     }
@@ -75,7 +86,8 @@ impl ExprPlanner for ZonedStrings {
         }
         let is_text = expr.left.get_type(schema).is_ok_and(|it| it.is_string());
         Ok(PlannerResult::Planned(if is_text {
-            cast(expr.left, self.0.clone())
+            let field = Field::new(ZONED, self.0.clone(), true);
+            Expr::Cast(Cast::new_from_field(Box::new(expr.left), field.into()))
         } else {
             expr.left
         }))
@@ -88,7 +100,8 @@ pub(super) struct ReadInSessionZone;
 
 impl AnalyzerRule for ReadInSessionZone {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let (strings, zone) = (ZonedStrings::new(options), session_zone(options).unwrap_or("UTC"));
+        let (strings, zone) =
+            (session_zone(options).map(ZonedStrings::new), session_zone(options).unwrap_or("UTC"));
         let rewritten = plan.transform_up_with_subqueries(|node| {
             let schema = merge_schema(&node.inputs());
             let read = |mut expr| {
@@ -110,7 +123,11 @@ impl AnalyzerRule for ReadInSessionZone {
 
 /// Returns the name of the session's time zone, unless that is UTC.
 pub(super) fn session_zone(options: &ConfigOptions) -> Option<&str> {
-    options.execution.time_zone.as_deref().filter(|it| !matches!(*it, "UTC" | "+00:00"))
+    options.execution.time_zone.as_deref().filter(|it| !is_utc(it))
+}
+
+pub(super) fn is_utc(zone: &str) -> bool {
+    matches!(zone, "UTC" | "+00:00")
 }
 
 /// Reads a local time in `zone` before an implicit cast to another zone, which would read it in that one.
@@ -164,7 +181,10 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     rewrite_expressions(node, |expr| {
         let replaced = match &expr {
             Expr::Cast(Cast { expr: value, field }) => {
-                convert_local(value, field.data_type(), &schema)
+                convert_local(value, field.data_type(), &schema, cast)
+            }
+            Expr::TryCast(TryCast { expr: value, field }) => {
+                convert_local(value, field.data_type(), &schema, try_cast)
             }
             Expr::BinaryExpr(it) if matches!(it.op, Operator::Plus | Operator::Minus) => {
                 add_interval(it, &schema)
@@ -176,12 +196,17 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Returns the unit and the zone of a timestamp type whose offset changes.
-fn changing_zone(data_type: &DataType) -> Option<(TimeUnit, Tz)> {
+pub(super) fn changing_zone(data_type: &DataType) -> Option<(TimeUnit, Tz)> {
     let DataType::Timestamp(unit, Some(name)) = data_type else { return None };
     Some((*unit, name.parse().ok().filter(|_| has_transitions(name))?))
 }
 
-fn convert_local(value: &Expr, to: &DataType, schema: &DFSchema) -> Option<Expr> {
+fn convert_local(
+    value: &Expr,
+    to: &DataType,
+    schema: &DFSchema,
+    cast: fn(Expr, DataType) -> Expr,
+) -> Option<Expr> {
     let (unit, zone) = changing_zone(to)?;
     let (local, result) = (DataType::Timestamp(unit, None), to.clone());
     matches!(value.get_type(schema).ok()?, DataType::Timestamp(_, None) | DataType::Date32).then(
@@ -225,7 +250,7 @@ fn add_interval(BinaryExpr { left, op, right }: &BinaryExpr, schema: &DFSchema) 
 fn add(mut time: DateTime<Utc>, interval: IntervalMonthDayNano, zone: Tz) -> Option<DateTime<Utc>> {
     let IntervalMonthDayNano { months, days, nanoseconds } = interval;
     if (months, days) != (0, 0) {
-        let local = time.with_timezone(&zone).naive_local();
+        let local = with_offset(time, zone).naive_local();
         let add = if months < 0 {
             NaiveDateTime::checked_sub_months
         } else {
@@ -243,13 +268,11 @@ pub(super) fn map_times(
     to: &DataType,
     convert: impl Fn(usize, DateTime<Utc>) -> Option<DateTime<Utc>>,
 ) -> Result<ArrayRef> {
-    let tick_ns: i64 = match to {
-        DataType::Timestamp(TimeUnit::Second, _) => 1_000_000_000,
-        DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000_000,
-        DataType::Timestamp(TimeUnit::Microsecond, _) => 1000,
-        _ => 1,
+    let per_second = match to {
+        DataType::Timestamp(unit, _) => ticks_per_second(*unit),
+        _ => 1_000_000_000,
     };
-    let per_second = 1_000_000_000 / tick_ns;
+    let tick_ns = 1_000_000_000 / per_second;
     let converted = |row, ticks: i64| {
         let fraction = u32::try_from(ticks.rem_euclid(per_second) * tick_ns).ok()?;
         let time = convert(row, DateTime::from_timestamp(ticks.div_euclid(per_second), fraction)?)?;

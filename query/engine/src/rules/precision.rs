@@ -25,6 +25,7 @@ use super::numbers::INTERVAL;
 use super::rounding::{round_double, with_fixed_type};
 use super::{ResultConversion, call_parts, constant, convert_aggregates, rewrite_expressions};
 use crate::function::{conversion, scalar_function};
+use crate::time_text::ticks_per_second;
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
@@ -132,15 +133,6 @@ fn duration_days(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
         ))
     });
     Some(split.call(vec![(**value).clone()]))
-}
-
-pub(super) fn ticks_per_second(unit: TimeUnit) -> i64 {
-    match unit {
-        TimeUnit::Second => 1,
-        TimeUnit::Millisecond => 1000,
-        TimeUnit::Microsecond => 1_000_000,
-        TimeUnit::Nanosecond => 1_000_000_000,
-    }
 }
 
 /// Replaces `extract` from a difference of timestamps, which would return the whole difference in that unit, rounded down,

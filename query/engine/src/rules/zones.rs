@@ -1,12 +1,15 @@
 //! Corrects the conversions in which `DataFusion` ignores or misapplies the time zone.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::AsArray as _;
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::compute;
-use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::{DFSchema, Result, exec_err, plan_err};
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::common::{DFSchema, Result, exec_datafusion_err, plan_err};
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::utils::merge_schema;
@@ -14,20 +17,69 @@ use datafusion::logical_expr::{
     Cast, Expr, ExprSchemable as _, LogicalPlan, ScalarUDF, Signature, TryCast, Volatility, cast,
     lit,
 };
+use datafusion::optimizer::AnalyzerRule;
 
-use super::local_times::map_times;
+use super::local_times::{ZONED, is_utc, map_times};
 use super::rewrite_expressions;
-use crate::function::{conversion, invoke, scalar_function};
+use crate::function::{Function, invoke, scalar_function};
 use crate::mixed::parse_timestamp;
-use crate::time_text::instant;
+use crate::time_text::{instant, with_offset};
 
 /// The name of the function that checks that strings have an offset.
 const WITH_OFFSET: &str = "with_offset";
 
+/// Requires an offset in the strings of `date_trunc` and `date_bin`, if `AT TIME ZONE` converts the result as an instant.
+///
+/// The rule follows columns from that conversion down to their definitions. It identifies them by name, so it may check too many.
+#[derive(Debug)]
+pub(super) struct CheckTruncatedStrings;
+
+impl AnalyzerRule for CheckTruncatedStrings {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let mut converted = HashSet::new();
+        let checked = plan.transform_down_with_subqueries(|node| {
+            node.map_expressions(|expr| {
+                if !converted.is_empty() && converted.contains(&expr.qualified_name().1) {
+                    return require_offsets(expr, &mut converted);
+                }
+                expr.transform_down(|expr| match &expr {
+                    Expr::ScalarFunction(call)
+                        if call.name() == "timezone"
+                            && Function::result_of(call).is_some_and(|it| {
+                                matches!(it.data_type(), DataType::Timestamp(_, None))
+                            }) =>
+                    {
+                        require_offsets(expr, &mut converted)
+                    }
+                    _ => Ok(Transformed::no(expr)),
+                })
+            })
+        });
+        Ok(checked?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "check_truncated_strings"
+    }
+}
+
+/// Checks the truncated strings in an expression, and adds the names of its columns to `converted`.
+fn require_offsets(expr: Expr, converted: &mut HashSet<String>) -> Result<Transformed<Expr>> {
+    converted.extend(expr.column_refs().into_iter().map(|it| it.name.clone()));
+    expr.transform_up(|mut expr| {
+        if let Expr::Cast(Cast { expr: text, field }) = &mut expr
+            && field.name() == ZONED
+        {
+            **text = checked_text(std::mem::take(&mut **text), WITH_OFFSET);
+        }
+        Ok(Transformed::yes(expr))
+    })
+}
+
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
     let zone = |it: &Expr| match it.get_type(&schema) {
-        Ok(DataType::Timestamp(_, zone)) => zone.filter(|it| !matches!(&**it, "UTC" | "+00:00")),
+        Ok(DataType::Timestamp(_, zone)) => zone.filter(|it| !is_utc(it)),
         _ => None,
     };
     rewrite_expressions(node, |mut expr| {
@@ -92,16 +144,7 @@ pub(super) fn at_time_zone(
             "the sign of `{name}` is ambiguous, because PostgreSQL reverses it in AT TIME ZONE\nuse a name such as 'Europe/Berlin'"
         );
     }
-    value = read_in_first_zone(&value).unwrap_or(value);
-    // In UTC, these functions return a local time even for a string that is an instant.
-    if let Expr::ScalarFunction(call) = &mut value
-        && matches!(call.name(), "date_trunc" | "date_bin")
-        && let Some(text) = call.args.get_mut(1)
-        && text.get_type(schema)?.is_string()
-    {
-        let instants = DataType::Timestamp(TimeUnit::Nanosecond, session.clone());
-        *text = cast(checked_text(std::mem::take(text), WITH_OFFSET), instants);
-    }
+    value = read_in_first_zone(&value, name).unwrap_or(value);
     let own = value.get_type(schema)?;
     if own.is_string() && value.as_literal().is_none() {
         value = checked_text(value, WITH_OFFSET);
@@ -123,42 +166,45 @@ pub(super) fn at_time_zone(
             if is_local {
                 instant(time.naive_utc(), zone)
             } else {
-                Some(time.with_timezone(&zone).naive_local().and_utc())
+                Some(with_offset(time, zone).naive_local().and_utc())
             }
         })
     });
     Ok(function.call(vec![lit(name), cast(value, from)]))
 }
 
-/// Returns the instants of `text AT TIME ZONE first`, which another conversion follows. The strings are local times of that zone.
-fn read_in_first_zone(value: &Expr) -> Option<Expr> {
+/// Returns the instants of `text AT TIME ZONE first`, which a conversion to another zone follows. The strings are local times of
+/// `first`.
+fn read_in_first_zone(value: &Expr, second: &str) -> Option<Expr> {
     let Expr::ScalarFunction(call) = value else { return None };
     let ("timezone", [first, Expr::Cast(read)]) = (call.name(), &call.args[..]) else {
         return None;
     };
     let Expr::ScalarFunction(check) = &*read.expr else { return None };
     let text = check.args.first().filter(|_| check.name() == WITH_OFFSET)?.clone();
-    let first = first.as_literal()?.try_as_str()??;
-    let text = if first == "UTC" { text } else { checked_text(text, "without_offset") };
+    let first = first.as_literal()?.try_as_str()?.filter(|it| *it != second)?;
+    let text = checked_text(text, "without_offset");
     Some(cast(text, DataType::Timestamp(TimeUnit::Nanosecond, Some(first.into()))))
 }
 
 /// Rejects the strings that would need the opposite conversion, whose result has another type.
 fn checked_text(text: Expr, name: &'static str) -> Expr {
-    let check = conversion(name, [DataType::Utf8View, DataType::Utf8View], move |texts| {
+    let check = Function::new(name, Field::new("", DataType::Utf8View, true), move |call| {
+        let texts = call.args[0].to_array(call.number_rows)?;
         let [utc, other]: [Tz; 2] = ["+00:00".parse()?, "+01:00".parse()?];
         let has_offset =
             |it: &str| it.ends_with('Z') || parse_timestamp(it, utc) == parse_timestamp(it, other);
         let mut all = texts.as_string_view().iter().flatten();
         if let Some(text) = all.find(|it| has_offset(it) != (name == WITH_OFFSET)) {
-            return exec_err!(
+            return Err(exec_datafusion_err!(
                 "AT TIME ZONE is ambiguous for the text '{text}'\n\
                  cast it to TIMESTAMP if it is a local time of that zone, or else to TIMESTAMPTZ"
-            );
+            )
+            .into());
         }
-        Ok(Arc::clone(texts))
+        Ok(texts)
     });
-    check.call(vec![cast(text, DataType::Utf8View)])
+    ScalarUDF::from(check.hidden()).call(vec![cast(text, DataType::Utf8View)])
 }
 
 /// Wraps a function such as `to_timestamp`, whose result for a column of text lacks the time zone of its type.

@@ -26,8 +26,12 @@ impl Session {
         mut statement: Statement,
         rewrite: Option<&StatementRewrite>,
     ) -> Result<LogicalPlan> {
+        Box::pin(self.convert_changed_tables(&statement)).await?;
         let pitfalls = Pitfalls::of(&mut statement, &self.parameters);
-        let plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
+        let mut plan = Box::pin(self.plan_in(self.context.state(), statement, rewrite)).await?;
+        if let Some(zone) = self.explicit_time_zone() {
+            plan = rules::ZonedTables(zone).convert_copied(plan)?;
+        }
         pitfalls.check(&plan, |it| self.warn(it))?;
         push_down_slices(plan)
     }
@@ -60,10 +64,16 @@ impl Session {
         if !is_on_tables {
             rules::order_by_aggregates(&mut statement, &state);
         }
-        if is_on_tables && state.config_options().execution.time_zone.is_none() {
+        // The state may have an implied zone, which does not apply to the columns of tables.
+        if let Some(zone) = self.explicit_time_zone() {
+            state.register_relation_planner(Arc::new(rules::ZonedTables(zone)))?;
+        } else if is_on_tables || matches!(statement, Statement::CopyTo(_)) {
+            // Without a zone, a file would store an instant as a local time.
             time_zone::apply(&mut state, "UTC")?;
         }
-        let state = time_zone::implied_for(&state, &mut statement)?.unwrap_or(state);
+        if !is_on_tables {
+            state = time_zone::implied_for(&state, &mut statement)?.unwrap_or(state);
+        }
         let plan = |statement| Box::pin(self.plan_names(state.clone(), statement, rewrite));
         rules::merge_using_columns(&mut statement, is_on_tables, plan).await?;
         rules::prefer_input_columns(&mut statement, plan).await?;
@@ -89,7 +99,9 @@ impl Session {
         let rewrites = rewrite.and_then(|it| it.0.as_ref());
         rules::separate_items(&mut statement);
         visit(&mut statement, &mut rules::BalanceChains);
-        if let Some(mut zoned) = rules::ZonedStrings::new(state.config_options()) {
+        let zone = state.config_options().execution.time_zone.as_deref();
+        let zone = zone.filter(|it| *it != "UTC" || time_zone::has_conversion(&mut statement));
+        if let Some(mut zoned) = zone.map(rules::ZonedStrings::new) {
             visit(&mut statement, &mut zoned);
             state.register_expr_planner(Arc::new(zoned))?;
         }

@@ -6,14 +6,14 @@ use datafusion::arrow::error::ArrowError;
 
 use datafusion::arrow::json::writer::{EncoderOptions, NullableEncoder, make_encoder};
 use datafusion::arrow::util::display::{ArrayFormatter, FormatOptions};
-use pyralog_engine::padded;
 use pyralog_engine::tensors::TensorColumn;
+use pyralog_engine::{format_late_times, padded};
 
 /// A formatter for the values of one column.
 pub(super) enum Texts<'a> {
     Plain(ArrayFormatter<'a>),
-    /// Padded values.
-    Padded(StringArray),
+    /// Padded values, or instants after 2099.
+    Formatted(StringArray),
     /// Vectors or tensors. Their text is made on request, because a binary format needs none.
     Tensors(TensorColumn<'a>),
     /// Objects and lists, as JSON.
@@ -42,7 +42,10 @@ impl<'a> Texts<'a> {
             return Ok(Self::Tensors(tensors));
         }
         if let Some(texts) = padded::texts(field, column) {
-            return Ok(Self::Padded(texts));
+            return Ok(Self::Formatted(texts));
+        }
+        if let Some(texts) = format_late_times(column, times)? {
+            return Ok(Self::Formatted(texts));
         }
         if column.data_type().is_nested() {
             return Ok(Self::Nested(make_encoder(field, column, options)?));
@@ -54,7 +57,7 @@ impl<'a> Texts<'a> {
     pub(super) fn write(&mut self, row: usize, text: &mut String) -> Result<(), ArrowError> {
         match self {
             Self::Plain(values) => values.value(row).write(text),
-            Self::Padded(texts) => {
+            Self::Formatted(texts) => {
                 text.push_str(texts.value(row));
                 Ok(())
             }

@@ -106,6 +106,28 @@ fn instants_of_a_file_are_in_the_zone_of_the_session() {
 }
 
 #[test]
+fn instants_stay_instants_without_a_session_zone() {
+    let mut local = Local::new();
+    local.csv("COPY (SELECT TIMESTAMPTZ '2026-01-01 23:30Z' AS t) TO '@/a.csv'");
+    assert_eq!(fs::read_to_string(local.path("a.csv")).unwrap(), "t\n2026-01-01T23:30:00Z\n");
+    local.csv("COPY (SELECT TIMESTAMPTZ '2026-01-01 23:30Z' AS t) TO '@/a.parquet'");
+    local.csv(
+        "CREATE EXTERNAL TABLE e STORED AS PARQUET LOCATION '@/a.parquet'; SET TIME ZONE 'Asia/Tokyo'; COPY e TO '@/b.csv'",
+    );
+    assert_eq!(fs::read_to_string(local.path("b.csv")).unwrap(), "t\n2026-01-02T08:30:00+09:00\n");
+}
+
+#[test]
+fn text_files_have_the_offset_of_the_session_zone() {
+    let mut local = Local::new();
+    local.csv("CREATE TABLE a AS SELECT TIMESTAMPTZ '2150-07-01 12:00Z' AS t");
+    local.csv("SET TIME ZONE 'Europe/Berlin'; COPY a TO '@/a.csv'; COPY a TO '@/a.json'");
+    let [csv, json] = ["a.csv", "a.json"].map(|it| fs::read_to_string(local.path(it)).unwrap());
+    assert_eq!(csv, "t\n2150-07-01T14:00:00+02:00\n");
+    assert_eq!(json, "{\"t\":\"2150-07-01T14:00:00+02:00\"}\n");
+}
+
+#[test]
 fn large_strings_of_a_file_are_ordinary_text() {
     let mut local = Local::new();
     for file in ["@/a.arrow", "@/a.parquet"] {

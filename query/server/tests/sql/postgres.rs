@@ -56,6 +56,16 @@ fn values_have_the_text_of_postgresql_in_the_default_database() {
     });
 }
 
+#[test]
+fn instants_after_2099_have_daylight_saving_time() {
+    connected(&LINES, async |client| {
+        client.batch_execute("SET TIME ZONE 'Europe/Berlin'").await.unwrap();
+        let sql = "SELECT t, ARRAY[t]::timestamptz[] FROM (SELECT '2150-07-01 12:00Z'::timestamptz AS t) s";
+        let found = first_row(client, sql).await;
+        assert_eq!(found, ["2150-07-01 14:00:00+02", "{\"2150-07-01 14:00:00+02\"}"]);
+    });
+}
+
 async fn first_row(client: &Client, sql: &str) -> Vec<String> {
     let messages = client.simple_query(sql).await.unwrap();
     let SimpleQueryMessage::Row(row) = &messages[1] else { panic!("{sql} has no row") };

@@ -1,11 +1,10 @@
 //! Dates, times and time zones. A *local time* counts microseconds since 1970 on a wall clock, and an *instant* counts them in UTC.
 
-use chrono::{
-    DateTime, Datelike as _, Months, NaiveDate, NaiveDateTime, Offset as _, TimeZone as _,
-};
+use chrono::{DateTime, Datelike as _, Months, NaiveDate, NaiveDateTime};
 use datafusion::arrow::array::timezone::Tz;
 use datafusion::arrow::datatypes::IntervalMonthDayNano;
 use pyralog_engine::failure::Failure;
+use pyralog_engine::with_offset;
 
 use super::decimal::Decimal;
 use crate::column_type::ColumnType;
@@ -92,8 +91,8 @@ impl Zone {
     pub(crate) fn offset(self, instant: i64) -> i64 {
         match self {
             Self::Fixed(offset) => offset,
-            Self::Named(zone) => civil(instant).map(with_known_transitions).map_or(0, |time| {
-                i64::from(zone.offset_from_utc_datetime(&time).fix().local_minus_utc()) * SECOND_US
+            Self::Named(zone) => DateTime::from_timestamp_micros(instant).map_or(0, |time| {
+                i64::from(with_offset(time, zone).offset().local_minus_utc()) * SECOND_US
             }),
         }
     }
@@ -227,15 +226,6 @@ pub(crate) fn checked(time_us: Option<i64>) -> Result<i64> {
 
 fn civil(time_us: i64) -> Result<NaiveDateTime> {
     DateTime::from_timestamp_micros(time_us).map(|it| it.naive_utc()).ok_or_else(out_of_range)
-}
-
-/// Moves a time to an earlier year with the same calendar, if it is after the transitions that the database of zones lists.
-fn with_known_transitions(time: NaiveDateTime) -> NaiveDateTime {
-    let is_alike = |it: &NaiveDateTime| {
-        it.weekday() == time.weekday() && it.date().leap_year() == time.date().leap_year()
-    };
-    let years = (2010..=2037).rev().take_while(|_| time.year() > 2037);
-    years.filter_map(|year| time.with_year(year)).find(is_alike).unwrap_or(time)
 }
 
 fn midnight(date: NaiveDate) -> i64 {
