@@ -23,6 +23,8 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr_common::datum::apply;
 
 use super::arithmetic::Step;
+use super::differences::convert_sum;
+use super::numbers::INTERVAL;
 use super::{call_parts, convert_aggregates, rewrite_expressions};
 use crate::function::conversion;
 use crate::json::is_double;
@@ -64,6 +66,9 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
         let wide = match (function, result) {
             ("sum", DataType::Int64 | DataType::UInt64) => DataType::Decimal128(20, 0),
             ("sum", DataType::Decimal128(38, scale)) => DataType::Decimal256(38, *scale),
+            ("sum", &INTERVAL | DataType::Duration(_)) => {
+                return Ok(Some(convert_sum(argument, result.clone())));
+            }
             _ => return Ok(None),
         };
         *argument = widen(argument.clone(), argument.get_type(&schema)?, wide);

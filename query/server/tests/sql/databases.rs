@@ -76,6 +76,23 @@ fn queries_that_the_engine_would_misread_are_rejected() {
 }
 
 #[test]
+fn times_and_intervals_of_tables_are_exact() {
+    let shop = Shop::new(
+        "CREATE TABLE t (id INT PRIMARY KEY, i INTERVAL, s TEXT);
+         INSERT INTO t VALUES (1, '2000000 hours', '2150-07-01T22:00:00Z'), (2, '2000000 hours', NULL)",
+    );
+    shop.check("SELECT sum(i)::TEXT FROM t", "\n166666 days 16:00:00\n");
+    shop.check(
+        "SELECT max(d) AT TIME ZONE 'Asia/Tokyo' FROM (SELECT date_trunc('day', s) AS d FROM t) q",
+        "\n2150-07-01T09:00:00\n",
+    );
+    shop.check(
+        "SET TIME ZONE 'Europe/Berlin'; SELECT s::TIMESTAMPTZ, to_char(s::TIMESTAMPTZ, 'HH24') FROM t WHERE id = 1",
+        "\n2150-07-02T00:00:00+02:00,00\n",
+    );
+}
+
+#[test]
 fn statistics_and_lists_of_tables_are_exact() {
     let shop = Shop::new("CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)");
     shop.check("SELECT corr(id, id + 1700000000) = 1 FROM t GROUP BY id > 0", "\ntrue\n");
