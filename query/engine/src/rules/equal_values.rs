@@ -1,37 +1,41 @@
 //! Compares, sorts and groups by a key the values that can be equal without being identical.
 //!
 //! The key of an interval is its [length](interval_length), whereas Arrow compares the months first, then the days, then the
-//! time. The key of a [padded value](crate::padded) is the value without its width. That of a list of doubles has integers, in which -0.0
-//! equals 0.0.
+//! time. The key of a [padded value](crate::padded) is the value without its width. That of a list or a struct has the keys of its
+//! elements, and integers for its floats, in which -0.0 equals 0.0.
 //!
 //! A null within a list or a struct follows all values. `DataFusion` puts it first in comparisons, and lets `NULLS FIRST` move it.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray as _, BinaryArray, Decimal128Array, Int64Array, ListArray,
-    StructArray, UInt64Array, new_empty_array,
+    UInt64Array, make_array, new_empty_array,
 };
 use datafusion::arrow::buffer::OffsetBuffer;
-use datafusion::arrow::compute::{SortOptions, take};
+use datafusion::arrow::compute::kernels::numeric;
+use datafusion::arrow::compute::{SortOptions, cast, take};
 use datafusion::arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Field, FieldRef, Float64Type, Int64Type,
-    IntervalMonthDayNanoType, IntervalUnit,
+    DataType, Field, Float64Type, Int64Type, IntervalMonthDayNanoType,
 };
 use datafusion::arrow::row::{RowConverter, Rows, SortField};
-use datafusion::common::{Column, DFSchema, JoinConstraint, Result, not_impl_err};
+use datafusion::common::{
+    Column, DFSchema, JoinConstraint, Result, ScalarValue, exec_err, not_impl_err,
+};
 use datafusion::functions::encoding::expr_fn::encode;
 use datafusion::functions_aggregate::expr_fn::min;
-use datafusion::logical_expr::expr::{InSubquery, SetComparison, Sort};
+use datafusion::logical_expr::expr::{InSubquery, ScalarFunction, SetComparison, Sort};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable as _, GroupingSet, LogicalPlan, Operator,
     Projection, Signature, Volatility, lit, when,
 };
 
+use super::casts::{contains, parts};
 use super::final_types::list_operands;
 use super::floats::double_rank;
+use super::numbers::INTERVAL;
 use super::{
     ResultConversion, call_parts, compared_operands, convert_aggregates, convert_with_rows,
     rewrite_expressions,
@@ -40,17 +44,24 @@ use crate::function::scalar_function;
 use crate::interval::interval_length;
 use crate::padded::{Form, UNPADDED};
 
-/// The starts of the names of the functions that search a list, and compare the bits of doubles.
-const SEARCHES: [&str; 4] = ["array_has", "array_position", "array_remove", "array_replace"];
+/// The starts of the names of the functions that search a list without returning its elements.
+const SEARCHES: [&str; 2] = ["array_has", "array_position"];
+
+/// The starts of the names of the functions that compare the elements of lists, and return some of them.
+const SELECTIONS: &str =
+    "array_distinct array_except array_intersect array_remove array_replace array_union";
+
+/// The functions that return elements of a list by their order.
+const ORDERINGS: [&str; 3] = ["array_max", "array_min", "array_sort"];
 
 fn has_key(data_type: &DataType) -> bool {
-    *data_type == DataType::Interval(IntervalUnit::MonthDayNano)
-        || is_padded(data_type)
-        || is_double_list(data_type)
+    is_padded(data_type)
+        || contains(data_type, is_interval)
+        || data_type.is_nested() && contains(data_type, DataType::is_floating)
 }
 
-fn is_double_list(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::List(it) if *it.data_type() == DataType::Float64 || is_double_list(it.data_type()))
+fn is_interval(data_type: &DataType) -> bool {
+    *data_type == INTERVAL
 }
 
 /// Returns whether values are padded, or are lists or structs of such values.
@@ -194,14 +205,9 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
 
 fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
     if let Expr::ScalarFunction(call) = &mut expr
-        && SEARCHES.iter().any(|it| call.name().starts_with(it))
-        && call.args[0].get_type(schema).is_ok_and(|it| is_double_list(&it))
+        && call.name().starts_with("array_")
     {
-        for operand in list_operands(call) {
-            *operand = unary("positive_zeros", operand.clone(), operand.get_type(schema)?, |all| {
-                Ok(map_doubles::<Float64Type>(all, |it| it + 0.0))
-            });
-        }
+        convert_list_call(call, schema)?;
     }
     match &mut expr {
         Expr::SetComparison(it)
@@ -241,6 +247,64 @@ fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(expr)
 }
 
+/// Converts the operands of a function that compares the elements of lists by their bits.
+fn convert_list_call(call: &mut ScalarFunction, schema: &DFSchema) -> Result<()> {
+    let list = call.args.first().and_then(|it| keyed_type(it, schema));
+    let Some(list) = list.filter(|it| !is_padded(it)) else { return Ok(()) };
+    let name = call.name().to_owned();
+    let is_selection = SELECTIONS.split(' ').any(|it| name.starts_with(it));
+    let count = list_operands(call).len().max(1);
+    let operands = &mut call.args[..count];
+    if SEARCHES.iter().any(|it| name.starts_with(it)) {
+        for operand in operands {
+            *operand = key(operand.clone(), &operand.get_type(schema)?);
+        }
+        return Ok(());
+    }
+    if is_selection {
+        for operand in &mut *operands {
+            *operand = unary("positive_zeros", operand.clone(), operand.get_type(schema)?, |all| {
+                map_scalars(all, &mut positive_zeros)
+            });
+        }
+    }
+    if contains(&list, is_interval) && (is_selection || ORDERINGS.contains(&&*name)) {
+        let signature = Signature::variadic_any(Volatility::Immutable);
+        let check = scalar_function("comparable_intervals", signature, Some(list), check_intervals);
+        operands[0] = check.call(operands.to_vec());
+    }
+    Ok(())
+}
+
+fn positive_zeros(values: &ArrayRef) -> Result<ArrayRef> {
+    if !values.data_type().is_floating() {
+        return Ok(Arc::clone(values));
+    }
+    Ok(numeric::add(values, &ScalarValue::new_zero(values.data_type())?.to_scalar()?)?)
+}
+
+/// Returns the first operand. Fails if Arrow would not order the intervals of a row by their length.
+fn check_intervals(operands: &[ArrayRef]) -> Result<ArrayRef> {
+    for row in 0..operands[0].len() {
+        let mut intervals = BTreeSet::new();
+        for operand in operands {
+            // Unlike a slice, the copy has only the elements of this row.
+            map_scalars(&take(operand, &UInt64Array::from(vec![row as u64]), None)?, &mut |all| {
+                let found = all.as_primitive_opt::<IntervalMonthDayNanoType>();
+                intervals.extend(found.into_iter().flatten().flatten());
+                Ok(Arc::clone(all))
+            })?;
+        }
+        if !intervals.into_iter().map(interval_length).is_sorted_by(|a, b| a < b) {
+            return exec_err!(
+                "this list function cannot compare intervals in different units, such as '1 day' and '24 hours'\n\
+                 use unnest, or compare extract(epoch FROM …)"
+            );
+        }
+    }
+    Ok(Arc::clone(&operands[0]))
+}
+
 /// Converts an aggregate function that compares its values.
 fn convert_call(
     call: &mut Expr,
@@ -259,7 +323,7 @@ fn convert_call(
             let result = result.clone();
             Ok(Some(Box::new(|list| unary("distinct_keys", list, result, distinct_elements))))
         }
-        _ if is_distinct && !is_double_list(&data_type) => {
+        _ if is_distinct && (is_interval(&data_type) || is_padded(&data_type)) => {
             not_impl_err!("{name}(DISTINCT …) of intervals")
         }
         _ => Ok(None),
@@ -341,39 +405,45 @@ fn key_type(data_type: &DataType) -> DataType {
 }
 
 fn keys(values: &ArrayRef) -> ArrayRef {
-    if values.data_type().is_nested() {
-        let field = Field::new("", values.data_type().clone(), true);
-        let unpadded = Form::Value.array(&field, values).expect("the field has their type");
-        return map_doubles::<Int64Type>(&unpadded, |it| double_rank(it + 0.0));
-    }
-    let lengths: Decimal128Array =
-        values.as_primitive::<IntervalMonthDayNanoType>().unary(interval_length);
-    Arc::new(lengths.with_data_type(DataType::Decimal128(38, 0)))
+    let field = Field::new("", values.data_type().clone(), true);
+    let unpadded = Form::Value.array(&field, values).expect("the field has their type");
+    let keys = map_scalars(&unpadded, &mut |values| {
+        Ok(if values.data_type().is_floating() {
+            let doubles = cast(values, &DataType::Float64)?;
+            let doubles = doubles.as_primitive::<Float64Type>();
+            Arc::new(doubles.unary::<_, Int64Type>(|it| double_rank(it + 0.0)))
+        } else if let Some(intervals) = values.as_primitive_opt::<IntervalMonthDayNanoType>() {
+            let lengths: Decimal128Array = intervals.unary(interval_length);
+            Arc::new(lengths.with_data_type(DataType::Decimal128(38, 0)))
+        } else {
+            Arc::clone(values)
+        })
+    });
+    keys.expect("the keys have the lengths and the nulls of the values")
 }
 
-/// Converts all doubles, also within lists and structs.
-fn map_doubles<T: ArrowPrimitiveType>(
+/// Converts all arrays of scalar values, also within lists, structs and maps.
+fn map_scalars(
     values: &ArrayRef,
-    convert: fn(f64) -> T::Native,
-) -> ArrayRef {
-    let child = |field: &FieldRef, values: &ArrayRef| {
-        let values = map_doubles::<T>(values, convert);
-        (Arc::new(Field::clone(field).with_data_type(values.data_type().clone())), values)
-    };
-    match values.data_type() {
-        DataType::Float64 => Arc::new(values.as_primitive::<Float64Type>().unary::<_, T>(convert)),
-        DataType::List(_) => {
-            let (field, offsets, values, nulls) = values.as_list::<i32>().clone().into_parts();
-            let (field, values) = child(&field, &values);
-            Arc::new(ListArray::new(field, offsets, values, nulls))
-        }
-        DataType::Struct(fields) if !fields.is_empty() => {
-            let children = fields.iter().zip(values.as_struct().columns());
-            let (fields, columns): (Vec<_>, _) = children.map(|(a, b)| child(a, b)).unzip();
-            Arc::new(StructArray::new(fields.into(), columns, values.nulls().cloned()))
-        }
-        _ => Arc::clone(values),
+    convert: &mut dyn FnMut(&ArrayRef) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
+    if parts(values.data_type()).is_empty() {
+        return convert(values);
     }
+    let (data, mut fields, mut children) = (values.to_data(), Vec::new(), Vec::new());
+    for (field, child) in parts(values.data_type()).iter().zip(data.child_data()) {
+        let child = map_scalars(&make_array(child.clone()), convert)?;
+        fields.push(Arc::new(Field::clone(field).with_data_type(child.data_type().clone())));
+        children.push(child.to_data());
+    }
+    let data_type = match *values.data_type() {
+        DataType::List(_) => DataType::List(fields.remove(0)),
+        DataType::LargeList(_) => DataType::LargeList(fields.remove(0)),
+        DataType::FixedSizeList(_, len) => DataType::FixedSizeList(fields.remove(0), len),
+        DataType::Map(_, is_sorted) => DataType::Map(fields.remove(0), is_sorted),
+        _ => DataType::Struct(fields.into()),
+    };
+    Ok(make_array(data.into_builder().data_type(data_type).child_data(children).build()?))
 }
 
 fn sort_field(data_type: DataType) -> SortField {

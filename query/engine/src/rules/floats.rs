@@ -1,21 +1,34 @@
-//! Makes extremes, windows and pruning of floating-point numbers correct for infinities, NaN and -0.0.
+//! Makes extremes, windows, `DISTINCT`, ties and pruning of floating-point numbers correct for infinities, NaN and -0.0.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::AsArray as _;
+use datafusion::arrow::array::{AsArray as _, BooleanArray};
+use datafusion::arrow::compute;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::common::tree_node::TreeNode as _;
 use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::listing::ListingTable;
 use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::expr::{AggregateFunction, Sort};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, cast, lit};
+use datafusion::logical_expr::{
+    Case, Distinct, Expr, ExprSchemable as _, LogicalPlan, Signature, Volatility, cast, lit,
+};
 
 use super::{call_parts, convert_aggregates, rewrite_expressions};
-use crate::function::conversion;
+use crate::function::{conversion, scalar_function};
 
 pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = merge_schema(&node.inputs());
+    let mut node = rewrite_expressions(node, |expr| equate_zeros(expr, &schema))?;
+    match &mut node {
+        LogicalPlan::Sort(sort) => normalize_ties(&mut sort.expr, &schema),
+        LogicalPlan::Distinct(Distinct::On(it)) => {
+            let sorts = it.sort_expr.iter_mut().flatten().map(|it| &mut it.expr);
+            sorts.chain(&mut it.on_expr).for_each(|it| normalize_zero(it, &schema));
+        }
+        _ => {}
+    }
     match &node {
         LogicalPlan::Window(_) => rewrite_expressions(node, |mut expr| {
             if let Expr::WindowFunction(call) = &mut expr {
@@ -51,6 +64,47 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<LogicalPlan> {
             })
         }
         _ => Ok(node),
+    }
+}
+
+/// Makes -0.0 equal 0.0 in the expressions that compare the bits of their operands.
+fn equate_zeros(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    let normalize = |it: &mut Expr| normalize_zero(it, schema);
+    match &mut expr {
+        Expr::AggregateFunction(AggregateFunction { params, .. }) if params.distinct => {
+            let sorts = params.order_by.iter_mut().map(|it| &mut it.expr);
+            sorts.chain(&mut params.args).for_each(normalize);
+        }
+        Expr::AggregateFunction(call) => normalize_ties(&mut call.params.order_by, schema),
+        Expr::WindowFunction(call) if call.params.distinct => {
+            call.params.args.iter_mut().for_each(normalize);
+        }
+        Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
+            let compared = when_then_expr.iter_mut().map(|it| &mut it.0).chain([value]);
+            compared.map(Box::as_mut).for_each(normalize);
+        }
+        // An operand may be volatile or a long expression, so a `CASE` cannot replace the call.
+        Expr::ScalarFunction(call)
+            if call.name() == "nullif" && call.args[0].get_type(schema)?.is_floating() =>
+        {
+            let signature = Signature::any(2, Volatility::Immutable);
+            call.func = Arc::new(scalar_function("nullif_float", signature, None, |operands| {
+                let [a, b] = [0, 1].map(|at| compute::cast(&operands[at], &DataType::Float64));
+                let (a, b) = (a?, b?);
+                let (a, b) = (a.as_primitive::<Float64Type>(), b.as_primitive::<Float64Type>());
+                let is_equal = |a: f64, b: f64| double_rank(a + 0.0) == double_rank(b + 0.0);
+                Ok(compute::nullif(&operands[0], &BooleanArray::from_binary(a, b, is_equal))?)
+            }));
+        }
+        _ => {}
+    }
+    Ok(expr)
+}
+
+/// Lets the later sort keys decide between -0.0 and 0.0.
+fn normalize_ties(sorts: &mut [Sort], schema: &DFSchema) {
+    for sort in sorts.iter_mut().rev().skip(1) {
+        normalize_zero(&mut sort.expr, schema);
     }
 }
 

@@ -186,7 +186,7 @@ impl Demand {
 
     fn request(self) -> Option<Nearest> {
         let plain = |expr: Expr| unnormalize_col(expr.unalias_nested().data);
-        let keys: Vec<_> = self.keys.into_iter().map(plain).collect();
+        let keys: Vec<_> = self.keys.into_iter().map(plain).map(without_zero).collect();
         let (metric, operands) = distance(&keys[0])?;
         let ([operand, Expr::Literal(query, _)] | [Expr::Literal(query, _), operand]) = operands
         else {
@@ -224,12 +224,16 @@ fn resolve(expr: Expr, schema: &DFSchema, sources: &[Expr]) -> Result<Expr> {
 fn rank_key(call: &Expr) -> Option<Expr> {
     let Expr::WindowFunction(call) = call.clone().unalias_nested().data else { return None };
     let key = call.params.order_by.first().filter(|it| it.asc && !it.nulls_first)?;
-    let key = match &key.expr {
-        // The analyzer adds zero to a float in a window.
-        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) if **right == lit(0.0) => {
-            left
+    (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty())
+        .then(|| key.expr.clone())
+}
+
+/// Removes the zeros that the analyzer adds to a float in a sort key.
+fn without_zero(key: Expr) -> Expr {
+    match key {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) if *right == lit(0.0) => {
+            without_zero(*left)
         }
         key => key,
-    };
-    (RANKS.contains(&call.fun.name()) && call.params.partition_by.is_empty()).then(|| key.clone())
+    }
 }

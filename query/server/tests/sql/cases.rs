@@ -104,6 +104,11 @@ fn strings_and_intervals_follow_the_time_zone() {
 }
 
 #[test]
+fn equal_values_need_not_be_identical() {
+    golden("equal.slt");
+}
+
+#[test]
 fn texts_are_searched_and_ranked() {
     golden("search.slt");
 }
