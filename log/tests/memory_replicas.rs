@@ -87,8 +87,8 @@ fn a_restarted_replica_still_rejects_the_leader_of_a_sealed_epoch() {
     run(|configs| async move {
         let (leader, follower) = leader_and_follower(&configs).await;
         follower.seal(FIRST).await.unwrap();
-        let followed = restart(&follower).await.follow_leader(FIRST, &leader.history(), None).await;
-        assert!(matches!(followed, Err(ReplicaError::Epoch { current: FIRST, .. })));
+        let result = restart(&follower).await.follow_leader(FIRST, &leader.history(), None).await;
+        assert!(matches!(result, Err(ReplicaError::Epoch { current: FIRST, .. })));
         assert!(restart(&leader).await.lead(FIRST).await.is_err());
     });
 }

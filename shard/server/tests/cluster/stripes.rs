@@ -39,7 +39,7 @@ fn consume(server: &Server) -> Vec<u64> {
     let (mut consumer, mut offsets) = (client(server).consumer("a", config).unwrap(), Vec::new());
     while let Some(batch) = consumer.next().unwrap() {
         for record in batch.records() {
-            assert!(record.value == Some(&[7; 100_000][..]));
+            assert!(record.value == Some(&vec![7; 100_000][..]));
             offsets.push(record.offset.get());
         }
     }
@@ -62,7 +62,7 @@ fn records_spread_over_stripes_survive_a_node_and_leave_with_their_references() 
 
     servers.remove(0).shutdown().unwrap();
     assert_eq!(append(&servers[0], log, end).base_offset.get(), end);
-    assert_eq!(consume(&servers[1]), Vec::from_iter(0..=end));
+    assert_eq!(consume(&servers[1]), (0..=end).collect::<Vec<_>>());
 
     let admin = client(&servers[0]);
     let refused = admin.truncate_before(&of_stripes(log), PARTITION, Offset::new(1)).unwrap_err();
@@ -89,14 +89,16 @@ fn a_stripe_that_has_lost_its_records_reports_them_and_keeps_new_ones() {
     };
     let lost = append_until(&servers[0], 8);
     let id = client(&servers[0]).describe_log(&of_stripes(log)).unwrap().id;
-    servers.into_iter().for_each(|server| server.shutdown().unwrap());
+    for server in servers {
+        server.shutdown().unwrap();
+    }
     let restart = |node| {
         let data = data_of(folder.path(), node);
         std::fs::remove_dir_all(data.join(format!("logs/{id}"))).unwrap();
         start_with(&data, reclaim_often)
     };
     let servers = [0, 1, 2].map(restart);
-    let (first, last) = (append_until(&servers[0], 1), append_until(&servers[0], 3));
+    let (first, newest) = (append_until(&servers[0], 1), append_until(&servers[0], 3));
     let fetch = |offset| {
         let (from, level) = (FetchFrom::Offset(offset), ReadLevel::Committed);
         Fetch { log, partition: PARTITION, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level }
@@ -107,9 +109,9 @@ fn a_stripe_that_has_lost_its_records_reports_them_and_keeps_new_ones() {
         fetched.unwrap_err().is(ErrorCode::DataDamaged).then_some(())
     });
     assert!(call_until_ok(&servers[0], fetch(first), &[]).payload.concat().len() > 100_000);
-    client(&servers[0]).truncate_before("a", PARTITION, last).unwrap();
+    client(&servers[0]).truncate_before("a", PARTITION, newest).unwrap();
     until(|| (stripes(&servers[0], log).iter().sum::<u64>() == 1).then_some(()));
-    assert_eq!(consume(&servers[1]), [last.get()]);
+    assert_eq!(consume(&servers[1]), [newest.get()]);
 }
 
 #[test]
