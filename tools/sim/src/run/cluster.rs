@@ -22,7 +22,7 @@ use pyralog_wire::message::MemberChange;
 
 use super::{BOOT_WAIT, CHECK_WAIT, GRACE_US, Run, SWEEP_POLL_INTERVAL, SWEEP_WAIT, is_clean};
 use crate::client::SimClient;
-use crate::history::Kind;
+use crate::history::{CatalogRequest, History, Kind};
 use crate::nemesis::PAUSE_MAX;
 use crate::scenario::{Fault, below};
 use crate::server::{DATA, Server, record};
@@ -276,10 +276,11 @@ impl Run {
             };
             for log in logs {
                 let deadline = time::now() + patience;
-                let mut result = differences(&client, &log.name).await;
+                let is_repairable = !was_ever_compacted(&history.borrow(), &log.name);
+                let mut result = differences(&client, &log.name, is_repairable).await;
                 while result.is_err() && time::now() < deadline {
                     time::sleep(RETRY_BACKOFF).await;
-                    result = differences(&client, &log.name).await;
+                    result = differences(&client, &log.name, is_repairable).await;
                 }
                 let what = format!("all replicas of {} are the same", log.name);
                 record(&history, Kind::Probed { what, result });
@@ -454,9 +455,22 @@ async fn move_replicas(
     client.move_partition(log, partition.partition, &to).await
 }
 
-/// Checks that each partition of a log has a leader, and that its replicas are intact and all end at the high
-/// watermark.
-async fn differences(client: &SimClient, log: &str) -> Result<(), String> {
+/// Returns whether any request enabled compaction for a log. Corruption in compacted segments cannot be repaired, even
+/// after compaction has been disabled again.
+fn was_ever_compacted(history: &History, log: &str) -> bool {
+    history.events().iter().any(|event| match &event.kind {
+        Kind::CatalogRequested { ask, .. } if ask.name() == log => match ask {
+            CatalogRequest::Create { settings, .. } => settings.lifecycle.is_compacted,
+            CatalogRequest::Alter { changes, .. } => changes.lifecycle.is_compacted == Some(true),
+            CatalogRequest::Delete { .. } => false,
+        },
+        _ => false,
+    })
+}
+
+/// Checks that each partition of a log has a leader, and that its replicas all end at the high watermark. If
+/// `is_repairable`, also checks that the replicas are intact.
+async fn differences(client: &SimClient, log: &str, is_repairable: bool) -> Result<(), String> {
     let listed = client.list_replicas(log).await.map_err(|error| error.to_string())?;
     let config = client.metadata(log).await.map_err(|error| error.to_string())?.config;
     for partition in &listed.partitions {
@@ -471,8 +485,8 @@ async fn differences(client: &SimClient, log: &str) -> Result<(), String> {
         }
         let described = client.describe_partition(log, partition.partition).await;
         let described = described.map_err(|error| error.to_string())?;
-        // Corruption in compacted segments cannot be repaired.
-        if !config.compaction.is_on
+        if is_repairable
+            && !config.compaction.is_on
             && described.replicas.iter().any(|replica| replica.damaged_ranges > 0)
         {
             return Err(format!("{described:?} has corrupt ranges"));
