@@ -26,7 +26,9 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use hashbrown::HashMap;
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_log::partition::{PartitionConfig, PartitionConfigChanges, Storage, Tiering};
+use pyralog_log::partition::{
+    AppendError, PartitionConfig, PartitionConfigChanges, Storage, Tiering,
+};
 use pyralog_log::partition_file::{Partition, RecordCount};
 use pyralog_log::recovery::RecoveryReport;
 use pyralog_replication::ids::PartitionKey;
@@ -388,6 +390,9 @@ impl Shard {
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {
             self.update_leadership(&owned);
+            if self.catalog.borrow().get(entry.id).is_some_and(|now| now.config != entry.config) {
+                self.refresh_settings(&owned).await;
+            }
         }
         line
     }
@@ -463,26 +468,10 @@ impl Shard {
     /// Returns any problems.
     pub(crate) async fn alter_log(self: &Rc<Self>, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
-        let memory = match entry.config.storage {
-            LogStorage::Durable => None,
-            LogStorage::Memory => Some(self.memory_limits(entry)),
-        };
-        let LogConfig { durability, segment_bytes, .. } = entry.config;
-        let (lifecycle, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
-        let changes =
-            PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering };
         for owned in self.partitions.of_log(entry.id) {
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state {
-                let before = owned.config.replace(entry.config).compaction;
-                if before != entry.config.compaction {
-                    // Stop the current compaction run, because it may take hours. If compaction is still needed, the
-                    // next run uses the new settings.
-                    partition.stop_compaction();
-                }
-                partition.index_keys(entry.config.key_index);
-                self.apply_replication_mode(&owned);
-                if let Err(error) = partition.alter(changes).await {
+                if let Err(error) = self.apply_settings(&owned, partition, entry).await {
                     let place = format!("log {} partition {}", entry.name, owned.partition);
                     problems.push(format!("{place}: {error}"));
                 }
@@ -494,6 +483,38 @@ impl Shard {
         }
         self.housekeeping_due.notify_all();
         problems
+    }
+
+    async fn apply_settings(
+        &self,
+        owned: &OwnedPartition,
+        partition: &Partition,
+        entry: &LogEntry,
+    ) -> Result<(), AppendError> {
+        if owned.config.replace(entry.config).compaction != entry.config.compaction {
+            // Stop the current compaction run, because it may take hours. If compaction is still needed, the next run
+            // uses the new settings.
+            partition.stop_compaction();
+        }
+        partition.index_keys(entry.config.key_index);
+        self.apply_replication_mode(owned);
+        let memory =
+            (entry.config.storage == LogStorage::Memory).then(|| self.memory_limits(entry));
+        let LogConfig { durability, segment_bytes, .. } = entry.config;
+        let (lifecycle, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
+        partition
+            .alter(PartitionConfigChanges { durability, segment_bytes, memory, lifecycle, tiering })
+            .await
+    }
+
+    /// Applies the current settings to a partition that has just been opened, because its log may have been altered in the
+    /// meantime. With an outdated retention, it would delete records that the log must keep.
+    async fn refresh_settings(&self, owned: &OwnedPartition) {
+        let entry = self.catalog.borrow().get(owned.log).cloned();
+        if let (Some(entry), Ok(partition)) = (entry, owned.partition()) {
+            // After an error the partition has failed, and is opened again before it is used.
+            self.apply_settings(owned, &partition, &entry).await.ok();
+        }
     }
 
     /// Deletes this core's partitions of a log. Returns any problems.

@@ -88,6 +88,14 @@ const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_4
 /// - 91167: a stopping node waited for leaders that it could no longer learn about.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 
+/// A replica was reopening its partition while the log was altered. It kept the old retention, and later deleted records
+/// as the leader.
+fn missed_alter() -> Scenario {
+    let mut scenario = Scenario { servers: 3, ..Scenario::of_cluster(1370) };
+    scenario.use_mode(pyralog_wire::ReplicationMode::Direct);
+    scenario
+}
+
 /// Seeds of clusters with Kafka and Redis clients. Together they cover every workload and both consumer group
 /// protocols, on three and on five nodes.
 ///
@@ -112,7 +120,7 @@ fn the_guarantees_hold_in_every_simulation() {
         }
         scenario
     });
-    let long = LONG_CLUSTERS.map(Scenario::of_cluster);
+    let long = LONG_CLUSTERS.map(Scenario::of_cluster).into_iter().chain([missed_alter()]);
     let clusters =
         CLUSTERS.map(cluster).into_iter().chain(long).chain(PROTOCOLS.map(Scenario::of_protocols));
     let scenarios: Vec<_> = found.chain(SEEDS.map(Scenario::draw)).chain(clusters).collect();

@@ -78,6 +78,7 @@ impl Shard {
         if current.is_some_and(|current| ptr::eq(Rc::as_ptr(&current), owned)) {
             owned.state.replace(state);
             self.pass_objects_to_partition(owned);
+            self.refresh_settings(owned).await;
             return owned.partition();
         }
         if let State::Open(partition) = &state
