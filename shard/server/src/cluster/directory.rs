@@ -214,12 +214,12 @@ impl Directory {
         }
         let members = self.members.borrow();
         let node = match members.partition(key) {
-            // The partition belongs to another copyset, whose replicas know the leader. Try the replicas round-robin,
-            // because one of them may be down.
+            // The partition belongs to another copyset, whose replicas know the leader. Try the replicas that respond
+            // round-robin.
             Some(place) if !place.order.contains(&self.local_node) => {
-                let turn = self.turn.get();
-                self.turn.set(turn.wrapping_add(1));
-                place.order.get(turn % place.order.len()).copied()
+                let turn = self.turn.replace(self.turn.get().wrapping_add(1));
+                let live = || place.order.iter().filter(|node| !self.is_unreachable(**node));
+                live().nth(turn % live().count().max(1)).or(place.order.first()).copied()
             }
             Some(_) => return ServingNode::NoLeader,
             None => members.first(),
