@@ -2,7 +2,7 @@
 //!
 //! Each such partition has *stripes*, which are ordinary replicated partitions of an internal log, each on another set of
 //! nodes. The partition's leader first appends a batch to a stripe. Once the batch is committed there, the leader appends
-//! a small [reference](reference) to its own log, where it gets its offsets.
+//! a small [reference](mod@reference) to its own log, where it gets its offsets.
 //!
 //! ```text
 //! partition   | ref | ref | ref | small batch | ref | ref |     the order, the offsets and the producer sessions
