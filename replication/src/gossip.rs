@@ -2,7 +2,7 @@
 //! operators, and no decision about leaders, votes or data depends on it.
 //!
 //! Liveness comes from [SWIM](https://doi.org/10.1109/DSN.2002.1028914), as implemented by `foca`. In every period, a node
-//! probes one member, and asks others to probe it if there is no response. Each packet also carries the newest load
+//! probes one member, and probes it through others if it does not respond. Each packet also carries the newest load
 //! report of every member. That costs 64 bytes per member, and needs no messages of its own. A node therefore sends two
 //! packets per period on average, regardless of the cluster's size, and one to each member that is down.
 //!

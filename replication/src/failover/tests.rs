@@ -146,7 +146,7 @@ fn a_node_that_was_restarted_does_not_lead_its_old_epochs() {
 fn a_node_that_restarts_after_its_seal_does_not_lead_on_the_log_that_it_reported() {
     let mut group = Group::new(1);
     group.health.insert(node(1), Health::Gone);
-    assert_eq!(group.plan().len(), 2, "two nodes are asked to seal");
+    assert_eq!(group.plan().len(), 2, "two seal requests are sent");
     let (epoch, low) = (Epoch::new(1), Offset::ZERO);
     let sealed = SealResponse { rank: (epoch, Offset::new(9)), has_all_acked: true, low };
     for id in [2, 3] {

@@ -36,7 +36,7 @@ pub(super) async fn read(
     if owned.striping.is_none() {
         return read_stored(pending, owned, fetch, 1).await;
     }
-    // The size of the references says nothing about the size of the records.
+    // The size of the references is unrelated to the size of the records.
     let fetch = Fetch { bytes_min: fetch.bytes_min.min(1), ..fetch };
     let reply = read_stored(pending, owned, fetch, stripes::read::EXPANSION_MIN).await?;
     Box::pin(stripes::read::resolve(pending.shard(), owned, reply, pending.granted_bytes())).await
