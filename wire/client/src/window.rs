@@ -234,11 +234,11 @@ impl Window {
             }
             Answer::Lost => {
                 self.entries[index].unknown = true;
-                self.schedule_resend(cx.policy.backoff.min);
+                self.schedule_resend(Duration::ZERO);
                 true
             }
             Answer::Unsent => {
-                self.schedule_resend(cx.policy.backoff.min);
+                self.schedule_resend(Duration::ZERO);
                 true
             }
             Answer::Refused(refusal) => self.refused(cx, index, flight.was_first, refusal),
@@ -269,7 +269,7 @@ impl Window {
             }
             Refusal::MaybeAppended(_) => {
                 self.entries[index].unknown = true;
-                self.schedule_resend(cx.policy.backoff.min);
+                self.schedule_resend(Duration::ZERO);
             }
             Refusal::Final(reply) => {
                 // The rejection applies only to this attempt. An earlier attempt without a response may have succeeded.
@@ -375,8 +375,8 @@ impl Window {
         if std::mem::take(&mut self.renew) {
             self.begin_session(cx);
         }
-        // If this is the first failure and no response has requested a delay, the cause was reordering, so the retry is
-        // immediate.
+        // The first retry is immediate unless the server has requested a delay. The cause is then reordering or a change
+        // of leader, and any node holds an append until the partition has a new leader.
         let wanted = self.delay.take();
         let grown = cx.policy.backoff.delay(self.failures, cx.rng);
         let first = wanted

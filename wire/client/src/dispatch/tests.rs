@@ -264,8 +264,8 @@ fn a_lost_session_fails_what_may_be_appended_and_renumbers_the_rest() {
     bench.answer(0, 0, Answer::Lost);
     bench.answer(1, 1, Answer::Unsent);
     bench.answer(2, 2, Answer::Unsent);
-    bench.on(Event::Routed { shards: vec![5] });
-    assert_eq!(sends(&bench.wait_due()), [(0, 3, None), (1, 4, None), (2, 5, None)]);
+    let again = bench.on(Event::Routed { shards: vec![5] });
+    assert_eq!(sends(&again), [(0, 3, None), (1, 4, None), (2, 5, None)], "without a backoff");
     assert_eq!(bench.answer(0, 3, refused(Refusal::SessionLost)), []);
     assert_eq!(bench.answer(1, 4, refused(Refusal::SessionLost)), []);
     let commands = bench.answer(2, 5, refused(Refusal::SessionLost));
