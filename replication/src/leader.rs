@@ -82,6 +82,12 @@ impl std::error::Error for FollowError {}
 /// leader should arrive in the order in which they were first polled. A call to an unresponsive or dead node fails with
 /// [`FollowError::Unreachable`]; a slow disk or a congested network must not cause that error.
 pub trait Follower: 'static {
+    /// Returns whether the failure detector reports the replica's node as down. The leader then retries rarely, until
+    /// [`LeaderHandle::follower_returned`] is called.
+    fn is_down(&self) -> bool {
+        false
+    }
+
     /// Makes the replica follow this leader; see [`follower::follow`](crate::follower::follow).
     fn follow(
         &self,
@@ -237,9 +243,14 @@ impl LeaderHandle {
     /// again.
     pub fn retry_followers(&self) {
         self.leader.retry_now.notify_all();
-        if self.leader.partition.is_in_memory() {
-            // A restarted follower is empty, and an idle leader would not notice. Resending the commit point reveals it.
-            self.leader.peers.iter().for_each(|peer| peer.sent_commit.set(Offset::MAX));
+    }
+
+    /// Retries a follower whose node is back, and sends it the commit point again. After a restart it has forgotten the
+    /// commit point, or all records of an in-memory log, and an idle leader would not notice.
+    pub fn follower_returned(&self, node: NodeId) {
+        for peer in self.leader.peers.iter().filter(|peer| peer.node == node) {
+            peer.sent_commit.set(Offset::MAX);
+            self.leader.retry_now.notify_all();
             self.leader.moved.notify_all();
         }
     }

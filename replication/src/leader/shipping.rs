@@ -116,7 +116,12 @@ impl Leader {
             if failures == FAILURES_BEFORE_WARNING {
                 tracing::warn!(partition = ?self.partition, node = %peer.node, %error, "replication to a follower failed; will retry");
             }
-            let pause = BACKOFF.delay_without_jitter(peer.failures.get());
+            // Quick retries to a dead node would take a fifth of the CPU time while thousands of partitions fail over.
+            let pause = if peer.follower.is_down() {
+                BACKOFF.max
+            } else {
+                BACKOFF.delay_without_jitter(peer.failures.get())
+            };
             // Retry whether the backoff has elapsed or was ended early.
             time::timeout(pause, self.retry_now.listen()).await.ok();
         }

@@ -19,7 +19,7 @@ use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{ClusterHealth, MemberCondition};
 
 use super::disk::NodeProblem;
-use super::{Cluster, HealthView, ServingNode};
+use super::{Cluster, HealthView, LeaderEpoch, ServingNode};
 use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::ShardRequest;
@@ -370,7 +370,15 @@ impl Shard {
         }
         self.check_all_groups();
         let is_concerned = directory.is_standby() || before.standby.contains(&directory.local_node);
+        let has_returned = |(node, health): (&NodeId, &Health)| {
+            let is_new = before.health.get(node) != Some(health);
+            (is_new && matches!(health, Health::Alive { .. })).then_some(*node)
+        };
+        let returned: Vec<_> = directory.view().health.iter().filter_map(has_returned).collect();
         for owned in self.partitions.all() {
+            if let Some(leading) = owned.led_epoch().as_ref().map(LeaderEpoch::leading) {
+                returned.iter().for_each(|node| leading.follower_returned(*node));
+            }
             if is_concerned {
                 self.update_leadership(&owned);
             }

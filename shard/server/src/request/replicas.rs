@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -278,14 +278,18 @@ pub(crate) fn replicate(
 
 /// Sends records of a replica to the next replica of its chain.
 pub(super) async fn forward(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     owned: &OwnedPartition,
     ForwardRecords { replicate, to, from, until }: ForwardRecords,
 ) -> Result<Response, ErrorReply> {
     let Replicate { log, partition, epoch, committed, level } = replicate;
     let links = shard.links.clone().ok_or(ErrorCode::NotClustered)?;
-    let next =
-        RemoteFollower { links, node: NodeId::new(to), key: PartitionKey { log, partition } };
+    let next = RemoteFollower {
+        shard: Rc::downgrade(shard),
+        links,
+        node: NodeId::new(to),
+        key: PartitionKey { log, partition },
+    };
     let hop = Hop { epoch, committed, level, offsets: from..until };
     let sent = chain::forward(&owned.partition()?, &owned.forwarding, hop, &next).await;
     let (position, bytes) = sent.map_err(|error| follow_error(&error))?;
@@ -309,7 +313,7 @@ pub(super) async fn commit(
 /// # Errors
 /// Fails if the partition could not be opened.
 pub(crate) fn lead(
-    shard: &Shard,
+    shard: &Rc<Shard>,
     links: &Links,
     owned: &OwnedPartition,
     leadership: &epochs::Leadership,
@@ -319,8 +323,12 @@ pub(crate) fn lead(
     let replicas: BTreeSet<NodeId> =
         leadership.quorums.iter().flat_map(|quorum| &quorum.replicas).copied().collect();
     let follower = |node: NodeId| {
-        let follower: Rc<dyn Follower> =
-            Rc::new(RemoteFollower { links: links.clone(), node, key });
+        let follower: Rc<dyn Follower> = Rc::new(RemoteFollower {
+            shard: Rc::downgrade(shard),
+            links: links.clone(),
+            node,
+            key,
+        });
         (node, follower)
     };
     let is_dropped = |node: &NodeId| {
@@ -348,6 +356,7 @@ pub(crate) fn lead(
 /// The replica of a partition on another node.
 #[derive(Clone)]
 struct RemoteFollower {
+    shard: Weak<Shard>,
     links: Links,
     node: NodeId,
     key: PartitionKey,
@@ -371,6 +380,10 @@ impl RemoteFollower {
 }
 
 impl Follower for RemoteFollower {
+    fn is_down(&self) -> bool {
+        self.shard.upgrade().is_some_and(|shard| shard.directory().is_unreachable(self.node))
+    }
+
     fn follow(
         &self,
         epoch: Epoch,

@@ -75,6 +75,17 @@ fn append_without_follower(cluster: &Cluster) {
 }
 
 #[test]
+fn eventual_reads_of_an_idle_partition_catch_up_on_a_restarted_follower() {
+    let mut cluster = start(MAJORITY);
+    append(&cluster, LEADER).unwrap();
+    cluster.wait(1);
+    cluster.crash(FOLLOWER, Crash::Process);
+    cluster.boot(FOLLOWER);
+    cluster.wait(2);
+    assert_eq!(count(&cluster, FOLLOWER, EVENTUAL), Some(2));
+}
+
+#[test]
 fn a_quorum_read_sees_an_acknowledged_record_that_no_follower_knows_to_be_committed() {
     for quorums in [MAJORITY, WRITE_HEAVY, READ_HEAVY, ALL] {
         let cluster = start(quorums);
